@@ -2,8 +2,6 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use keelson_client::Key;
-use kube::ResourceExt;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -12,9 +10,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use crate::limits::CERTIFICATE_BYTES_MAX;
 use crate::routing::hosts::wildcard_for;
 use crate::routing::quota::Exceeded;
-
-/// On a copy in the add-on's namespace: the `NAMESPACE/NAME` of the original Secret.
-pub const SOURCE_ANNOTATION: &str = "ingress.keelson.io/source";
 
 /// The messages continue "Secret NAME ...". They leave out parser errors, which can quote key material.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,12 +55,6 @@ pub fn is_own_key(key: &str) -> bool {
 pub fn size(secret: &Secret) -> usize {
     let own = secret.data.iter().flatten().filter(|(key, _)| is_own_key(key));
     own.map(|(_, value)| value.0.len()).sum()
-}
-
-/// The Secret that `copy` was made from.
-pub fn source_of(copy: &Secret) -> Option<Key> {
-    let (namespace, name) = copy.annotations().get(SOURCE_ANNOTATION)?.split_once('/')?;
-    Some(Key::new(namespace, name))
 }
 
 pub fn load(secret: &Secret) -> Result<CertifiedKey, CertificateError> {

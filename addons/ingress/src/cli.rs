@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use keelson_base::runtime;
 
 use crate::check::Check;
-use crate::flags::Flags;
+use crate::flags::{ControllerFlags, Flags};
 use crate::webhook::Webhook;
 
 /// Routes HTTP and HTTPS requests to Services, as described by Ingresses.
@@ -25,6 +25,8 @@ struct Arguments {
 enum Command {
     /// Reports what would be ignored or blocked in any cluster's Ingresses. Exits with 1 if a site may break or open.
     Check(Check),
+    /// Runs the controller without a proxy. The elected one writes status and events and distributes certificates.
+    Controller(ControllerFlags),
 }
 
 /// The whole program, with the arguments of the process.
@@ -32,6 +34,12 @@ pub fn run_command_line() -> ExitCode {
     let arguments = keelson_base::fatal::require_flags(Arguments::try_parse());
     match arguments.command {
         Some(Command::Check(check)) => check.run(),
+        Some(Command::Controller(flags)) => {
+            keelson_base::logging::init(&flags.logging);
+            runtime::main(crate::program::COMPONENT, runtime::WORKERS_FEW, |shutdown| {
+                crate::run::run_controller(flags, shutdown)
+            })
+        }
         None => {
             keelson_base::logging::init(&arguments.flags.logging);
             runtime::main(crate::program::COMPONENT, runtime::WORKERS_FEW, |shutdown| {

@@ -21,7 +21,7 @@ pub struct Flags {
     /// Address of this node; comma-separated for dual stack.
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// Take part in leader election. The leader writes status and events and distributes certificates.
+    /// Also run the controller in this process, which then needs its rights.
     #[arg(long)]
     pub controller: bool,
     /// Address to accept requests on. Defaults to all IPv4 and IPv6 addresses.
@@ -48,6 +48,22 @@ pub struct Flags {
     /// Time after which a client connection without a request in progress is closed.
     #[arg(long, default_value = "75s", value_parser = parse_std_duration)]
     pub idle_timeout: Duration,
+    #[command(flatten)]
+    pub logging: keelson_base::logging::Options,
+}
+
+/// The flags of `keelson-ingress controller`.
+#[derive(clap::Args)]
+pub(crate) struct ControllerFlags {
+    /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
+    #[arg(long)]
+    pub kubeconfig: Option<PathBuf>,
+    /// Address for health and metrics. Defaults to loopback.
+    #[arg(long)]
+    pub node_ip: Option<IpAddr>,
+    /// Port for health and metrics. 0 disables it.
+    #[arg(long, default_value_t = 10270)]
+    pub metrics_port: u16,
     #[command(flatten)]
     pub logging: keelson_base::logging::Options,
 }

@@ -1,10 +1,12 @@
 //! The ingress controller: an HTTP reverse proxy on every node.
 //!
-//! `routing` has the routing model and compiles Ingresses into it, and `gateway` compiles the Gateway API into it; both are pure.
-//! `watches` keeps the model current from `cache`, and `proxy` serves requests from it.
-//! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
-//! add-on's namespace. The other instances can read no Secret outside that namespace. The controller also runs `acme`,
-//! which orders certificates.
+//! | Part | Modules |
+//! |---|---|
+//! | Model | `ingress` and `gateway` translate objects into `routing`. `watches` keeps the result in `state`. |
+//! | Proxy | `proxy` serves requests from `state`. It can read no Secret outside the add-on's namespace. |
+//! | Controller | `controller` writes status and records, and copies the Secrets in use. `acme` orders certificates. |
+//!
+//! The proxy and the controller use the model, and never each other.
 
 mod cli;
 
@@ -19,13 +21,15 @@ mod controller;
 mod acme;
 mod publish;
 
-mod watches;
-
 mod proxy;
 
+mod watches;
+
 mod cache;
+mod state;
 
 mod gateway;
+mod ingress;
 
 mod credentials;
 

@@ -21,6 +21,12 @@ pub const RESERVE_NAMESPACE_DIVISOR: usize = 32;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a stopping proxy still accepts connections, so that the load balancer address can move.
 pub const WITHDRAWAL_DELAY: Duration = Duration::from_secs(2);
+/// How long a connection is left open for a request that may be on its way.
+pub const CLOSING_NOTICE: Duration = Duration::from_secs(1);
+/// In a restart: how long new connections are kept waiting for the last requests of the old process.
+pub const HANDOVER_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// How long a new process keeps an inherited socket that it does not serve.
+pub const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
@@ -61,6 +67,8 @@ pub const GUESTS_MAX: usize = 256;
 pub const CERTIFICATE_BYTES_MAX: usize = 64 * 1024;
 /// A password file, CA bundle or revocation list.
 pub const CREDENTIAL_BYTES_MAX: usize = 256 * 1024;
+/// The ConfigMap of `auth-proxy-set-headers`.
+pub const HEADER_MAP_BYTES_MAX: usize = 1024;
 /// A password, or its hash.
 pub const PASSWORD_BYTES_MAX: usize = 256;
 /// Each step doubles the time of a check, which is about a second at this cost.
@@ -114,7 +122,7 @@ pub mod namespace {
     pub const MEASURED_ROUTES: usize = 200;
     pub const RATE_LIMITED_CLIENTS: usize = 16_384;
 
-    /// The memory for each kind of the Gateway API, and for ConfigMaps, of which only CAs are kept.
+    /// The memory for each kind of the Gateway API, and for ConfigMaps, of which only CAs and headers are kept.
     pub const GATEWAY_KIND_BYTES: usize = 16 << 20;
     pub const CONFIG_MAP_BYTES: usize = 16 << 20;
     /// Of Gateways and ListenerSets.
@@ -142,6 +150,12 @@ pub mod gateway {
     pub const SHARING_ROUTES_MAX: usize = 16;
     /// Stands for a timeout of zero.
     pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+    pub const RETRIES_MAX: i64 = 10;
+    pub const RETRY_BACKOFF_DEFAULT: Duration = Duration::from_millis(25);
+    /// A request with a longer body, or one of unknown length, is not retried.
+    pub const RETRY_BODY_BYTES_MAX: u64 = 64 * 1024;
+    /// How long a closed UDP port still relays replies.
+    pub const UDP_REPLY_GRACE: Duration = Duration::from_millis(250);
     /// What a mirrored request and each of its frames count for, besides their data.
     pub const MIRROR_REQUEST_BYTES: u32 = 32 * 1024;
     pub const MIRROR_FRAME_BYTES: u32 = 256;

@@ -9,18 +9,22 @@ use keelson_base::health::{self, Checks, Condition};
 use keelson_base::metrics::Registry;
 use keelson_base::{Shutdown, runtime};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::controller;
-use crate::flags::Flags;
+use crate::flags::{ControllerFlags, Flags};
 use crate::limits::gateway::START_TIMEOUT;
-use crate::limits::{RETRY_INTERVAL, WITHDRAWAL_DELAY};
+use crate::limits::{INHERITANCE_TIMEOUT, RETRY_INTERVAL, WITHDRAWAL_DELAY};
 use crate::program::COMPONENT;
+use crate::proxy::sockets::{self, Kept, Sockets};
 use crate::proxy::{Server, Shared, ports};
 use crate::publish::Publication;
 use crate::watches::Watches;
 use crate::watches::gateways::GatewayApi;
 use crate::webhook::Webhook;
+
+const USER_AGENT: &str = concat!("keelson-ingress/", env!("CARGO_PKG_VERSION"));
 
 /// The whole program after its flags.
 pub fn main(flags: Flags) -> ExitCode {
@@ -32,57 +36,111 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     run_with(flags, None, shutdown).await
 }
 
-pub(crate) async fn run_with(
-    flags: Flags,
-    webhook: Option<Webhook>,
-    shutdown: Shutdown,
-) -> anyhow::Result<()> {
-    let user_agent = concat!("keelson-ingress/", env!("CARGO_PKG_VERSION"));
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
-    let registry = Registry::default();
-    let shared = Arc::new(Shared::new(&flags, &registry)?);
-    shared.clone().register_certificate_metrics(&registry);
-    let server = Server::start(&shared, flags.workers)?;
-    let [serving, listening, gateway_ports]: [Condition; 3] = Default::default();
-    serving.fail("waiting for the API server or for a port that is in use");
-    let checks = Checks::default()
-        .started("listening", listening.check())
-        .ready("gateway-ports", gateway_ports.check())
-        .ready("serving", serving.check());
-    serve_health(&flags, checks, &registry, &shutdown).await?;
+pub(crate) async fn run_controller(flags: ControllerFlags, shutdown: Shutdown) -> anyhow::Result<()> {
+    let client = keelson_client::connect(flags.kubeconfig.as_deref(), USER_AGENT).await?;
+    let (registry, synced) = (Registry::default(), Condition::default());
+    synced.fail("waiting for the API server");
+    let checks = Checks::default().ready("synced", synced.check());
+    serve_health(flags.node_ip, flags.metrics_port, checks, &registry, &shutdown).await?;
     keelson_base::notify::ready();
-
     let started = async {
-        let watches = Arc::new(Watches::start(&client).await);
-        if let Some(webhook) = webhook {
-            tokio::spawn(webhook.serve(watches.configuration.subscribe(), shutdown.clone()));
-        }
-        watches.clone().feed(shared.clone()).await;
+        let watches = Arc::new(Watches::start(&client, Arc::default()).await);
+        watches.clone().feed().await;
         watches
     };
     let watches = tokio::select! {
         watches = started => watches,
         () = shutdown.wait() => return Ok(()),
     };
+    synced.pass();
+    controller::run(watches, &registry, &shutdown).await;
+    Ok(())
+}
+
+/// Takes the previous process's sockets. The result is set once SIGHUP has led to their handover to the next one.
+fn prepare_restart(server: &Arc<Server>) -> anyhow::Result<Shutdown> {
+    let handed_over = Shutdown::default();
+    if sockets::has_service_manager() {
+        let mut restart = signal(SignalKind::hangup()).context("cannot handle SIGHUP")?;
+        server.sockets.inherit();
+        let (server, handed_over) = (server.clone(), handed_over.clone());
+        tokio::spawn(async move {
+            if tokio::time::timeout(INHERITANCE_TIMEOUT, restart.recv())
+                .await
+                .is_err()
+            {
+                server.sockets.close_unused();
+                restart.recv().await;
+            }
+            server.retire().await;
+            server.sockets.hand_over();
+            handed_over.set();
+        });
+    }
+    Ok(handed_over)
+}
+
+pub(crate) async fn run_with(
+    flags: Flags,
+    webhook: Option<Webhook>,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
+    let client = keelson_client::connect(flags.kubeconfig.as_deref(), USER_AGENT).await?;
+    let registry = Registry::default();
+    let shared = Arc::new(Shared::new(&flags, &registry)?);
+    shared.clone().register_certificate_metrics(&registry);
+    let server = Server::start(&shared, flags.workers)?;
+    let handed_over = prepare_restart(&server)?;
+    let [serving, listening, gateway_ports]: [Condition; 3] = Default::default();
+    serving.fail("waiting for the API server or for a port that is in use");
+    let checks = Checks::default()
+        .started("listening", listening.check())
+        .ready("gateway-ports", gateway_ports.check())
+        .ready("serving", serving.check());
+    let node_ip = flags.node_ip.first().copied();
+    serve_health(node_ip, flags.metrics_port, checks, &registry, &shutdown).await?;
+    keelson_base::notify::ready();
+
+    let started = async {
+        let watches = Arc::new(Watches::start(&client, shared.state.clone()).await);
+        if let Some(webhook) = webhook {
+            tokio::spawn(webhook.serve(watches.configuration.subscribe(), shutdown.clone()));
+        }
+        watches.clone().feed().await;
+        watches.load_copies();
+        watches
+    };
+    let watches = tokio::select! {
+        watches = started => watches,
+        () = handed_over.wait() => return Ok(()),
+        () = shutdown.wait() => return Ok(()),
+    };
     // The leader stays until this node is withdrawn, because it passes that on to the Gateways' Services.
     let withdrawn = Shutdown::default();
     let control = async {
         if flags.controller {
-            controller::run(watches.clone(), shared.clone(), &registry, &withdrawn).await;
+            controller::run(watches.clone(), &registry, &withdrawn).await;
         }
     };
     let serve_and_drain = async {
         let maintain = ports::maintain(
             server.clone(),
-            shared.frontends.subscribe(),
+            shared.state.frontends.subscribe(),
             flags.clone(),
             gateway_ports,
         );
         let maintaining = AbortOnDropHandle::new(tokio::spawn(maintain));
-        serve(&flags, &server, &watches, (&listening, &serving), &shutdown).await;
+        // During a restart the node stays published.
+        tokio::select! {
+            () = serve(&flags, &server, &watches, (&listening, &serving), &shutdown) => {}
+            () = handed_over.wait() => {}
+        }
         withdrawn.set();
         drop(maintaining);
-        server.drain().await;
+        match handed_over.is_set() {
+            true => server.make_way().await,
+            false => server.drain().await,
+        }
     };
     tokio::join!(control, serve_and_drain);
     Ok(())
@@ -102,8 +160,10 @@ async fn serve(
         .map(|node| Publication { node, flags, watches });
     let serve = async {
         let (ip, mut gateway_api) = (ports::bind_address(flags), watches.gateway_api.subscribe());
-        server.listen(bind(ip, flags.http_port, listening).await, false);
-        server.listen(bind(ip, flags.https_port, listening).await, true);
+        let (http, _kept) = bind(&server.sockets, ip, flags.http_port, listening).await;
+        server.listen(http, false);
+        let (https, _kept) = bind(&server.sockets, ip, flags.https_port, listening).await;
+        server.listen(https, true);
         _ = tokio::time::timeout(
             START_TIMEOUT,
             gateway_api.wait_for(|api| !matches!(api, GatewayApi::Loading)),
@@ -126,18 +186,15 @@ async fn serve(
 }
 
 async fn serve_health(
-    flags: &Flags,
+    ip: Option<IpAddr>,
+    port: u16,
     checks: Checks,
     registry: &Registry,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
-    if flags.metrics_port != 0 {
-        let ip = flags
-            .node_ip
-            .first()
-            .copied()
-            .unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let listener = TcpListener::bind((ip, flags.metrics_port))
+    if port != 0 {
+        let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let listener = TcpListener::bind((ip, port))
             .await
             .context("cannot listen on --metrics-port")?;
         tokio::spawn(health::serve(
@@ -151,11 +208,11 @@ async fn serve_health(
 }
 
 /// Waits until the port is free: a web server on one node must not keep that node from joining.
-async fn bind(ip: IpAddr, port: u16, listening: &Condition) -> TcpListener {
+async fn bind(sockets: &Sockets, ip: IpAddr, port: u16, listening: &Condition) -> (TcpListener, Kept) {
     let address = SocketAddr::new(ip, port);
     let mut reported = false;
     loop {
-        match ports::listener(address) {
+        match sockets.listen(address) {
             Ok(listener) => {
                 tracing::info!(%address, "listening");
                 listening.pass();
@@ -184,7 +241,8 @@ mod tests {
     async fn health_names_a_taken_port_until_it_is_free() {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, listening) = (other.local_addr().unwrap(), Condition::default());
-        let mut binding = std::pin::pin!(bind(address.ip(), address.port(), &listening));
+        let sockets = Sockets::default();
+        let mut binding = std::pin::pin!(bind(&sockets, address.ip(), address.port(), &listening));
         assert!(futures::poll!(&mut binding).is_pending());
         let reason = listening.check()().unwrap_err();
         assert!(

@@ -147,7 +147,7 @@ fn answer(review: &[u8], configuration: &Arc<Configuration>) -> serde_json::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::tests::{annotated, config_map, ingress, objects, table};
+    use crate::ingress::tests::{annotated, config_map, ingress, objects, table};
 
     fn warnings(ingress: &Value, settings: Value) -> Vec<String> {
         let configuration = Configuration::read(&config_map("settings", settings), &objects(&[]).classes);

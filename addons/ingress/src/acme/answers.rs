@@ -18,7 +18,7 @@ use super::limits::{PROBE_BYTES_MAX, PROBE_INTERVAL, PROBES_MAX, PROPAGATION_TIM
 use super::transport::Transport;
 use crate::program::COMPONENT;
 use crate::routing::ACME_CHALLENGES;
-use crate::watches::challenges::{self, Answer};
+use crate::routing::challenges::{self, Answer};
 
 /// The answers of the orders in progress. Each write replaces the whole ConfigMap, and so what an earlier leader left.
 pub struct Answers {

@@ -27,6 +27,8 @@ pub enum OrderError {
     NoChallenge(String),
     #[error("the CA asks about a host that was not ordered")]
     OtherHost,
+    #[error("the CA would reuse a validation of {0}, which may be another namespace's")]
+    Reused(String),
     #[error("cannot publish the challenges: {}", chain(.0))]
     Publication(Box<kube::Error>),
     #[error("the CA could not validate {host}: {detail}")]

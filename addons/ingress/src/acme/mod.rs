@@ -32,14 +32,14 @@ use tokio::task::JoinSet;
 
 use crate::cache::Cache;
 use crate::limits::{EVENT_MESSAGE_BYTES_MAX, EVENT_REPEAT_INTERVAL};
-use crate::proxy::Shared;
 use crate::routing::settings::acme::Issuer;
 use crate::watches::{Watches, blocking};
 use answers::Answers;
 use error::OrderError;
 use limits::PLAN_INTERVAL_MIN;
 use order::{Issued, Orders};
-use requests::{Request, requests};
+use requests::Request;
+pub use requests::{Entrance, Wish};
 use schedule::Schedule;
 
 pub struct Acme {
@@ -50,24 +50,24 @@ pub struct Acme {
 }
 
 impl Acme {
-    pub fn new(
-        watches: Arc<Watches>,
-        shared: Arc<Shared>,
-        secrets: Arc<Cache<Secret>>,
-        recorder: Recorder,
-    ) -> Self {
+    pub fn new(watches: Arc<Watches>, secrets: Arc<Cache<Secret>>, recorder: Recorder) -> Self {
         Self {
             orders: Orders {
                 answers: Answers::new(watches.informers.client()),
                 registration: Default::default(),
                 watches,
-                shared,
+                listeners: Mutex::default(),
                 secrets,
             },
             recorder,
             schedule: Mutex::default(),
             outdated: Notify::new(),
         }
+    }
+
+    pub fn set_listeners(&self, wishes: Option<Arc<[Wish]>>) {
+        *self.orders.listeners.lock() = wishes;
+        self.wake();
     }
 
     /// To be called when the routing table or a Secret in use has changed.
@@ -83,9 +83,8 @@ impl Acme {
         }
         let (mut running, mut inquiry) = (JoinSet::new(), JoinSet::new());
         loop {
-            let (table, secrets) = (self.orders.shared.table(), self.orders.secrets.clone());
-            let settings = table.settings.clone();
-            let (wanted, notes) = blocking(move || requests(&table, |key| secrets.get(key))).await;
+            let settings = self.orders.watches.state.table().settings.clone();
+            let (wanted, notes) = self.orders.wanted().await;
             let mut plan = Plan::nothing();
             plan.report.notes = notes;
             let now = Timestamp::now();
@@ -173,7 +172,7 @@ impl Acme {
         };
         message.truncate(message.floor_char_boundary(EVENT_MESSAGE_BYTES_MAX));
         self.recorder
-            .event(request.ingress.as_ref(), type_, reason, message);
+            .event_on(request.object.clone(), type_, reason, message);
     }
 }
 

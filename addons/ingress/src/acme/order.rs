@@ -8,6 +8,7 @@ use instant_acme::{NewOrder, Order, OrderStatus, RetryPolicy};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use keelson_client::Key;
+use keelson_controller::Note;
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 
@@ -15,15 +16,14 @@ use super::account::Registration;
 use super::answers::{Answers, await_nodes, node_addresses};
 use super::error::OrderError;
 use super::limits::{DEACTIVATION_TIMEOUT, ORDER_TIMEOUT, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL};
-use super::requests::{Request, requests};
+use super::requests::{Request, Wish, requests};
 use super::secret::{identifier, render_secret, renewal_time};
 use super::transport::ToDirectory;
 use crate::cache::Cache;
 use crate::certificate;
 use crate::program::COMPONENT;
-use crate::proxy::Shared;
+use crate::routing::challenges::Answer;
 use crate::routing::settings::acme::Issuer;
-use crate::watches::challenges::Answer;
 use crate::watches::{Watches, blocking};
 
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(POLL_TIMEOUT);
@@ -31,7 +31,8 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(POLL_TIMEOU
 /// What all orders share.
 pub struct Orders {
     pub watches: Arc<Watches>,
-    pub shared: Arc<Shared>,
+    /// The wishes of Gateways, once they are known.
+    pub listeners: parking_lot::Mutex<Option<Arc<[Wish]>>>,
     pub secrets: Arc<Cache<Secret>>,
     pub answers: Answers,
     /// Keeps two orders from registering the account at once.
@@ -45,6 +46,15 @@ pub struct Issued {
 }
 
 impl Orders {
+    /// Nothing until the listeners are known, because they may share a Secret with an Ingress.
+    pub async fn wanted(&self) -> (Vec<Request>, Vec<Note>) {
+        let (table, secrets) = (self.watches.state.table(), self.secrets.clone());
+        let Some(listeners) = self.listeners.lock().clone() else {
+            return Default::default();
+        };
+        blocking(move || requests(&table, &listeners, |key| secrets.get(key))).await
+    }
+
     pub async fn fulfil(
         &self,
         request: &Request,
@@ -98,12 +108,18 @@ impl Orders {
         request: &Request,
         issuer: &Issuer,
     ) -> Result<Secret, OrderError> {
-        let answers = pending_answers(order, &request.hosts).await?;
+        let answers = pending_answers(order, request).await?;
         // One write carries all answers, so a node that gives one has them all.
         if let Some(sample) = answers.first().cloned() {
             let published = self.answers.publish(&request.secret.namespace, answers).await;
             published.map_err(|error| OrderError::Publication(Box::new(error)))?;
-            let nodes = node_addresses(&self.watches.slices_of(&Key::new(COMPONENT, COMPONENT)));
+            let mut nodes = node_addresses(&self.watches.slices_of(&Key::new(COMPONENT, COMPONENT)));
+            if let Some(port) = request.entrances[&sample.host]
+                .as_ref()
+                .and_then(|one| one.node_port)
+            {
+                nodes.iter_mut().for_each(|node| node.set_port(port));
+            }
             let late = await_nodes(nodes, &sample).await;
             if let Some(example) = late.first() {
                 tracing::warn!(count = late.len(), %example, "nodes do not answer an ACME challenge; continuing");
@@ -126,8 +142,7 @@ impl Orders {
 
     /// Creates the Secret, or changes exactly the version that was found to be ours. Returns that version.
     async fn store(&self, request: &Request, mut secret: Secret) -> Result<Option<String>, OrderError> {
-        let (table, secrets) = (self.shared.table(), self.secrets.clone());
-        let (wanted, _) = blocking(move || requests(&table, |key| secrets.get(key))).await;
+        let (wanted, _) = self.wanted().await;
         let wanted = wanted.iter().find(|wanted| wanted.secret == request.secret);
         let wanted = wanted.filter(|wanted| !wanted.hosts.is_disjoint(&request.hosts));
         let version = wanted.ok_or(OrderError::Withdrawn)?.version();
@@ -181,13 +196,23 @@ async fn place(
     account.new_order(&order()).await.map_err(failed)
 }
 
-async fn pending_answers(order: &mut Order, hosts: &BTreeSet<String>) -> Result<Vec<Answer>, OrderError> {
+async fn pending_answers(order: &mut Order, request: &Request) -> Result<Vec<Answer>, OrderError> {
+    let hosts = &request.hosts;
     let (mut answers, mut authorizations) = (Vec::new(), order.authorizations());
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         let host = authorization.identifier().to_string();
         if !hosts.contains(&host) || answers.len() == hosts.len() {
             return Err(OrderError::OtherHost);
+        }
+        // An interrupted order may have left it. `deactivate` ends it before the next attempt.
+        let is_fresh = authorization.status == AuthorizationStatus::Pending
+            && authorization
+                .challenges
+                .iter()
+                .all(|one| one.status == ChallengeStatus::Pending);
+        if request.is_contested && !is_fresh {
+            return Err(OrderError::Reused(host));
         }
         if authorization.status == AuthorizationStatus::Pending {
             let Some(challenge) = authorization.challenge(ChallengeType::Http01) else {
@@ -197,7 +222,15 @@ async fn pending_answers(order: &mut Order, hosts: &BTreeSet<String>) -> Result<
                 challenge.token.clone(),
                 challenge.key_authorization().as_str().to_owned(),
             );
-            answers.push(Answer { host, token, text });
+            let listener = request.entrances[&host]
+                .as_ref()
+                .map(|one| (request.secret.namespace.clone(), one.gateway.clone()));
+            answers.push(Answer {
+                host,
+                token,
+                text,
+                listener,
+            });
         }
     }
     Ok(answers)

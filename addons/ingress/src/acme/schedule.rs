@@ -1,11 +1,11 @@
 //! Decides when each certificate is ordered: renewal, back-off, and each namespace's share of the account.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use keelson_client::Key;
-use keelson_controller::{Note, Plan};
+use keelson_controller::Plan;
 
 use super::advice::Advised;
 use super::error::OrderError;
@@ -13,7 +13,7 @@ use super::limits::{
     CACHE_DELAY_MAX, FAILURE_MEMORY, ORDER_INTERVAL, ORDER_SAVINGS, ORDERS_MAX, OUTAGE_BACKOFF, PAUSE_MAX,
     REFUSAL_BACKOFF, RETRY_AFTER_MAX,
 };
-use super::requests::Request;
+use super::requests::{Request, warning};
 use super::secret::{identifier, renewal_time};
 use crate::routing::settings::Settings;
 use crate::routing::settings::acme::Issuer;
@@ -35,8 +35,8 @@ pub struct Schedule {
     failures: HashMap<(String, String), Failures>,
     /// By namespace: the time by which it will have earned the orders that it has placed.
     spent_until: HashMap<String, Timestamp>,
-    /// The namespaces with an order in progress, and what that order cost them.
-    running: HashMap<String, Duration>,
+    /// The namespaces with an order in progress, with its cost and its hosts.
+    running: HashMap<String, (Duration, BTreeSet<String>)>,
     /// The Secrets that we wrote, each with the version that the cache may still show and until when.
     written: HashMap<Key, (Option<String>, Timestamp)>,
 }
@@ -70,22 +70,28 @@ impl Schedule {
         let mut limited = HashSet::new();
         due.retain(|request| {
             let namespace = &request.secret.namespace;
-            if self.running.len() >= ORDERS_MAX || self.running.contains_key(namespace) {
+            // The CA would give both orders one authorization, and so accept the proof of one for the other.
+            let overlaps = self
+                .running
+                .values()
+                .any(|(_, hosts)| !hosts.is_disjoint(&request.hosts));
+            if overlaps || self.running.len() >= ORDERS_MAX || self.running.contains_key(namespace) {
                 return false;
             }
             let cost = ORDER_INTERVAL / settings.limit_factor(namespace) as u32;
             let spent = *self.spent_until.get(namespace).unwrap_or(&now) + cost;
             if spent > now + ORDER_SAVINGS {
                 plan.again_after(spent.duration_since(now + ORDER_SAVINGS).unsigned_abs());
-                if limited.insert(Key::of(request.ingress.as_ref())) {
+                if limited.insert((namespace.clone(), request.object.name.clone())) {
                     let message =
                         "The certificate is delayed: the namespace has used up its ACME orders for now";
-                    plan.note(Note::warning(request.ingress.as_ref(), "LimitExceeded", message));
+                    plan.note(warning(&request.object, "LimitExceeded", message.to_owned()));
                 }
                 return false;
             }
             self.spent_until.insert(namespace.clone(), spent);
-            self.running.insert(namespace.clone(), cost);
+            self.running
+                .insert(namespace.clone(), (cost, request.hosts.clone()));
             true
         });
         due
@@ -106,7 +112,7 @@ impl Schedule {
     pub fn fail(&mut self, request: &Request, error: &OrderError, now: Timestamp) -> Duration {
         let namespace = &request.secret.namespace;
         let cost = self.running.remove(namespace).filter(|_| error.is_free());
-        if let Some((cost, spent)) = cost.zip(self.spent_until.get_mut(namespace)) {
+        if let Some(((cost, _), spent)) = cost.zip(self.spent_until.get_mut(namespace)) {
             *spent -= cost;
         }
         let mut longest = Duration::ZERO;

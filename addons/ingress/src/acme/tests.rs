@@ -5,10 +5,11 @@ use keelson_client::Key;
 use serde_json::{Value, from_value, json};
 
 use super::limits::{HOSTS_MAX, ORDER_INTERVAL, ORDERS_MAX, REFUSAL_BACKOFF};
+use super::requests::requests;
 use super::*;
-use crate::routing::Table;
-use crate::routing::tests::{annotated, compile, config_map, ingress, objects, tls_secret, warnings};
-use crate::watches::challenges::{self, Answer};
+use crate::ingress::Table;
+use crate::ingress::tests::{annotated, compile, config_map, ingress, objects, tls_secret, warnings};
+use crate::routing::challenges::{self, Answer};
 
 const DIRECTORY: &str = "https://ca.test/dir";
 const DAY: Duration = Duration::from_secs(86_400);
@@ -52,7 +53,7 @@ fn issued(directory: &str, host: &str) -> Secret {
 
 /// The Secrets with their hosts, then the reasons of the events.
 fn wanted(table: &Table, secret: Option<&Secret>) -> Vec<String> {
-    let (requests, notes) = requests(table, |_| Ok(secret.cloned().map(Arc::new)));
+    let (requests, notes) = requests(table, &[], |_| Ok(secret.cloned().map(Arc::new)));
     let requests = requests
         .iter()
         .map(|one| format!("{} {:?}", one.secret, one.hosts));
@@ -67,7 +68,7 @@ fn next(
     secret: Option<&Secret>,
     now: Timestamp,
 ) -> (Vec<Request>, Plan) {
-    let (wanted, _) = requests(table, |_| Ok(secret.cloned().map(Arc::new)));
+    let (wanted, _) = requests(table, &[], |_| Ok(secret.cloned().map(Arc::new)));
     let mut plan = Plan::nothing();
     (
         schedule.next_orders(wanted, &table.settings, now, &mut plan),
@@ -262,10 +263,22 @@ fn namespace_cannot_use_up_the_account_and_pays_nothing_for_an_outage() {
 
 #[test]
 fn nodes_read_the_answers_that_were_published() {
-    let [host, token, text] = ["a.test", "t", "t.print"].map(str::to_owned);
-    let key = (host.clone(), token.clone());
-    let map = challenges::render([Answer { host, token, text }].iter());
-    assert_eq!(challenges::read(&map), [(key, "t.print".into())].into());
+    let of_listener = Some(("a".to_owned(), Key::new("edge", "main")));
+    for (listener, stored) in [
+        (None, "a.test t.print"),
+        (of_listener, "a.test/a/edge/main t.print"),
+    ] {
+        let [host, token, text] = ["a.test", "t", "t.print"].map(str::to_owned);
+        let answer = Answer {
+            host,
+            token,
+            text,
+            listener,
+        };
+        let map = challenges::render([&answer].into_iter());
+        assert_eq!(challenges::read(&map)["t"], answer);
+        assert_eq!(map.data.unwrap()["t"], stored);
+    }
 }
 
 #[test]
@@ -355,4 +368,46 @@ fn reads_retry_after_as_a_date() {
         let headers = http::HeaderMap::from_iter([(http::header::RETRY_AFTER, value.parse().unwrap())]);
         assert_eq!(transport::retry_after(&headers, day(0)), expected, "{value}");
     }
+}
+
+fn listener(namespace: &str, secret: &str, node_port: Option<u16>) -> Wish {
+    Wish {
+        object: from_value(json!({"namespace": namespace, "name": "main"})).unwrap(),
+        host: "a.test".to_owned(),
+        secret: Key::new(secret, "tls"),
+        asks: true,
+        is_for_cert_manager: false,
+        entrance: Some(Entrance {
+            gateway: Key::new(namespace, "main"),
+            node_port,
+        }),
+    }
+}
+
+#[test]
+fn listener_needs_its_own_secret_an_http_port_and_an_unreserved_host() {
+    let settings = json!({"acme-issuer": format!("directory: {DIRECTORY}"), "reserved-domains": "a.test=a"});
+    for (wish, problem) in [
+        (listener("b", "a", Some(61_000)), "another namespace"),
+        (listener("b", "b", Some(61_000)), "reserved"),
+        (listener("a", "a", None), "port 80"),
+    ] {
+        let (wanted, notes) = requests(&table_with(settings.clone(), &[]), &[wish], |_| Ok(None));
+        assert!(
+            wanted.is_empty() && notes[0].message.contains(problem),
+            "{problem}"
+        );
+    }
+}
+
+#[test]
+fn two_namespaces_never_order_one_host_at_the_same_time() {
+    let table = table(&[site("a/web", &["a.test"])]);
+    let (wanted, _) = requests(&table, &[listener("b", "b", Some(61_000))], |_| Ok(None));
+    assert_eq!(
+        Vec::from_iter(wanted.iter().map(|one| one.is_contested)),
+        [true, true]
+    );
+    let due = Schedule::default().next_orders(wanted, &table.settings, day(0), &mut Plan::nothing());
+    assert_eq!(due.len(), 1);
 }

@@ -163,7 +163,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::routing::tests::{annotated, config_map, ingress};
+    use crate::ingress::tests::{annotated, config_map, ingress};
 
     /// Ingress `number` is that many seconds old, and three large ones fit a share.
     fn object(namespace: &str, number: i64, is_large: bool) -> Ingress {

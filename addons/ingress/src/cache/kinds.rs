@@ -11,16 +11,15 @@ use serde::de::DeserializeOwned;
 
 use crate::credentials;
 use crate::gateway::objects::Object;
-use crate::limits::CREDENTIAL_BYTES_MAX;
+use crate::ingress::tenant::AUTHENTICATOR_ANNOTATION;
 use crate::limits::namespace::{
     CONFIG_MAP_BYTES, GATEWAY_KIND_BYTES, INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES,
 };
+use crate::limits::{CREDENTIAL_BYTES_MAX, HEADER_MAP_BYTES_MAX};
 use crate::routing::backend::SERVICE_LABEL;
-use crate::routing::ownership::SHARE_ANNOTATION;
-use crate::routing::protection::{is_controller_annotation, restricts_access};
-use crate::routing::proxy_ports::{self, MANAGED_ANNOTATION};
+use crate::routing::protection::{OWN_PREFIX, is_controller_annotation, restricts_access};
+use crate::routing::proxy_ports::MANAGED_ANNOTATION;
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
-use crate::routing::tenant::AUTHENTICATOR_ANNOTATION;
 
 /// What the allocator adds to a block.
 const BLOCK_OVERHEAD: usize = 16;
@@ -156,14 +155,14 @@ impl Kind for Service {
                 || key == AUTHENTICATOR_ANNOTATION
         });
         self.metadata.labels = None;
-        let is_own = proxy_ports::is_own(self);
+
         self.spec = self.spec.take().map(|mut spec| {
             _ = shrunk(&mut spec.ports);
             ServiceSpec {
                 type_: spec.type_,
                 ports: spec.ports,
                 ip_families: spec.ip_families,
-                cluster_ips: spec.cluster_ips.filter(|_| is_own),
+                cluster_ips: spec.cluster_ips,
                 ..ServiceSpec::default()
             }
         });
@@ -233,6 +232,13 @@ impl Kind for ConfigMap {
 
     fn trim(&mut self) {
         (self.metadata.annotations, self.metadata.labels, self.binary_data) = (None, None, None);
+        let data = self.data.iter().flatten();
+        // It may be a list of headers.
+        if data.clone().all(|(key, _)| !key.contains('.'))
+            && data.map(|(key, text)| key.len() + text.len()).sum::<usize>() <= HEADER_MAP_BYTES_MAX
+        {
+            return;
+        }
         let authority = self
             .data
             .take()
@@ -243,9 +249,9 @@ impl Kind for ConfigMap {
     }
 
     fn content_bytes(&self) -> usize {
-        self.data
-            .as_ref()
-            .map_or(0, |data| map_bytes(data.values().map(String::len)))
+        self.data.as_ref().map_or(0, |data| {
+            map_bytes(data.iter().map(|(key, text)| key.len() + text.len()))
+        })
     }
 }
 
@@ -255,7 +261,13 @@ impl Kind for Object {
 
     fn trim(&mut self) {
         self.metadata.labels = None;
-        keep_annotations(self, |key| key == SHARE_ANNOTATION);
+        keep_annotations(self, |key| {
+            key.starts_with(OWN_PREFIX) || CERT_MANAGER_ANNOTATIONS.contains(&key)
+        });
+    }
+
+    fn restricts_access(&self) -> bool {
+        self.has_restriction()
     }
 
     /// As with Ingresses, the status does not count.

@@ -117,7 +117,7 @@ impl<K: Kind> Cache<K> {
         observers.push(Arc::downgrade(changes));
     }
 
-    fn report(&self, namespaces: &[String]) {
+    pub fn report(&self, namespaces: &[String]) {
         for observer in self.observers.lock().iter().filter_map(Weak::upgrade) {
             observer.add(namespaces.iter().cloned());
         }
@@ -125,6 +125,10 @@ impl<K: Kind> Cache<K> {
 
     pub fn is_defined(&self) -> bool {
         self.definition.as_ref().is_none_or(|exists| *exists.borrow())
+    }
+
+    pub fn has_synced(&self) -> bool {
+        *self.synced.borrow()
     }
 
     pub async fn synced(&self) {

@@ -9,14 +9,14 @@ use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::old_settings;
+use crate::ingress::Table;
+use crate::ingress::authenticators::AuthenticatorError;
+use crate::ingress::compile::Compiler;
+use crate::ingress::tenant::TenantCompiler;
 use crate::limits::EVENT_MESSAGE_BYTES_MAX;
-use crate::routing::Table;
-use crate::routing::authenticators::AuthenticatorError;
 use crate::routing::backend::BackendError;
-use crate::routing::compile::Compiler;
 use crate::routing::configuration::Configuration;
 use crate::routing::quota::Held;
-use crate::routing::tenant::TenantCompiler;
 
 /// The reasons that leave every rule working.
 const HARMLESS: [&str; 5] = [

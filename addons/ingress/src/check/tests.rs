@@ -3,8 +3,8 @@
 use serde_json::{Value, from_value, json};
 
 use super::findings::{Cluster, findings};
-use crate::routing::tenant::AUTHENTICATOR_ANNOTATION;
-use crate::routing::tests::{annotated, config_map, ingress};
+use crate::ingress::tenant::AUTHENTICATOR_ANNOTATION;
+use crate::ingress::tests::{annotated, config_map, ingress};
 
 fn cluster(ingress: Value, settings: Value) -> Cluster {
     Cluster {
@@ -74,8 +74,8 @@ fn reports_the_ingresses_of_any_class() {
 #[test]
 fn fails_for_ignored_annotations_that_a_site_may_need() {
     for (name, value, fails) in [
-        ("server-alias", "b.test", true),
-        ("satisfy", "any", true),
+        ("server-alias", "~^b", true),
+        ("satisfy", "some", true),
         ("custom-headers", "a/headers", true),
         ("default-backend", "errors", true),
         ("custom-http-errors", "404", true),

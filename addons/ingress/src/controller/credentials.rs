@@ -1,151 +1,139 @@
-//! Plans the copies of the credentials that annotations refer to, and reports what keeps a login from working.
+//! The certificates and credentials that Ingresses use, and the events about them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Secret;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_client::Key;
-use keelson_controller::{Action, Plan};
-use kube::ResourceExt;
-use kube::api::ObjectMeta;
-use sha2::{Digest, Sha256};
+use keelson_controller::Note;
 
-use super::pacing::Round;
-use crate::certificate::CertificateError;
-use crate::credentials::{self, Credentials, CredentialsError, Data, REFERENCE_ANNOTATION};
+use super::copies::{Outcome, Outcomes};
+use crate::certificate;
+use crate::credentials::{Credentials, CredentialsError};
+use crate::ingress::Table;
 use crate::limits::BCRYPT_COST_MAX;
-use crate::limits::namespace::{CERTIFICATE_BYTES, CERTIFICATES};
-use crate::program::COMPONENT;
-use crate::routing::Table;
 use crate::routing::options::secrets::{Purpose, Reference};
-use crate::routing::quota::{self, Exceeded};
 use crate::routing::warnings::Warnings;
 
-/// What events need to know about usable credentials.
-#[derive(Clone, Copy)]
-struct Summary {
-    unusable_line: Option<usize>,
-    has_ca: bool,
+/// Those of the oldest Ingress first.
+pub fn in_use(table: &Table) -> Vec<Reference> {
+    let secrets = table.certificate_uses().into_iter().map(|used| &used.secret);
+    let certificates = secrets
+        .chain(&table.settings.default_certificate)
+        .map(|key| Purpose::Certificate.of(key));
+    certificates
+        .chain(table.references().map(|(_, reference)| reference.clone()))
+        .collect()
 }
 
-type Checked = Result<Summary, CredentialsError>;
-
-/// The result of loading each version of the credentials in use.
-#[derive(Default)]
-pub struct CheckedCredentials(BTreeMap<Reference, (Arc<Secret>, Checked)>);
-
-fn check(purpose: Purpose, data: &Data) -> Checked {
-    let (unusable_line, has_ca) = match credentials::load(purpose, data)? {
-        Credentials::Passwords(passwords) => (passwords.unusable_line, false),
-        Credentials::ClientCa { .. } => (None, true),
-        Credentials::Backend { verifying, .. } => (None, verifying.is_some()),
-    };
-    Ok(Summary {
-        unusable_line,
-        has_ca,
-    })
+/// The same objects in no order, which is cheaper.
+pub fn originals(table: &Table) -> impl Iterator<Item = &Key> {
+    let certificates = table.tls_secrets().chain(&table.settings.default_certificate);
+    certificates.chain(table.references().map(|(_, reference)| &reference.secret))
 }
 
-/// A Secret that becomes unusable loses its copy, so that withdrawn access does not stay.
-pub fn plan_credentials(
-    table: &Table,
-    secret: impl Fn(&Key) -> Result<Option<Arc<Secret>>, Exceeded>,
-    copies: &[Arc<Secret>],
-    cache: &mut CheckedCredentials,
-) -> Plan {
-    let (mut plan, mut warnings) = (Plan::nothing(), Warnings::default());
-    let copies = copies
-        .iter()
-        .filter_map(|copy| Some((credentials::reference_of(copy)?, copy.as_ref())));
-    let mut unused: BTreeMap<_, _> = copies.collect();
-    let (mut round, mut previous) = (Round::default(), std::mem::take(&mut cache.0));
-    let mut usage: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
-    let mut checked: BTreeMap<&Reference, Checked> = BTreeMap::new();
+pub fn warnings(table: &Table, settings: &ConfigMap, outcomes: &Outcomes, now: Timestamp) -> Vec<Note> {
+    let mut warnings = Warnings::default();
     for (admitted, reference) in table.references() {
-        let (key, purpose) = (&reference.secret, reference.purpose);
-        let outcome = checked.entry(reference).or_insert_with(|| {
-            let source = secret(key)
-                .map_err(CertificateError::from)?
-                .ok_or(CertificateError::Missing)?;
-            let data = credentials::extract(purpose, &source);
-            let (count, bytes) = usage.entry(&key.namespace).or_default();
-            *count += 1;
-            *bytes += data.values().map(|value| value.0.len()).sum::<usize>();
-            let factor = table.settings.limit_factor(&key.namespace);
-            quota::check(*count, CERTIFICATES * factor, "Secrets in annotations")
-                .and(quota::check(
-                    *bytes,
-                    CERTIFICATE_BYTES * factor,
-                    "bytes of Secrets in annotations",
-                ))
-                .map_err(CertificateError::from)?;
-            let outcome = match previous.remove(reference) {
-                Some((version, outcome)) if Arc::ptr_eq(&version, &source) => outcome,
-                _ => check(purpose, &data),
-            };
-            if outcome.is_ok() {
-                let write = write_copy(reference, data, unused.remove(reference));
-                plan.actions
-                    .extend(write.filter(|_| round.take_turn(&key.namespace)));
-            }
-            cache.0.insert(reference.clone(), (source, outcome.clone()));
-            outcome
-        });
-        let needs_ca = purpose == Purpose::BackendTls && admitted.options.backend_tls.verify;
-        if let Some(problem) = problem(outcome, needs_ca) {
-            warnings.add(
-                &admitted.ingress,
-                "InvalidSecret",
-                format_args!("Secret {} {problem}", key.name),
-            );
+        let needs_ca = admitted.options.backend_tls.verify;
+        if let Some(problem) = outcomes
+            .get(reference)
+            .and_then(|outcome| problem(outcome, needs_ca))
+        {
+            let message = format_args!("{} {} {problem}", reference.purpose.kind(), reference.secret.name);
+            warnings.add(&admitted.ingress, "InvalidSecret", message);
         }
     }
-    let unused = unused
-        .iter()
-        .filter(|(reference, _)| round.take_turn(&reference.secret.namespace));
-    plan.actions.extend(unused.map(|(_, copy)| Action::delete(*copy)));
-    plan.report.notes = warnings.notes;
-    plan
+    let of_certificate = |key: &Key, host: &str| {
+        let error = match &outcomes.get(&Purpose::Certificate.of(key))?.loaded {
+            Ok(loaded) => certificate::check(&loaded.certificate()?.0, host, now)
+                .err()?
+                .into(),
+            Err(error) => error.clone(),
+        };
+        Some(format!("Secret {} {error}", key.name))
+    };
+    for used in table.certificate_uses() {
+        if let Some(message) = of_certificate(&used.secret, &used.host) {
+            warnings.add(&used.ingress, "InvalidCertificate", message);
+        }
+    }
+    let of_default = table
+        .settings
+        .default_certificate
+        .as_ref()
+        .and_then(|key| of_certificate(key, ""));
+    warnings
+        .notes
+        .extend(of_default.map(|message| Note::warning(settings, "InvalidCertificate", message)));
+    warnings.notes
 }
 
-fn problem(checked: &Checked, needs_ca: bool) -> Option<String> {
-    match checked {
+/// What is wrong with the credentials of an annotation. It continues "Secret NAME ...".
+pub fn problem(outcome: &Outcome, needs_ca: bool) -> Option<String> {
+    match outcome.loaded.as_deref() {
         Err(error) => Some(format!("{error}; requests get 503")),
-        Ok(summary) if needs_ca && !summary.has_ca => Some(format!("{}; requests get 503", CredentialsError::Ca)),
-        Ok(summary) => summary.unusable_line.map(|line| {
-            format!("has an unusable password hash in line {line}; use bcrypt with a cost of at most {BCRYPT_COST_MAX}")
-        }),
+        Ok(Credentials::Backend { verifying: None, .. }) if needs_ca => {
+            Some(format!("{}; requests get 503", CredentialsError::Ca))
+        }
+        Ok(Credentials::Passwords(passwords)) => {
+            let line = passwords.unusable_line?;
+            Some(format!(
+                "has an unusable password hash in line {line}; use bcrypt with a cost of at most {BCRYPT_COST_MAX}"
+            ))
+        }
+        Ok(_) => None,
     }
-}
-
-fn write_copy(reference: &Reference, data: Data, copy: Option<&Secret>) -> Option<Action> {
-    let data = Some(data);
-    if let Some(copy) = copy {
-        return (copy.data != data).then(|| Action::update(&Secret { data, ..copy.clone() }));
-    }
-    let description = credentials::describe(reference);
-    let metadata = ObjectMeta {
-        namespace: Some(COMPONENT.to_owned()),
-        name: Some(format!("credentials-{:.32x}", Sha256::digest(&description))),
-        ..ObjectMeta::default()
-    };
-    let mut copy = Secret {
-        metadata,
-        data,
-        ..Secret::default()
-    };
-    copy.annotations_mut()
-        .insert(REFERENCE_ANNOTATION.to_owned(), description);
-    Some(Action::create(&copy))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use k8s_openapi::ByteString;
-    use keelson_controller::Verb;
+    use k8s_openapi::api::core::v1::Secret;
+    use keelson_controller::{Plan, Verb};
+    use serde_json::json;
 
     use super::*;
-    use crate::routing::tests::{ingress, table, tls_secret, with_annotations};
+    use crate::certificate::CertificateError;
+    use crate::controller::copies::{self, Inputs, Original};
+    use crate::credentials;
+    use crate::ingress::tests::{ingress, table, tls_secret, with_annotations, with_tls};
+
+    fn plan_for(table: &Table, source: Option<&Secret>, copies: &[Arc<Secret>], now: &str) -> Plan {
+        let inputs = Inputs {
+            used: &in_use(table),
+            is_complete: true,
+            copies,
+            settings: &table.settings,
+        };
+        let find = |_: &Reference| Some(source.map(Original::of_secret).ok_or(CertificateError::Missing));
+        let mut outcomes = Outcomes::new();
+        let mut plan = copies::plan(&inputs, find, &mut outcomes);
+        plan.report.notes = warnings(table, &ConfigMap::default(), &outcomes, now.parse().unwrap());
+        plan
+    }
+
+    #[test]
+    fn copies_stay_until_all_uses_are_known() {
+        let copies = [Arc::new(credentials::copy::render(
+            &Purpose::GatewayCa.of(&Key::new("a", "ca")),
+            Default::default(),
+        ))];
+        for is_complete in [false, true] {
+            let inputs = Inputs {
+                used: &[],
+                is_complete,
+                copies: &copies,
+                settings: &Default::default(),
+            };
+            assert_eq!(
+                copies::plan(&inputs, |_| None, &mut Outcomes::new())
+                    .actions
+                    .len(),
+                usize::from(is_complete)
+            );
+        }
+    }
 
     const BASIC: &[(&str, &str)] = &[("auth-type", "basic"), ("auth-secret", "tls")];
 
@@ -158,12 +146,7 @@ mod tests {
             credentials::trim(&mut secret);
             Arc::new(secret)
         });
-        plan_credentials(
-            &table,
-            |_| Ok(source.clone()),
-            copies,
-            &mut CheckedCredentials::default(),
-        )
+        plan_for(&table, source.as_deref(), copies, NOW)
     }
 
     fn with_entry(mut secret: Secret, key: &str, value: impl Into<Vec<u8>>) -> Secret {
@@ -257,5 +240,107 @@ mod tests {
         );
         let plan = plan(&[("auth-tls-secret", "tls")], Some(secret), &[]);
         assert!(plan.actions.is_empty() && plan.report.notes[0].message.contains("revocation list"));
+    }
+
+    /// The verbs and event messages planned for one Ingress with host `a.test` and Secret `tls`.
+    fn plan_tls(source: Option<Secret>, copies: &[Arc<Secret>], now: &str) -> (Vec<Verb>, String) {
+        let table = table(&[with_tls(ingress("one/web", "a.test", &["/"]), "a.test")]);
+        let plan = plan_for(&table, source.as_ref(), copies, now);
+        (
+            plan.actions.iter().map(|action| action.verb).collect(),
+            plan.report.notes.into_iter().map(|note| note.message).collect(),
+        )
+    }
+
+    const NOW: &str = "2026-01-01T00:00:00Z";
+
+    #[test]
+    fn copy_follows_its_source_and_survives_a_broken_update() {
+        let good = tls_secret("a.test");
+        let copies = [Arc::new(credentials::copy::render(
+            &Purpose::Certificate.of(&Key::of(&good)),
+            good.data.clone().unwrap(),
+        ))];
+        assert_eq!(
+            plan_tls(Some(good.clone()), &[], NOW),
+            (vec![Verb::Create], String::new())
+        );
+        assert_eq!(
+            plan_tls(Some(good.clone()), &copies, NOW),
+            (vec![], String::new())
+        );
+        assert_eq!(
+            plan_tls(Some(tls_secret("*.test")), &copies, NOW),
+            (vec![Verb::Update], String::new())
+        );
+        assert_eq!(
+            plan_tls(None, &copies, NOW),
+            (vec![Verb::Delete], "Secret tls does not exist".into())
+        );
+        let other = tls_secret("a.test").data.unwrap();
+        for (field, value, error) in [
+            ("tls.key", "tls.key", CertificateError::Mismatch),
+            ("tls.key", "tls.crt", CertificateError::Key),
+            ("tls.crt", "tls.key", CertificateError::Certificate),
+        ] {
+            let mut broken = good.clone();
+            broken
+                .data
+                .as_mut()
+                .unwrap()
+                .insert(field.into(), other[value].clone());
+            assert_eq!(
+                plan_tls(Some(broken), &copies, NOW),
+                (vec![], format!("Secret tls {error}"))
+            );
+        }
+    }
+
+    #[test]
+    fn certificates_are_limited_and_copied_in_turns() {
+        let padded = |bytes: usize| {
+            let mut secret = tls_secret("*.test");
+            secret
+                .data
+                .as_mut()
+                .unwrap()
+                .get_mut("tls.crt")
+                .unwrap()
+                .0
+                .extend(vec![b'\n'; bytes]);
+            certificate::trim(&mut secret);
+            secret
+        };
+        let too_large = format!("Secret tls {}", CertificateError::TooLarge);
+        assert_eq!(plan_tls(Some(padded(70_000)), &[], NOW), (vec![], too_large));
+
+        let site = |key: String, host: String| {
+            let mut site = ingress(&key, &host, &["/"]);
+            site["spec"]["tls"] = json!([{"secretName": host}]);
+            site
+        };
+        let many = (0..140).map(|n| site(format!("b/{n}"), format!("{n}.test")));
+        let table = table(&Vec::from_iter(
+            many.chain([site("a/web".into(), "a.test".into())]),
+        ));
+        let secret = Arc::new(padded(60_000));
+        let plan = plan_for(&table, Some(&secret), &[], NOW);
+        assert_eq!(plan.actions.len(), crate::limits::TURNS_PER_ROUND + 1);
+        let is_refusal = |note: &Note| {
+            note.object.namespace.as_deref() == Some("b") && note.message.ends_with("bytes of certificates")
+        };
+        assert!(!plan.report.notes.is_empty() && plan.report.notes.iter().all(is_refusal));
+    }
+
+    #[test]
+    fn expired_or_misnamed_certificates_are_served_with_a_warning() {
+        for (host, now, text) in [
+            ("b.test", NOW, "not valid for a.test"),
+            ("a.test", "5000-01-01T00:00:00Z", "only valid from"),
+        ] {
+            let (verbs, message) = plan_tls(Some(tls_secret(host)), &[], now);
+            assert_eq!(verbs, [Verb::Create]);
+            assert!(message.contains(text), "{message}");
+        }
     }
 }

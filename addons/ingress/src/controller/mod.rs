@@ -1,6 +1,7 @@
 //! The elected instance's work: recording host owners, ordering and copying certificates, and writing status and events.
 
 mod addresses;
+mod copies;
 mod credentials;
 mod gateway;
 mod owners;
@@ -8,11 +9,11 @@ mod pacing;
 mod plans;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
 use keelson_client::informer::informer_trimmed;
@@ -22,16 +23,20 @@ use keelson_controller::{Executor, Metrics, Plan, Queue, drive};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::acme::Acme;
 use crate::cache::{Cache, Changes};
+use crate::certificate::CertificateError;
+use crate::ingress::Table;
 use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND, PAUSE_FACTOR, PAUSE_MAX};
 use crate::program::COMPONENT;
-use crate::proxy::Shared;
+use crate::routing::options::secrets::Reference;
 use crate::watches::{Watches, blocking};
+use copies::{Found, Original, Outcomes};
+use gateway::uses::{Checked, Uses};
 use owners::NamespaceState;
 use pacing::Reports;
-use plans::LoadedSecrets;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Task {
@@ -45,28 +50,32 @@ const TASKS: [Task; 4] = [Task::Hosts, Task::Certificates, Task::Backends, Task:
 
 struct Controller {
     watches: Arc<Watches>,
-    shared: Arc<Shared>,
+
     secrets: Arc<Cache<Secret>>,
     secret_changes: Arc<Changes>,
     nodes: Informer<Node>,
     namespaces: Informer<Namespace>,
-    authorities: gateway::Authorities,
+    /// Watched from the first time that one is needed.
+    config_maps: OnceLock<Arc<Cache<ConfigMap>>>,
+    /// `None` until they are known.
+    gateway_uses: watch::Sender<Option<Arc<Uses>>>,
+    checked: watch::Sender<Arc<Checked>>,
     acme: Arc<Acme>,
     executor: Executor,
     recorder: Recorder,
     reports: Mutex<HashMap<Task, Reports>>,
-    loaded: Mutex<LoadedSecrets>,
+    loaded: Mutex<Outcomes>,
 }
 
 /// Stands for election until shutdown. Losing the lease does not affect the proxy.
-pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry, shutdown: &Shutdown) {
+pub async fn run(watches: Arc<Watches>, registry: &Registry, shutdown: &Shutdown) {
     let client = watches.informers.client().clone();
     let recorder = Recorder::new(client.clone(), COMPONENT, None);
     // Some charts keep certificates in Opaque Secrets, so only Helm's large release records are left out.
     let selection = Some("type!=helm.sh/release.v1");
     let (secret_changes, settings) = (Arc::default(), watches.configuration.borrow().settings.clone());
     let secrets = Cache::start(&client, selection, &settings, &secret_changes);
-    let acme = Acme::new(watches.clone(), shared.clone(), secrets.clone(), recorder.clone());
+    let acme = Acme::new(watches.clone(), secrets.clone(), recorder.clone());
     let controller = Arc::new(Controller {
         acme: Arc::new(acme),
         secrets,
@@ -77,11 +86,12 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
             addresses::trim_node,
         ),
         namespaces: watches.namespace_informer(),
-        authorities: gateway::Authorities::default(),
+        config_maps: OnceLock::new(),
+        gateway_uses: watch::Sender::default(),
+        checked: watch::Sender::default(),
         executor: Executor::new(client.clone(), watches.informers.clone(), recorder.clone()),
         recorder,
         watches,
-        shared,
         reports: Mutex::default(),
         loaded: Mutex::default(),
     });
@@ -92,6 +102,8 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     let metrics = Metrics::new(registry);
     let lease = election::Config::new(COMPONENT, COMPONENT);
     let lead = || async {
+        controller.gateway_uses.send_replace(None);
+        controller.acme.set_listeners(None);
         let queue = Queue::default();
         let work = |task| controller.clone().sync(task);
         let mut reports = Reports::default();
@@ -116,6 +128,7 @@ impl Controller {
             self.watches.copies.subscribe(),
         );
         let (mut nodes, mut namespaces) = (self.nodes.subscribe(), self.namespaces.subscribe());
+        let mut gateway_uses = self.gateway_uses.subscribe();
         routes.mark_changed();
         configuration.mark_changed();
         loop {
@@ -123,15 +136,16 @@ impl Controller {
                 _ = routes.changed() => &TASKS,
                 _ = endpoints.changed() => &[Task::Backends, Task::Status],
                 _ = copies.recv() => &[Task::Certificates],
+                _ = gateway_uses.changed() => &[Task::Certificates],
                 _ = namespaces.recv() => &[Task::Hosts],
                 event = nodes.recv() => if addresses::is_unchanged(&event) { &[] } else { &[Task::Status] },
                 _ = configuration.changed() => {
                     self.secrets.configure(&configuration.borrow().settings);
+                    self.config_maps.get().inspect(|maps| maps.configure(&configuration.borrow().settings));
                     &[Task::Certificates]
                 }
                 changed = self.secret_changes.take() => {
-                    let used = plans::secrets_in_use(&self.shared.table()).any(|key| changed.contains(&key.namespace));
-                    if used { &[Task::Certificates] } else { &[] }
+                    if self.uses_any(|key| changed.contains(&key.namespace)) { &[Task::Certificates] } else { &[] }
                 }
             };
             tasks.iter().for_each(|task| queue.add(*task));
@@ -142,21 +156,11 @@ impl Controller {
     }
 
     fn plan(&self, task: Task) -> Plan {
-        let (table, watches) = (self.shared.table(), &self.watches);
+        let (table, watches) = (self.watches.state.table(), &self.watches);
         match task {
             Task::Hosts => owners::plan(&table, |name| self.namespace_state(name), Timestamp::now()),
             Task::Backends => plans::plan_backends(&table),
-            Task::Certificates => {
-                let secret = |key: &Key| self.secrets.get(key);
-                plans::plan_certificates(
-                    &table,
-                    &watches.settings(),
-                    secret,
-                    &watches.copies.list(),
-                    &mut self.loaded.lock(),
-                    Timestamp::now(),
-                )
-            }
+            Task::Certificates => self.plan_copies(&table),
             Task::Status => {
                 let own = Key::new(COMPONENT, COMPONENT);
                 let addresses = addresses::addresses(
@@ -171,6 +175,67 @@ impl Controller {
                 plans::plan_status(&table, &Vec::from_iter(ingresses), &addresses)
             }
         }
+    }
+
+    fn uses_any(&self, is_meant: impl Fn(&Key) -> bool) -> bool {
+        let (table, uses) = (self.watches.state.table(), self.gateway_uses.borrow().clone());
+        let of_gateways = uses
+            .iter()
+            .flat_map(|uses| &uses.references)
+            .map(|one| &one.secret);
+        credentials::originals(&table).chain(of_gateways).any(is_meant)
+    }
+
+    fn set_gateway_uses(&self, uses: Uses) {
+        if self.gateway_uses.borrow().as_deref() != Some(&uses) {
+            self.acme.set_listeners(Some(uses.wishes.as_slice().into()));
+            self.gateway_uses.send_replace(Some(Arc::new(uses)));
+        }
+    }
+
+    fn original(&self, Reference { purpose, secret: key }: &Reference) -> Found {
+        let found = if purpose.is_in_config_map() {
+            let maps = self.config_maps.get_or_init(|| {
+                let settings = self.watches.configuration.borrow().settings.clone();
+                Cache::start(
+                    self.watches.informers.client(),
+                    None,
+                    &settings,
+                    &self.secret_changes,
+                )
+            });
+            maps.has_synced()
+                .then(|| maps.get(key))?
+                .map(|map| map.as_deref().map(Original::of_config_map))
+        } else {
+            self.secrets
+                .get(key)
+                .map(|secret| secret.as_deref().map(Original::of_secret))
+        };
+        Some(
+            found
+                .map_err(CertificateError::from)
+                .and_then(|found| found.ok_or(CertificateError::Missing)),
+        )
+    }
+
+    fn plan_copies(&self, table: &Table) -> Plan {
+        let (uses, mut used) = (self.gateway_uses.borrow().clone(), credentials::in_use(table));
+        used.extend(uses.iter().flat_map(|uses| &uses.references).cloned());
+        let inputs = copies::Inputs {
+            used: &used,
+            is_complete: uses.is_some(),
+            copies: &self.watches.copies.list(),
+            settings: &table.settings,
+        };
+        let mut outcomes = self.loaded.lock();
+        let mut plan = copies::plan(&inputs, |reference| self.original(reference), &mut outcomes);
+        plan.report.notes =
+            credentials::warnings(table, &self.watches.settings(), &outcomes, Timestamp::now());
+        let checked = Arc::new(Checked::new(&uses.unwrap_or_default(), &outcomes));
+        self.checked
+            .send_if_modified(|old| std::mem::replace(old, checked.clone()) != checked);
+        plan
     }
 
     fn namespace_state(&self, name: &str) -> NamespaceState {

@@ -1,7 +1,6 @@
 //! Plans the writes that keep the record of host owners current.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -10,10 +9,11 @@ use keelson_machinery::time::format_rfc3339;
 use kube::ResourceExt;
 
 use super::plans::own_metadata;
+use crate::ingress::record::{self, HOSTLESS_ANNOTATION, NAME_PREFIX, SUMMARY};
+use crate::ingress::{Owner, Table};
 use crate::limits::RECORD_BYTES_MAX;
 use crate::limits::namespace::RECORDED_HOSTS;
-use crate::routing::record::{self, HOSTLESS_ANNOTATION, NAME_PREFIX, SUMMARY};
-use crate::routing::{Owner, Table};
+use crate::routing::settings::Settings;
 
 type Data = BTreeMap<String, String>;
 
@@ -50,7 +50,7 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
             hosts,
             &awaited,
             current,
-            table.settings.host_hold,
+            &table.settings,
             state_of(namespace),
             now,
             &mut plan,
@@ -76,13 +76,13 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
     plan
 }
 
-/// One namespace's entries. Hosts that it no longer names stay for the time of `hold`, if there is room. A deleted
+/// One namespace's entries. Hosts that it no longer names stay for a while, if there is room. A deleted
 /// namespace holds only those that another was already waiting for, so that a site can move to a new namespace at once.
 fn entries(
     hosts: &[(String, &Owner)],
     awaited: &HashMap<&str, Timestamp>,
     current: Option<&ConfigMap>,
-    hold: Duration,
+    settings: &Settings,
     state: NamespaceState,
     now: Timestamp,
     plan: &mut Plan,
@@ -92,7 +92,7 @@ fn entries(
     for (key, _) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
         let recorded = current.and_then(|map| map.data.as_ref()?.get(key)?.parse().ok());
         let released: Timestamp = recorded.unwrap_or(now);
-        let left = hold.saturating_sub(now.duration_since(released).try_into().unwrap_or_default());
+        let left = settings.hold_left(released, now);
         let awaited_since = awaited.get(record::host(key).as_str()).copied();
         let was_awaited = |deleted| awaited_since.is_some_and(|since| since < deleted);
         let is_held = match state {
@@ -152,7 +152,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::routing::tests::{Objects, compile, edited, ingress, lookup, objects, with_hosts};
+    use crate::ingress::tests::{Objects, compile, edited, ingress, lookup, objects, with_hosts};
 
     /// The add-on's ConfigMaps, under a controller that restarts before every table.
     #[derive(Default)]

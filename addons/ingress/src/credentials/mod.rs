@@ -1,41 +1,35 @@
-//! The passwords, CAs and client keys that annotations refer to.
+//! The certificates, passwords and CAs that Ingresses and the Gateway API refer to.
 //!
 //! The controller extracts from a Secret only what a reference needs, and copies that for the proxies.
 
+pub mod copy;
 mod passwords;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use http::HeaderName;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use keelson_base::tls::provider;
-use keelson_client::Key;
-use kube::ResourceExt;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 
 use crate::certificate::{self, CertificateError};
-use crate::limits::CREDENTIAL_BYTES_MAX;
-use crate::routing::options::secrets::{Purpose, Reference};
+use crate::limits::{CREDENTIAL_BYTES_MAX, HEADER_MAP_BYTES_MAX};
+use crate::routing::options::secrets::Purpose;
+use crate::routing::snippet::listed_headers;
+use crate::routing::template::Template;
 pub use passwords::Passwords;
 
-/// On a copy in the add-on's namespace: `PURPOSE/NAMESPACE/NAME`.
-pub const REFERENCE_ANNOTATION: &str = "ingress.keelson.io/reference";
 const PASSWORD_FILE: &str = "auth";
 pub const CA: &str = "ca.crt";
 const REVOCATIONS: &str = "ca.crl";
-const PURPOSES: [Purpose; 4] = [
-    Purpose::PasswordFile,
-    Purpose::PasswordMap,
-    Purpose::ClientCa,
-    Purpose::BackendTls,
-];
 
 pub type Data = BTreeMap<String, ByteString>;
 
@@ -48,6 +42,10 @@ pub enum CredentialsError {
     Ca,
     #[error("has no valid PEM revocation list of at most {CREDENTIAL_BYTES_MAX} bytes in {REVOCATIONS}")]
     Revocations,
+    #[error(
+        "must have 1 to {HEADER_MAP_BYTES_MAX} bytes of headers, and only true values in forwarding headers"
+    )]
+    Headers,
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }
@@ -55,15 +53,41 @@ pub enum CredentialsError {
 /// `version` changes with the contents.
 pub enum Credentials {
     Passwords(Arc<Passwords>),
-    ClientCa {
-        verifier: Arc<dyn ClientCertVerifier>,
+    Headers(Vec<(HeaderName, Template)>),
+    Certificate {
+        key: Arc<CertifiedKey>,
         version: u128,
     },
+    Authority(Authority),
     Backend {
         verifying: Option<Arc<ClientConfig>>,
         trusting: Arc<ClientConfig>,
         version: u128,
     },
+}
+
+#[derive(Clone, Debug)]
+pub struct Authority {
+    pub roots: Arc<RootCertStore>,
+    pub clients: Arc<dyn ClientCertVerifier>,
+    pub version: u128,
+}
+
+impl Credentials {
+    /// With its version.
+    pub fn certificate(&self) -> Option<(Arc<CertifiedKey>, u128)> {
+        match self {
+            Self::Certificate { key, version } => Some((key.clone(), *version)),
+            _ => None,
+        }
+    }
+
+    pub fn authority(&self) -> Option<&Authority> {
+        match self {
+            Self::Authority(authority) => Some(authority),
+            _ => None,
+        }
+    }
 }
 
 /// Drops from a cached Secret what neither a certificate nor credentials can need. An oversized entry becomes empty.
@@ -82,36 +106,14 @@ pub fn trim(secret: &mut Secret) {
     secret.data.get_or_insert_default().extend(data);
 }
 
-fn purpose_name(purpose: Purpose) -> &'static str {
-    match purpose {
-        Purpose::PasswordFile => "auth-file",
-        Purpose::PasswordMap => "auth-map",
-        Purpose::ClientCa => "client-ca",
-        Purpose::BackendTls => "backend-tls",
-    }
-}
-
-/// The value of `REFERENCE_ANNOTATION`.
-pub fn describe(reference: &Reference) -> String {
-    format!("{}/{}", purpose_name(reference.purpose), reference.secret)
-}
-
-/// The reference that `copy` was made for.
-pub fn reference_of(copy: &Secret) -> Option<Reference> {
-    let (purpose, secret) = copy.annotations().get(REFERENCE_ANNOTATION)?.split_once('/')?;
-    let (namespace, name) = secret.split_once('/')?;
-    Some(Reference {
-        purpose: PURPOSES
-            .into_iter()
-            .find(|known| purpose_name(*known) == purpose)?,
-        secret: Key::new(namespace, name),
-    })
-}
-
 /// The data of the copy. The key of a client CA is never part of it.
-pub fn extract(purpose: Purpose, secret: &Secret) -> Data {
-    let mut data = secret.data.clone().unwrap_or_default();
+pub fn extract(purpose: Purpose, mut data: Data) -> Data {
     match purpose {
+        Purpose::Certificate | Purpose::GatewayCertificate => {
+            data.retain(|key, _| certificate::is_own_key(key))
+        }
+        Purpose::GatewayCa => data.retain(|key, _| key == CA),
+        Purpose::AuthHeaders => data.retain(|key, _| key != CA),
         Purpose::PasswordFile => data.retain(|key, _| key == PASSWORD_FILE),
         Purpose::ClientCa => data.retain(|key, _| key == CA || key == REVOCATIONS),
         Purpose::BackendTls => data.retain(|key, _| key == CA || certificate::is_own_key(key)),
@@ -131,21 +133,40 @@ pub fn extract(purpose: Purpose, secret: &Secret) -> Data {
 pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsError> {
     let required = |key| required(data, key);
     let version = data_version(data);
+    let certificate = || {
+        certificate::load(&Secret {
+            data: Some(data.clone()),
+            ..Secret::default()
+        })
+    };
     match purpose {
         Purpose::PasswordFile | Purpose::PasswordMap => Ok(Credentials::Passwords(Arc::new(
             Passwords::parse(required(PASSWORD_FILE)?),
         ))),
-        Purpose::ClientCa => {
-            let verifier = client_verifier(roots(required(CA)?)?, data.get(REVOCATIONS))?;
-            Ok(Credentials::ClientCa { verifier, version })
+        Purpose::Certificate | Purpose::GatewayCertificate => Ok(Credentials::Certificate {
+            key: Arc::new(certificate()?),
+            version,
+        }),
+        Purpose::ClientCa | Purpose::GatewayCa => {
+            let roots = roots(required(CA)?)?;
+            Ok(Credentials::Authority(Authority {
+                clients: client_verifier(roots.clone(), data.get(REVOCATIONS))?,
+                roots: Arc::new(roots),
+                version,
+            }))
+        }
+        Purpose::AuthHeaders => {
+            let entries = data
+                .iter()
+                .map(|(name, value)| (name.as_str(), str::from_utf8(&value.0).unwrap_or_default().trim()));
+            listed_headers(entries)
+                .filter(|_| !data.is_empty())
+                .map(Credentials::Headers)
+                .ok_or(CredentialsError::Headers)
         }
         Purpose::BackendTls => {
             let has_key = data.keys().any(|key| key != CA);
-            let own = Secret {
-                data: Some(data.clone()),
-                ..Secret::default()
-            };
-            let own = has_key.then(|| certificate::load(&own)).transpose()?;
+            let own = has_key.then(certificate).transpose()?;
             let own = own.map(|key| Arc::new(SingleCertAndKey::from(key)));
             let roots = (!has_key || data.contains_key(CA))
                 .then(|| roots(required(CA)?))

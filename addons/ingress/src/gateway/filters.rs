@@ -11,10 +11,11 @@ use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::problem::Problem;
 use super::spec::{self, HeaderModifier, PathModifier, Reference, UrlChange};
-use crate::routing::action::{Filters, Mirror, PathChange, Redirect, Sampler, ServicePort};
-use crate::routing::cross_origin::CrossOrigin;
+use crate::routing::action::{Filters, Mirror, PathChange, Redirect, Sampler};
+use crate::routing::backend::Backend;
+use crate::routing::cors::Cors;
 use crate::routing::snippet::{HeaderChange, header_name};
-use crate::routing::template::NOT_IN_PATH;
+use crate::routing::template::{NOT_IN_PATH, Template};
 
 /// A replacement may have escapes of its own.
 const ESCAPED: &AsciiSet = &NOT_IN_PATH.remove(b'%');
@@ -22,15 +23,16 @@ const ESCAPED: &AsciiSet = &NOT_IN_PATH.remove(b'%');
 /// `service` resolves the backend of a mirror.
 pub fn compile(
     specs: &[spec::Filter],
-    mut service: impl FnMut(&Reference) -> Option<Arc<ServicePort>>,
+    mut service: impl FnMut(&Reference) -> Option<Arc<Backend>>,
 ) -> Result<Option<Arc<Filters>>, Problem> {
     let mut filters = Filters::default();
+    let fixed = |host: HeaderValue| Arc::new(Template::literal(&String::from_utf8_lossy(host.as_bytes())));
     for spec in specs {
         match &*spec.r#type {
             "RequestHeaderModifier" => {
                 for change in header_changes(&spec.request_header_modifier)? {
                     match change {
-                        HeaderChange::Add(name, value) if name == HOST => filters.host = Some(value),
+                        HeaderChange::Add(name, value) if name == HOST => filters.host = Some(fixed(value)),
                         change => filters.request_headers.push(change),
                     }
                 }
@@ -41,7 +43,7 @@ pub fn compile(
             "RequestRedirect" => filters.redirect = Some(redirect(&spec.request_redirect)?),
             "URLRewrite" => {
                 let host = spec.url_rewrite.hostname.as_deref();
-                filters.host = host.map(header_value).transpose()?.or(filters.host);
+                filters.host = host.map(header_value).transpose()?.map(fixed).or(filters.host);
                 filters.path = spec.url_rewrite.path.as_ref().map(path_change).transpose()?;
             }
             "RequestMirror" => {
@@ -60,7 +62,7 @@ pub fn compile(
                         sampler,
                     }));
             }
-            "CORS" => filters.cross_origin = Some(cross_origin(&spec.cors)?),
+            "CORS" => filters.cors = Some(Arc::new(cors(&spec.cors)?)),
             "ExtensionRef" => {
                 let problem = Problem::unsupported("extension filter", &spec.extension_ref.kind);
                 return Err(Problem {
@@ -132,7 +134,7 @@ fn redirect(spec: &UrlChange) -> Result<Redirect, Problem> {
     })
 }
 
-fn cross_origin(spec: &spec::Cors) -> Result<CrossOrigin, Problem> {
+fn cors(spec: &spec::Cors) -> Result<Cors, Problem> {
     let mut headers = HeaderMap::from_iter([(ACCESS_CONTROL_MAX_AGE, spec.max_age.into())]);
     let mut exposed = spec.expose_headers.clone();
     if spec.allow_credentials {
@@ -148,5 +150,5 @@ fn cross_origin(spec: &spec::Cors) -> Result<CrossOrigin, Problem> {
             headers.insert(name, header_value(&list.join(", "))?);
         }
     }
-    Ok(CrossOrigin::new(&spec.allow_origins, headers))
+    Ok(Cors::of_filter(&spec.allow_origins, headers))
 }

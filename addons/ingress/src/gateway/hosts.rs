@@ -3,7 +3,7 @@
 //! Changes mark hosts, and `publish` builds only those again.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use super::attachment::{Attachment, Claim};
@@ -11,9 +11,8 @@ use super::objects::{Kind, Object};
 use super::problem::Problem;
 use super::route::CompiledRoute;
 use crate::limits::gateway::SHARING_ROUTES_MAX;
-use crate::routing::frontend::{HostOwner, Listeners, VirtualHost, VirtualHosts};
-use crate::routing::hosts::wildcard_for;
-use crate::routing::ownership::SHARE_ANNOTATION;
+use crate::routing::frontend::{Listeners, VirtualHost, VirtualHosts};
+use crate::routing::ownership::{HostClaim, HostOwner, Owners, SHARE_ANNOTATION, Standing};
 use crate::routing::settings::Settings;
 
 #[derive(Default)]
@@ -22,8 +21,7 @@ pub struct Hosts {
     hosts: HashMap<String, Host>,
     /// By the UID of a route.
     patterns: HashMap<String, Vec<String>>,
-    /// By the pattern written backwards, so that the names below a domain are adjacent.
-    owners: BTreeMap<String, HostOwner>,
+    owners: Owners,
     /// Claimed, but without an owner because of a related host.
     waiting: BTreeSet<String>,
     changed: BTreeSet<String>,
@@ -52,10 +50,6 @@ enum Refusal {
 
 fn rank(route: &CompiledRoute) -> impl Ord {
     (route.outline.object.seniority(), route.outline.kind)
-}
-
-fn backwards(pattern: &str) -> String {
-    pattern.chars().rev().collect()
 }
 
 impl Binding {
@@ -99,6 +93,9 @@ impl Host {
                     .is_some_and(|mask| mask & listeners.mask != 0)
             {
                 refusal = Some(Refusal::OtherKind);
+                // Its requests must not reach a route without its protections.
+                let protected = binding.route.rules.iter().filter(|(_, rule)| rule.is_protected());
+                rules.extend(protected.map(|(precedence, rule)| (precedence, listeners, rule.closed())));
             } else {
                 if is_named {
                     *taken.entry((is_grpc, listeners.parent)).or_default() |= listeners.mask;
@@ -108,7 +105,7 @@ impl Host {
                         .route
                         .rules
                         .iter()
-                        .map(|(precedence, rule)| (precedence, listeners, rule)),
+                        .map(|(precedence, rule)| (precedence, listeners, rule.clone())),
                 );
             }
             if std::mem::replace(&mut binding.refusal, refusal) != refusal {
@@ -119,8 +116,8 @@ impl Host {
         rules.sort_by_key(|(precedence, ..)| Reverse(**precedence));
         VirtualHost {
             routes: rules
-                .iter()
-                .map(|(_, listeners, rule)| (*listeners, Arc::clone(rule)))
+                .into_iter()
+                .map(|(_, listeners, rule)| (listeners, rule))
                 .collect(),
             owner,
         }
@@ -131,7 +128,7 @@ impl Hosts {
     /// Starts over for other listeners. The owners stay, because the record may not have them yet.
     pub fn successor(self) -> Self {
         Self {
-            changed: self.owners.keys().map(|key| backwards(key)).collect(),
+            changed: self.owners.hosts(|_| true).collect(),
             owners: self.owners,
             ..Self::default()
         }
@@ -197,7 +194,7 @@ impl Hosts {
             let mut is_released = false;
             for pattern in changed {
                 let mut host = self.hosts.remove(&pattern).unwrap_or_default();
-                let previous = self.owners.remove(&backwards(&pattern));
+                let previous = self.owners.release(&pattern);
                 let owner = self.elect(&pattern, &host, previous.as_ref(), settings);
                 if owner != previous {
                     is_released |= previous.is_some();
@@ -207,8 +204,7 @@ impl Hosts {
                     true => self.waiting.insert(pattern.clone()),
                     false => self.waiting.remove(&pattern),
                 };
-                self.owners
-                    .extend(owner.clone().map(|owner| (backwards(&pattern), owner)));
+
                 let is_used = !host.bindings.is_empty() || !host.recorded.is_empty();
                 built.insert(
                     pattern.clone(),
@@ -232,60 +228,41 @@ impl Hosts {
     /// The record decides, then the present owner, then the oldest route. An edited route may not have named the host
     /// for as long as it exists, so it comes last.
     fn elect(
-        &self,
+        &mut self,
         pattern: &str,
         host: &Host,
         previous: Option<&HostOwner>,
         settings: &Settings,
     ) -> Option<HostOwner> {
         let claimants = host.claims().map(Binding::object);
-        let recorded = host
-            .recorded
-            .iter()
-            .map(String::as_str)
-            .find(|namespace| settings.reservations.permits(pattern, namespace));
+
         let kept = previous.map(|owner| owner.namespace.as_str());
         let kept = kept.filter(|owner| claimants.clone().any(|route| route.namespace() == *owner));
-        let namespace = recorded.or(kept).or_else(|| {
-            let unedited = claimants
-                .clone()
-                .filter(|route| route.metadata.generation == Some(1));
-            let (mut candidates, mut tried) =
-                (unedited.chain(claimants).map(Object::namespace), HashSet::new());
-            candidates.find(|namespace| {
-                !settings.reservations.incomplete
-                    && tried.insert(*namespace)
-                    && self.is_free(pattern, namespace)
-            })
-        })?;
-        let own = host
-            .claims()
-            .filter(|binding| binding.object().namespace() == namespace);
-        Some(HostOwner {
-            namespace: namespace.to_owned(),
-            guests: own
-                .filter_map(|binding| binding.route.outline.guests.clone())
-                .take(SHARING_ROUTES_MAX)
-                .collect(),
-        })
-    }
-
-    /// A wildcard reserves the names directly below it, so it is refused while others own a part of its domain.
-    fn is_free(&self, pattern: &str, namespace: &str) -> bool {
-        let admits = |pattern: &str| {
-            self.owners
-                .get(&backwards(pattern))
-                .is_none_or(|owner| owner.admits(namespace))
-        };
-        let Some(domain) = pattern.strip_prefix("*.") else {
-            return wildcard_for(pattern).is_none_or(|wildcard| admits(&wildcard));
-        };
-        let start = backwards(domain) + ".";
-        let mut below = self
-            .owners
-            .range(start.clone()..)
-            .take_while(|(key, _)| key.starts_with(&start));
-        admits(domain) && below.all(|(_, owner)| owner.admits(namespace))
+        let settled = host.recorded.iter().map(String::as_str).chain(kept);
+        let unedited = claimants
+            .clone()
+            .filter(|route| route.metadata.generation == Some(1));
+        let new = unedited
+            .chain(claimants)
+            .map(|route| (route.namespace(), Standing::New));
+        let mut tried = HashSet::new();
+        for (namespace, standing) in settled.map(|namespace| (namespace, Standing::Settled)).chain(new) {
+            let claim = HostClaim {
+                host: pattern,
+                namespace,
+                standing,
+                precedes_wildcard: false,
+            };
+            let own = host
+                .claims()
+                .filter(|binding| binding.object().namespace() == namespace);
+            let lists = own.filter_map(|binding| binding.route.outline.guests.clone());
+            let guests = || lists.take(SHARING_ROUTES_MAX).collect();
+            if tried.insert(namespace) && self.owners.claim(&claim, &settings.reservations, guests).is_ok() {
+                break;
+            }
+        }
+        self.owners.get(pattern).cloned()
     }
 
     /// Why a bound route is not served under this attachment.
@@ -317,17 +294,14 @@ impl Hosts {
 
     /// The hosts of a namespace, and whether one of its routes still names each.
     pub fn owned_by<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (String, bool)> + 'a {
-        let own = self
-            .owners
-            .iter()
-            .filter(move |(_, owner)| owner.namespace == namespace);
-        own.map(move |(key, _)| {
-            let pattern = backwards(key);
-            let is_named = self.hosts[&pattern]
-                .claims()
-                .any(|binding| binding.object().namespace() == namespace);
-            (pattern, is_named)
-        })
+        self.owners
+            .hosts(move |owner| owner == namespace)
+            .map(move |pattern| {
+                let is_named = self.hosts[&pattern]
+                    .claims()
+                    .any(|binding| binding.object().namespace() == namespace);
+                (pattern, is_named)
+            })
     }
 
     /// By parent: the listeners of each accepted route.

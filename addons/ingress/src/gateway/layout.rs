@@ -13,7 +13,8 @@ use super::references::Grants;
 use super::spec;
 use super::tenant::Parent;
 use crate::limits::gateway::PORTS_MAX;
-use crate::routing::frontend::{self, ClientValidation, HostOwner, ListenerProtocol, Listeners, Transport};
+use crate::routing::frontend::{self, ClientValidation, ListenerProtocol, Listeners, Transport};
+use crate::routing::ownership::HostOwner;
 use crate::routing::settings::Settings;
 
 pub type Labels = BTreeMap<String, String>;

@@ -37,6 +37,25 @@ pub struct Match {
     pub conditions: Conditions,
 }
 
+impl Match {
+    /// Takes the place of an unusable match. It covers every path, before any prefix or expression.
+    pub fn stand_in(kind: Kind) -> Self {
+        let grpc = kind == Kind::GrpcRoute;
+        Self {
+            precedence: Precedence {
+                class: if grpc { Class::Grpc } else { Class::Regex },
+                path: usize::MAX,
+                ..Precedence::default()
+            },
+            path: Matcher::Any,
+            conditions: Conditions {
+                grpc,
+                ..Conditions::default()
+            },
+        }
+    }
+}
+
 pub struct MatchCompiler<'a> {
     pub expressions: &'a mut Expressions,
     pub limit_factor: usize,

@@ -4,12 +4,12 @@
 //! `attachment` decides which of them a route reaches, and `hosts` keeps that Gateway's routes by host. `model` passes each
 //! change to the Gateways and hosts that it concerns.
 
+pub mod annotations;
 pub mod attachment;
 mod filters;
 pub mod hosts;
 pub mod layout;
 mod matches;
-pub mod material;
 pub mod model;
 pub mod objects;
 pub mod policy;

@@ -263,6 +263,14 @@ impl Model {
         gateway_of(self.parents.get(&(kind, parent.key(namespace)))?)
     }
 
+    /// Whether the route names a Gateway of our classes.
+    pub fn is_ours(&self, route: &CompiledRoute) -> bool {
+        let parents = route.outline.parents.iter();
+        let mut keys =
+            parents.filter_map(|parent| self.gateway_key(route.outline.object.namespace(), parent));
+        keys.any(|key| self.gateways.contains_key(&key))
+    }
+
     /// Whether a parent accepts the route, with a problem that concerns only some of its hosts. `None` if it is not ours.
     pub fn acceptance(
         &self,

@@ -8,13 +8,13 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::Key;
-use keelson_machinery::names::is_dns1123_label;
 use kube::api::ObjectMeta;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
-use crate::limits::GUESTS_MAX;
-use crate::routing::ownership::SHARE_ANNOTATION;
+use crate::routing::ownership::{Guests, SHARE_ANNOTATION};
+use crate::routing::protection::{OWN_PREFIX, is_restriction};
+use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::quota::Held;
 use crate::routing::route::Source;
 
@@ -25,6 +25,7 @@ pub trait Cluster {
     fn objects(&self, kind: Kind, namespace: &str) -> Held<Object>;
     fn services(&self, namespace: &str) -> Held<Service>;
     fn slices(&self, namespace: &str) -> Held<EndpointSlice>;
+    fn proxy_ports(&self) -> Arc<ProxyPorts>;
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>>;
     /// A ConfigMap in the add-on's namespace.
     fn record(&self, name: &str) -> Option<Arc<ConfigMap>>;
@@ -89,12 +90,25 @@ impl Object {
         (&a.uid, a.generation, &a.annotations) == (&b.uid, b.generation, &b.annotations)
     }
 
+    /// The annotations that set options, without their prefix.
+    pub fn options(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self
+            .metadata
+            .annotations
+            .iter()
+            .flatten()
+            .filter(|(key, _)| *key != SHARE_ANNOTATION);
+        all.filter_map(|(key, value)| Some((key.strip_prefix(OWN_PREFIX)?, value.trim())))
+    }
+
+    pub fn has_restriction(&self) -> bool {
+        self.options().any(|(name, value)| is_restriction(name, value))
+    }
+
     /// The namespaces, or `*`, that may also use its hosts.
-    pub fn guests(&self) -> Option<Arc<str>> {
+    pub fn guests(&self) -> Option<Guests> {
         let list = self.metadata.annotations.as_ref()?.get(SHARE_ANNOTATION)?;
-        let names = list.split(',').take(GUESTS_MAX).map(str::trim);
-        let names = names.filter(|name| *name == "*" || is_dns1123_label(name).is_empty());
-        Some(Vec::from_iter(names).join(",").into())
+        Some(Guests::parse(list))
     }
 }
 

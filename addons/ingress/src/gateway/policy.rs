@@ -9,7 +9,7 @@ use super::objects::Object;
 use super::problem::Problem;
 use super::references::require_kind;
 use super::spec::{self, Reference};
-use crate::routing::action::{SubjectName, Verification};
+use crate::routing::backend::{SubjectName, Verification};
 use crate::routing::quota::Held;
 
 pub struct Policy {

@@ -1,31 +1,30 @@
 //! Compiles one route of any kind, without regard to its parents or to the state of its backends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keelson_client::Key;
 use keelson_machinery::time::parse_std_duration;
 
+use super::annotations::Annotations;
 use super::filters;
-use super::matches::{MatchCompiler, Precedence};
+use super::matches::{Match, MatchCompiler, Precedence};
 use super::objects::{Kind, Object};
 use super::problem::Problem;
 use super::references::require_kind;
 use super::spec::{self, Reference};
-use crate::limits::gateway::TIMEOUT_MAX;
+use crate::limits::gateway::{RETRIES_MAX, RETRY_BACKOFF_DEFAULT, TIMEOUT_MAX};
 use crate::limits::{READ_TIMEOUT_DEFAULT, TUNNEL_IDLE_TIMEOUT};
 use crate::routing::Route;
-use crate::routing::action::{Action, ServicePort, Target};
+use crate::routing::action::{Action, Retry, Target};
 use crate::routing::backend::{Backend, BackendError, Port};
-use crate::routing::options::Options;
-
-/// The settings' defaults for annotations do not apply to Gateways.
-static OPTIONS: LazyLock<Arc<Options>> = LazyLock::new(Arc::default);
+use crate::routing::options::login::Authenticator;
+use crate::routing::ownership::Guests;
 
 /// The kind of the route is part of it, because a ReferenceGrant is for one kind.
 pub type ServiceId = (Kind, Key, u16);
-pub type Services = BTreeMap<ServiceId, Arc<ServicePort>>;
+pub type Services = BTreeMap<ServiceId, Arc<Backend>>;
 
 /// What is read of a route before it counts against the limits.
 #[derive(Clone)]
@@ -34,21 +33,23 @@ pub struct Outline {
     pub object: Arc<Object>,
     pub parents: Box<[Reference]>,
     pub hostnames: Box<[String]>,
-    pub guests: Option<Arc<str>>,
+    pub guests: Option<Guests>,
     pub matches: usize,
     pub backends: usize,
 }
 
+#[derive(Clone)]
 pub struct CompiledRoute {
+    pub annotations: Annotations,
     pub outline: Outline,
     pub rules: Vec<(Precedence, Arc<Route>)>,
-    pub services: Vec<(ServiceId, Arc<ServicePort>)>,
+    pub services: Vec<(ServiceId, Arc<Backend>)>,
     pub expressions: Vec<(String, bool)>,
     /// No parent accepts the route.
     pub refusal: Option<Problem>,
     /// The first of the rules that are invalid, if others are valid.
     pub dropped: Option<Problem>,
-    pub has_experimental_fields: bool,
+    pub has_session_persistence: bool,
     invalid_reference: Option<Problem>,
 }
 
@@ -80,11 +81,12 @@ impl CompiledRoute {
         Self {
             outline,
             rules: Vec::new(),
+            annotations: Annotations::default(),
             services: Vec::new(),
             expressions: Vec::new(),
             refusal,
             dropped: None,
-            has_experimental_fields: false,
+            has_session_persistence: false,
             invalid_reference: None,
         }
     }
@@ -93,9 +95,11 @@ impl CompiledRoute {
     pub fn compile(outline: Outline, mut matches: MatchCompiler, services: &mut Services) -> Self {
         let rules = outline.object.spec.parse::<spec::Route>().rules;
         let mut route = Self::without_rules(outline, None);
-        let mut has_valid_rule = false;
+        route.annotations = Annotations::read(route.outline.kind, &route.outline.object);
+        // A route that restricts access stays in place, so that its requests reach no other.
+        let mut has_valid_rule = route.outline.object.has_restriction();
         for (index, rule) in rules.iter().enumerate() {
-            route.has_experimental_fields |= rule.retry.is_some() || rule.session_persistence.is_some();
+            route.has_session_persistence |= rule.session_persistence.is_some();
             match route.add_rule(rule, &mut matches, services) {
                 Ok(()) => has_valid_rule = true,
                 Err(problem) => {
@@ -124,8 +128,14 @@ impl CompiledRoute {
         } else {
             &rule.matches
         };
-        let matches = Result::<Vec<_>, _>::from_iter(specs.iter().map(|spec| compiler.compile(kind, spec)))?;
-        let (action, outcome) = match self.action(rule, services) {
+        let (matches, action) = match specs.iter().map(|spec| compiler.compile(kind, spec)).collect() {
+            Ok(matches) => (matches, self.action(rule, services)),
+            Err(problem) if self.outline.object.has_restriction() => {
+                (vec![Match::stand_in(kind)], Err(problem))
+            }
+            Err(problem) => return Err(problem),
+        };
+        let (action, outcome) = match action {
             Ok(action) => (action, Ok(())),
             Err(problem) if problem.reason == "InvalidKind" => {
                 self.invalid_reference.get_or_insert(problem);
@@ -133,13 +143,14 @@ impl CompiledRoute {
             }
             Err(problem) => (Action::default(), Err(problem)),
         };
-        let mut options = OPTIONS.clone();
+        let mut options = self.annotations.options.clone();
         let idle = if kind == Kind::HttpRoute {
             READ_TIMEOUT_DEFAULT
         } else {
             TUNNEL_IDLE_TIMEOUT
         };
-        let read_timeout = action.timeout.unwrap_or(idle);
+        let per_attempt = action.retry.as_ref().and_then(|retry| retry.timeout);
+        let read_timeout = action.timeout.or(per_attempt).unwrap_or(idle);
         if read_timeout != options.read_timeout {
             Arc::make_mut(&mut options).read_timeout = read_timeout;
         }
@@ -148,7 +159,8 @@ impl CompiledRoute {
             let route = Route {
                 matcher: one.path,
                 conditions: (!one.conditions.is_empty()).then(|| Arc::new(one.conditions)),
-                action: Some(action.clone()),
+                action: action.clone(),
+                blocked: options.block.is_some(),
                 ..Route::new(self.outline.object.clone(), options.clone())
             };
             self.rules.push((one.precedence, Arc::new(route)));
@@ -162,22 +174,65 @@ impl CompiledRoute {
         for backend in &rule.backend_refs {
             targets.push(Target {
                 weight: backend.weight.unwrap_or(1),
-                service: service(&backend.reference),
+                backend: service(&backend.reference),
+                canary: None,
                 filters: filters::compile(&backend.filters, &mut service)?,
             });
         }
-        let timeouts = rule.timeouts.request.iter().chain(&rule.timeouts.backend_request);
+        let whole = rule.timeouts.request.as_deref().map(timeout).transpose()?;
+        let mut each = rule
+            .timeouts
+            .backend_request
+            .as_deref()
+            .map(timeout)
+            .transpose()?;
         Ok(Action {
             filters: filters::compile(&rule.filters, service)?,
             targets,
-            timeout: Result::<Vec<_>, _>::from_iter(timeouts.map(|text| timeout(text)))?
-                .into_iter()
-                .min(),
+            retry: rule
+                .retry
+                .as_ref()
+                .map(|spec| retry(spec, each.take()))
+                .transpose()?,
+            timeout: whole.into_iter().chain(each).min(),
+            authenticator: self.authenticator(services),
             ..Action::default()
         })
     }
 
-    fn service(&mut self, reference: &Reference, services: &mut Services) -> Option<Arc<ServicePort>> {
+    /// Like a backend, one in another namespace needs a ReferenceGrant.
+    fn authenticator(&mut self, services: &mut Services) -> Option<Arc<Backend>> {
+        let url = self.annotations.options.login.url.as_ref()?;
+        let Authenticator::Service(key) = &url.server else {
+            return None;
+        };
+        let reference = Reference {
+            kind: "Service".to_owned(),
+            namespace: Some(key.namespace.clone()),
+            name: key.name.clone(),
+            port: Some(url.port),
+            ..Reference::default()
+        };
+        self.service(&reference, services)
+    }
+
+    /// The same route, denying every request.
+    pub fn closed(&self) -> Self {
+        let mut closed = self.clone();
+        closed
+            .rules
+            .iter_mut()
+            .for_each(|(_, rule)| *rule = rule.closed());
+        let message =
+            "Requests get 403 because a route that restricts access is beyond the namespace's limits";
+        closed
+            .annotations
+            .problems
+            .push(("AccessBlocked", message.to_owned()));
+        closed
+    }
+
+    fn service(&mut self, reference: &Reference, services: &mut Services) -> Option<Arc<Backend>> {
         if let Err(problem) = require_kind(reference, "Service", "InvalidKind") {
             self.invalid_reference.get_or_insert(problem);
             return None;
@@ -194,10 +249,7 @@ impl CompiledRoute {
                 if *kind == Kind::UdpRoute {
                     backend.transport = "UDP";
                 }
-                Arc::new(ServicePort {
-                    backend: Arc::new(backend),
-                    verification: None.into(),
-                })
+                Arc::new(backend)
             });
         self.services.push((id, service.clone()));
         Some(service.clone())
@@ -205,8 +257,8 @@ impl CompiledRoute {
 
     /// The first reference that does not resolve at present.
     pub fn unresolved(&self) -> Option<Problem> {
-        let of_service = |(_, service): &(_, Arc<ServicePort>)| {
-            let error = service.backend.endpoints().err()?;
+        let of_service = |(_, service): &(_, Arc<Backend>)| {
+            let error = service.endpoints().err()?;
             let reason = match error {
                 BackendError::NoEndpoints => return None,
                 BackendError::NoService | BackendError::NoPort(..) => "BackendNotFound",
@@ -216,7 +268,7 @@ impl CompiledRoute {
             };
             Some(Problem::new(
                 reason,
-                format_args!("Service {} {error}", service.backend.service),
+                format_args!("Service {} {error}", service.service),
             ))
         };
         self.invalid_reference
@@ -231,4 +283,15 @@ fn timeout(text: &str) -> Result<Duration, Problem> {
         Ok(timeout) => Ok(timeout.min(TIMEOUT_MAX)),
         Err(_) => Err(Problem::unsupported("timeout", text)),
     }
+}
+
+fn retry(spec: &spec::Retry, timeout: Option<Duration>) -> Result<Box<Retry>, Problem> {
+    let parse = |text| parse_std_duration(text).map_err(|_| Problem::unsupported("backoff", text));
+    let backoff = spec.backoff.as_deref().map(parse).transpose()?;
+    Ok(Box::new(Retry {
+        codes: spec.codes.clone(),
+        attempts: spec.attempts.unwrap_or(1).clamp(0, RETRIES_MAX) as usize,
+        backoff: backoff.unwrap_or(RETRY_BACKOFF_DEFAULT).min(TIMEOUT_MAX),
+        timeout,
+    }))
 }

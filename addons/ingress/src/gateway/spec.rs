@@ -105,9 +105,10 @@ specs! {
         filters: Vec<Filter>,
         backend_refs: Vec<BackendRef>,
         timeouts: Timeouts,
-        retry: Option<IgnoredAny>,
+        retry: Option<Retry>,
         session_persistence: Option<IgnoredAny>,
     }
+    Retry { codes: Vec<u16>, attempts: Option<i64>, backoff: Option<String> }
     Timeouts { request: Option<String>, backend_request: Option<String> }
     Match { path: Option<TypedValue>, method: Option<MethodMatch>, headers: Vec<NamedValue>, query_params: Vec<NamedValue> }
     GrpcMethod { r#type: String, service: String, method: String }

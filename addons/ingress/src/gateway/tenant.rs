@@ -12,11 +12,9 @@ use super::references::Grants;
 use super::route::{CompiledRoute, Outline, Services};
 use super::service::ExposedPorts;
 use super::spec;
-use crate::limits::namespace::{HOST_BYTES, LISTENERS, ROUTE_BACKENDS, ROUTE_MATCHES};
-use crate::program::COMPONENT;
+use crate::limits::namespace::{HOST_BYTES, LISTENERS, ROUTE_BACKENDS, ROUTE_MATCHES, TEXT_BYTES};
 use crate::routing::backend::{self, BackendError};
 use crate::routing::expression::Expressions;
-use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::quota::{self, Exceeded};
 
 /// A Gateway or ListenerSet.
@@ -50,6 +48,8 @@ pub struct Tenant {
 pub struct TenantCompiler {
     pub tenant: Arc<Tenant>,
     expressions: Expressions,
+    /// The routes of `tenant` before any was closed.
+    routes: HashMap<String, Arc<CompiledRoute>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -57,6 +57,7 @@ struct Usage {
     matches: usize,
     backends: usize,
     host_bytes: usize,
+    text_bytes: usize,
 }
 
 impl Usage {
@@ -65,6 +66,12 @@ impl Usage {
         let sum = Self {
             matches: self.matches + parents * hosts.len().max(1) * route.matches.max(1),
             backends: self.backends + route.backends,
+            text_bytes: self.text_bytes
+                + route
+                    .object
+                    .options()
+                    .map(|(name, value)| name.len() + value.len())
+                    .sum::<usize>(),
             host_bytes: self.host_bytes + parents * hosts.iter().map(|host| host.len() + 1).sum::<usize>(),
         };
         quota::check(
@@ -74,6 +81,7 @@ impl Usage {
         )?;
         quota::check(sum.backends, ROUTE_BACKENDS * factor, "backend references")?;
         quota::check(sum.host_bytes, HOST_BYTES, "bytes of host names")?;
+        quota::check(sum.text_bytes, TEXT_BYTES * factor, "bytes of annotations")?;
         *self = sum;
         Ok(())
     }
@@ -118,6 +126,13 @@ impl TenantCompiler {
             let route = self.route(kind, &object, &mut usage, &mut known, limit_factor);
             tenant.services.extend(route.services.iter().cloned());
             tenant.routes.insert(object.uid().to_owned(), route);
+        }
+        self.routes.clone_from(&tenant.routes);
+        if tenant.omits_restriction(cluster, namespace) {
+            tenant
+                .routes
+                .values_mut()
+                .for_each(|route| *route = Arc::new(route.closed()));
         }
         tenant.backend_namespaces = tenant
             .services
@@ -165,7 +180,6 @@ impl TenantCompiler {
         limit_factor: usize,
     ) -> Arc<CompiledRoute> {
         let kept = self
-            .tenant
             .routes
             .get(object.uid())
             .filter(|kept| kept.outline.object.is_equivalent(object));
@@ -208,6 +222,16 @@ impl Tenant {
         self.parents.is_empty() && self.routes.is_empty() && self.grants.is_empty() && self.record.is_empty()
     }
 
+    /// Whether a route that restricts access is beyond the limits. Its requests must not reach the other routes.
+    fn omits_restriction(&self, cluster: &dyn Cluster, namespace: &str) -> bool {
+        let mut overflows = Kind::ROUTES
+            .into_iter()
+            .filter_map(|kind| cluster.objects(kind, namespace).overflow);
+        let mut refused = self.routes.values().filter(|route| route.refusal.is_some());
+        overflows.any(|overflow| overflow.restricts_access)
+            || refused.any(|route| route.outline.object.has_restriction())
+    }
+
     /// Updates the permission, the TLS policy and the endpoints of each backend.
     pub fn resolve(&self, cluster: &dyn Cluster, namespace: &str, limit_factor: usize) {
         let (mut grants, mut permitted) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
@@ -217,7 +241,7 @@ impl Tenant {
                 .or_insert_with(|| Grants::new(cluster, *kind, namespace));
             match grants.permit("Service", key) {
                 true => permitted.entry(&key.namespace).or_default().push(service),
-                false => service.backend.fail(BackendError::NotPermitted),
+                false => service.fail(BackendError::NotPermitted),
             }
         }
         for (target, ports) in permitted {
@@ -225,20 +249,18 @@ impl Tenant {
             let policies = Policies::read(cluster.objects(Kind::BackendTlsPolicy, target));
             // The policy comes first, so that no request goes out without it.
             for port in &ports {
-                let name = &port.backend.service.name;
-                if let Some(found) = services
-                    .get(name)
-                    .and_then(|service| port.backend.port_of(service).ok())
-                {
+                let name = &port.service.name;
+                if let Some(found) = services.get(name).and_then(|service| port.port_of(service).ok()) {
                     *port.verification.write() = policies.verification(name, found.name.as_deref());
                 }
             }
-            let backends = ports.iter().map(|port| &port.backend);
-            let proxy = ProxyPorts::new(
-                &cluster.slices(COMPONENT),
-                [&cluster.services(COMPONENT), &services],
+            backend::update_all(
+                ports.into_iter(),
+                &services,
+                &cluster.slices(target),
+                &cluster.proxy_ports(),
+                limit_factor,
             );
-            backend::update_all(backends, &services, &cluster.slices(target), &proxy, limit_factor);
         }
     }
 }

@@ -18,7 +18,7 @@ use super::service::service_name;
 use super::tenant::TenantCompiler;
 use crate::routing::configuration::CONTROLLER;
 use crate::routing::frontend::VirtualHost;
-use crate::routing::proxy_ports::MANAGED_ANNOTATION;
+use crate::routing::proxy_ports::{MANAGED_ANNOTATION, ProxyPorts, SERVICE_LABEL};
 use crate::routing::quota::Held;
 use crate::routing::settings::Settings;
 
@@ -57,6 +57,10 @@ impl Cluster for Objects {
             objects: self.slices.get(namespace).cloned().unwrap_or_default(),
             overflow: None,
         }
+    }
+
+    fn proxy_ports(&self) -> Arc<ProxyPorts> {
+        Arc::default()
     }
 
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
@@ -127,6 +131,51 @@ impl Fixture {
         }
         self.cluster.objects.insert((kind, key(name)), Arc::new(object));
         self.update(&[&namespace]);
+    }
+
+    /// Replaces the annotations of an object. The names get our prefix.
+    pub fn annotate(&mut self, kind: Kind, name: &str, annotations: &[(&str, &str)]) {
+        let object = Arc::make_mut(self.cluster.objects.get_mut(&(kind, key(name))).unwrap());
+        let entries = annotations
+            .iter()
+            .map(|(name, value)| (format!("ingress.keelson.io/{name}"), (*value).to_owned()));
+        object.metadata.annotations = Some(entries.collect());
+        self.update(&[&key(name).namespace]);
+    }
+
+    /// Adds a Service whose port 80 has one endpoint.
+    pub fn add_service(&mut self, key: Key, endpoint: std::net::SocketAddr) {
+        let service = json!({"metadata": {"name": key.name}, "spec": {"ports": [{"port": 80}]}});
+        let slice = json!({
+            "metadata": {"labels": {SERVICE_LABEL: key.name}},
+            "addressType": "IPv4",
+            "ports": [{"port": endpoint.port()}],
+            "endpoints": [{"addresses": [endpoint.ip()]}],
+        });
+        self.cluster
+            .slices
+            .entry(key.namespace.clone())
+            .or_default()
+            .push(Arc::new(from_value(slice).unwrap()));
+        self.cluster
+            .services
+            .insert(key, Arc::new(from_value(service).unwrap()));
+    }
+
+    /// Opens port 80 of every Gateway.
+    pub fn open_ports(&mut self) {
+        let layouts = self.model.gateways.values().map(|gateway| &gateway.layout);
+        let ids = layouts.flat_map(|layout| layout.ports.keys().map(|id| layout.record_id(*id)));
+        let ports = ConfigMap {
+            data: Some(record::render_ports(ids.zip(61_000..).collect())),
+            ..ConfigMap::default()
+        };
+        self.cluster
+            .records
+            .insert(record::PORTS.to_owned(), Arc::new(ports));
+        for name in Vec::from_iter(self.model.gateways.keys().map(Key::to_string)) {
+            self.expose(&name, "LoadBalancer", 80);
+        }
     }
 
     /// Writes the Service of a Gateway.
@@ -352,8 +401,19 @@ fn namespace_over_its_matches_loses_only_its_newest_routes_until_there_is_room()
         ["a/8", "a/9", "edge/own"].map(|name| fixture.reason(name)),
         ["Accepted", "LimitExceeded", "Accepted"]
     );
+    let is_closed = |fixture: &Fixture| {
+        let mut rules = fixture.model.tenants["a"]
+            .routes
+            .values()
+            .flat_map(|route| &route.rules);
+        rules.all(|(_, rule)| rule.blocked)
+    };
+    assert!(!is_closed(&fixture));
+    fixture.annotate(Kind::HttpRoute, "a/9", &[("allowlist-source-range", "192.0.2.1")]);
+    assert!(is_closed(&fixture));
     fixture.delete(Kind::HttpRoute, "a/0");
     assert_eq!(fixture.reason("a/9"), "Accepted");
+    assert!(!is_closed(&fixture));
 }
 
 #[test]

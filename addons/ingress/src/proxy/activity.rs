@@ -77,11 +77,15 @@ impl Activity {
         state.busy_until = state.busy_until.max(deadline);
     }
 
+    pub fn has_requests(&self) -> bool {
+        self.state.lock().has_requests
+    }
+
     /// Returns when the client has stopped sending requests or reading responses.
     pub async fn idle(&self) {
         let timeout = self.shared.policy.idle_timeout;
         tokio::time::sleep(self.shared.policy.header_timeout.min(timeout)).await;
-        if !self.state.lock().has_requests {
+        if !self.has_requests() {
             return;
         }
         loop {

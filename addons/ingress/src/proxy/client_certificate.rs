@@ -17,8 +17,7 @@ use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
 use super::{Error, Shared, headers};
-use crate::credentials::{self, Credentials};
-use crate::gateway::material::Authority;
+use crate::credentials::{self, Authority};
 use crate::routing::options::tls::{ClientAuth, Verify};
 use crate::routing::template::{Facts, RESERVED};
 
@@ -164,12 +163,9 @@ pub fn check(
     facts: &Facts,
 ) -> Result<HeaderMap, Error> {
     let credentials = shared.credentials(options.ca.as_ref().ok_or(Error::Forbidden)?)?;
-    let Credentials::ClientCa { verifier, version } = &*credentials else {
-        return Err(Error::NoCredentials);
-    };
+    let Authority { clients, version, .. } = credentials.authority().ok_or(Error::NoCredentials)?;
     let shown = shown.filter(|_| options.verify() != Verify::Off);
-    let is_valid =
-        shown.map(|shown| shown.is_valid(verifier.as_ref(), *version, options.intermediates_max()));
+    let is_valid = shown.map(|shown| shown.is_valid(clients.as_ref(), *version, options.intermediates_max()));
     let verdict = match (is_valid, options.verify()) {
         (Some(true), _) => "SUCCESS",
         (Some(false), Verify::OptionalWithoutCa) => "FAILED:certificate verify failed",

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectReader;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::activity::{Activity, Exchange};
 use super::client_certificate::ClientCertificate;
@@ -70,12 +71,13 @@ impl Connection {
         }
     }
 
-    /// Once `close` fires, open requests finish and no new ones are read.
+    /// Once `close` fires, open requests finish and no new ones are read. A restart waits for `awaited`.
     pub async fn serve(
         mut self,
         stream: std::net::TcpStream,
         tls: Option<Acceptors>,
         close: oneshot::Receiver<()>,
+        awaited: Option<TaskTrackerToken>,
     ) -> Result<(), Failure> {
         let (stream, activity) = (Buffered::new(TcpStream::from_std(stream)?), self.activity.clone());
         let Some(opened) = activity.admitted.handshake(self.open(stream, tls)).await else {
@@ -95,7 +97,12 @@ impl Connection {
             return Ok(());
         };
         let (client, backend) = tokio::try_join!(tunnel.client, tunnel.backend)?;
-        relay(TokioIo::new(client), TokioIo::new(backend), &tunnel.exchange).await
+        // A WebSocket does not end by itself.
+        drop(awaited);
+        tokio::select! {
+            outcome = relay(TokioIo::new(client), TokioIo::new(backend), &tunnel.exchange) => outcome,
+            () = connection.shared.paused.wait() => Ok(()),
+        }
     }
 
     /// Reads the PROXY protocol header and completes the TLS handshake, as far as they apply.
@@ -154,7 +161,7 @@ impl Connection {
         let upstream = Upstream::of_rule(
             &self.shared,
             &verdict,
-            route.backend.as_ref().ok_or(Error::NoEndpoint)?,
+            route.action.backend().ok_or(Error::NoEndpoint)?,
         )?;
         relay(client, self.pool.open(&upstream).await?, &exchange).await
     }
@@ -164,12 +171,15 @@ impl Connection {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         mut close: oneshot::Receiver<()>,
     ) -> Result<(), Failure> {
+        let keeps_case = self.entry.is_none() && self.shared.table().settings.defaults.like_nginx;
         let mut builder = auto::Builder::new(TokioExecutor::new());
         // `Activity` limits the time for reading a head, without a timer per request.
         builder
             .http1()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(HEADERS_MAX)
+            .preserve_header_case(keeps_case)
+            .title_case_headers(keeps_case)
             .header_read_timeout(None);
         builder
             .http2()

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use keelson_base::Shutdown;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::Interest;
@@ -18,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Shared;
 use super::pipeline::Verdict;
 use super::upstream::Upstream;
-use crate::limits::gateway::{UDP_IDLE_TIMEOUT, UDP_SESSIONS_MAX};
+use crate::limits::gateway::{UDP_IDLE_TIMEOUT, UDP_REPLY_GRACE, UDP_SESSIONS_MAX};
 use crate::routing::Route;
 use crate::routing::backend::Backend;
 use crate::routing::frontend::Frontend;
@@ -35,6 +36,8 @@ struct Session {
     endpoint: SocketAddr,
     link: Arc<Link>,
     replies: AbortOnDropHandle<()>,
+    /// Counts against the client's limits.
+    _verdict: Verdict,
 }
 
 struct Link {
@@ -49,8 +52,13 @@ struct Relay {
     sessions: HashMap<SocketAddr, Session>,
 }
 
-/// Runs until it is cancelled.
-pub async fn serve(shared: Arc<Shared>, socket: UdpSocket, frontend: watch::Receiver<Arc<Frontend>>) {
+/// Runs until `closing` is set.
+pub async fn serve(
+    shared: Arc<Shared>,
+    socket: UdpSocket,
+    frontend: watch::Receiver<Arc<Frontend>>,
+    closing: Shutdown,
+) {
     shared.udp_ports.fetch_add(1, Ordering::Relaxed);
     let socket = Arc::new(socket);
     let mut relay = Relay {
@@ -60,8 +68,10 @@ pub async fn serve(shared: Arc<Shared>, socket: UdpSocket, frontend: watch::Rece
         sessions: HashMap::new(),
     };
     let mut sweep = tokio::time::interval(UDP_IDLE_TIMEOUT / 4);
+    let mut closed = std::pin::pin!(closing.wait());
     loop {
         tokio::select! {
+            () = &mut closed => break,
             _ = sweep.tick() => relay.sessions.retain(|_, session| session.link.used.lock().elapsed() < UDP_IDLE_TIMEOUT),
             _ = socket.readable() => BUFFER.with_borrow_mut(|buffer| {
                 if let Ok((length, client)) = socket.try_recv_from(buffer) {
@@ -70,6 +80,9 @@ pub async fn serve(shared: Arc<Shared>, socket: UdpSocket, frontend: watch::Rece
             }),
         }
         tokio::task::consume_budget().await;
+    }
+    if !relay.sessions.is_empty() {
+        tokio::time::sleep(UDP_REPLY_GRACE).await;
     }
 }
 
@@ -96,7 +109,7 @@ impl Relay {
     }
 
     fn open(&mut self, client: SocketAddr, route: &Arc<Route>) -> Option<Session> {
-        let backend = route.next_service()?.backend.clone();
+        let backend = route.action.next_backend()?.clone();
         let verdict = Verdict::for_stream(&self.shared, route.clone(), client.ip().to_canonical()).ok()?;
         let Upstream { endpoints, turn, .. } = Upstream::of_rule(&self.shared, &verdict, &backend).ok()?;
         let endpoint = endpoints.addresses[turn % endpoints.addresses.len()];
@@ -123,6 +136,7 @@ impl Relay {
             endpoint,
             link,
             replies,
+            _verdict: verdict,
         })
     }
 

@@ -16,8 +16,6 @@ use super::preface::Buffered;
 use super::upstream::Upstream;
 use super::{Error, Shared};
 use crate::routing::Route;
-use crate::routing::action::ServicePort;
-use crate::routing::backend::BackendError;
 use crate::routing::frontend::{ClientValidation, Frontend, Listener, ListenerProtocol, Transport};
 
 /// The port of a Gateway that a connection came to.
@@ -84,7 +82,7 @@ pub async fn open(
 }
 
 fn server_config(shared: &Shared, listener: &Listener, base: &ServerConfig) -> Option<ServerConfig> {
-    let certificates = shared.materials.server_certificates(&listener.certificates)?;
+    let certificates = shared.materials().server_certificates(&listener.certificates)?;
     let mut config = match &listener.client_validation {
         None => base.clone(),
         Some(validation) => {
@@ -104,7 +102,7 @@ fn server_config(shared: &Shared, listener: &Listener, base: &ServerConfig) -> O
 
 /// `None` if no CA is usable.
 fn client_verifier(shared: &Shared, validation: &ClientValidation) -> Option<ClientVerifier> {
-    let authorities = shared.materials.authorities(&validation.authorities);
+    let authorities = shared.materials().authorities(&validation.authorities);
     (!authorities.is_empty()).then(|| ClientVerifier::new(validation.is_required.then_some(authorities)))
 }
 
@@ -121,10 +119,10 @@ impl Stream {
         let exchange = connection
             .activity
             .begin(route.options.read_timeout, verdict.requester())?;
-        let service = route.next_service().ok_or(Error::InvalidBackend)?;
+        let backend = route.action.next_backend().ok_or(Error::InvalidBackend)?;
         let upstream = match is_terminated {
-            true => upstream(shared, &frontend, &verdict, service)?,
-            false => Upstream::of_rule(shared, &verdict, &service.backend)?,
+            true => Upstream::of_target(shared, Some(&frontend), &verdict, Some(backend))?,
+            false => Upstream::of_rule(shared, &verdict, backend)?,
         };
         // A long connection must not keep outdated routes in memory.
         drop(frontend);
@@ -139,41 +137,6 @@ impl Stream {
             &exchange,
         )
         .await
-    }
-}
-
-pub(super) fn upstream(
-    shared: &Shared,
-    frontend: &Frontend,
-    verdict: &Verdict,
-    service: &ServicePort,
-) -> Result<Upstream, Error> {
-    let route = verdict.route();
-    let mut upstream = Upstream::of_rule(shared, verdict, &service.backend).map_err(|error| match service
-        .backend
-        .endpoints()
-    {
-        Ok(_) | Err(BackendError::NoEndpoints) => error,
-        Err(_) => invalid_backend(route),
-    })?;
-    upstream.protocol.http2 |= route.is_grpc();
-    if let Some(verification) = &*service.verification.read() {
-        let tls = shared.materials.backend_tls(
-            &shared.any_server,
-            verification,
-            frontend.client_certificate.as_ref(),
-        );
-        (upstream.tls, upstream.protocol.tls) = (Some(tls.ok_or_else(|| invalid_backend(route))?), true);
-    }
-    Ok(upstream)
-}
-
-/// gRPC clients read 503 as `UNAVAILABLE`.
-pub(super) fn invalid_backend(route: &Route) -> Error {
-    if route.is_grpc() {
-        Error::NoEndpoint
-    } else {
-        Error::InvalidBackend
     }
 }
 

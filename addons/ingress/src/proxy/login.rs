@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, SET_COOKIE, UPGRADE, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, response};
 use http_body_util::{BodyExt, Limited};
 use keelson_base::error::chain;
 
@@ -18,11 +18,13 @@ use super::pool::Pool;
 use super::upstream::Upstream;
 use super::{Error, Shared};
 use crate::credentials::{Credentials, Passwords};
+use crate::ingress::Table;
+use crate::ingress::authenticators::Destination;
 use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, AUTH_DEPTH_MAX};
-use crate::routing::authenticators::Destination;
-use crate::routing::options::login::{AuthUrl, Login};
-use crate::routing::template::Facts;
-use crate::routing::{Route, Table, path};
+use crate::routing::frontend::Frontend;
+use crate::routing::options::login::{AuthUrl, Authenticator, Login};
+use crate::routing::template::{Facts, Template};
+use crate::routing::{Route, path};
 
 /// Counts the authentication requests that led to this one. An authenticator's name may lead back to the proxy.
 const DEPTH: &str = "x-keelson-auth-depth";
@@ -46,21 +48,28 @@ pub(super) enum Server {
 }
 
 impl Checks {
-    pub fn prepare(shared: &Shared, table: &Table, route: &Route, request: &Vouched) -> Result<Self, Error> {
+    pub fn prepare(
+        shared: &Shared,
+        table: &Table,
+        frontend: Option<&Frontend>,
+        route: &Route,
+        request: &Vouched,
+    ) -> Result<Self, Error> {
         let (login, facts) = (&route.options.login, &request.facts());
         let mut password = None;
         if let Some(reference) = login.passwords() {
             let Credentials::Passwords(passwords) = &*shared.credentials(reference)? else {
                 return Err(Error::NoCredentials);
             };
-            let (user, given) =
-                basic(&facts.head.headers).ok_or_else(|| Error::Unauthorized(Some(login.challenge())))?;
-            password = Some((passwords.clone(), user, given));
+            password = basic(&facts.head.headers).map(|(user, given)| (passwords.clone(), user, given));
+            if password.is_none() && !(login.satisfies_any && login.url.is_some()) {
+                return Err(Error::Unauthorized(Some(login.challenge())));
+            }
         }
         let subrequest = login
             .url
             .as_ref()
-            .map(|url| Subrequest::new(shared, table, route, url, facts));
+            .map(|url| Subrequest::new(shared, table, frontend, route, url, facts));
         Ok(Self {
             password,
             subrequest: subrequest.transpose()?,
@@ -90,7 +99,11 @@ impl Checks {
                         == Some(true)
                 }
             };
-            if !is_right {
+            if is_right && login.satisfies_any {
+                return Ok(None);
+            }
+            let has_other_way = login.satisfies_any && self.subrequest.is_some();
+            if !is_right && !has_other_way {
                 return Err(Error::Unauthorized(Some(login.challenge())));
             }
         }
@@ -104,7 +117,13 @@ impl Checks {
             (status, _) if status.is_success() => Ok(Some(answer.headers)),
             (StatusCode::UNAUTHORIZED, Some(location)) => Err(Error::Redirect(StatusCode::FOUND, location)),
             (StatusCode::UNAUTHORIZED, None) => {
-                Err(Error::Unauthorized(answer.headers.get(WWW_AUTHENTICATE).cloned()))
+                let own = login
+                    .passwords()
+                    .filter(|_| login.satisfies_any)
+                    .map(|_| login.challenge());
+                Err(Error::Unauthorized(
+                    answer.headers.get(WWW_AUTHENTICATE).cloned().or(own),
+                ))
             }
             (StatusCode::FORBIDDEN, _) => Err(Error::Forbidden),
             (status, _) => Err(failure(format!("status {status}"))),
@@ -148,6 +167,7 @@ impl Subrequest {
     fn new(
         shared: &Shared,
         table: &Table,
+        frontend: Option<&Frontend>,
         route: &Route,
         url: &AuthUrl,
         facts: &Facts,
@@ -163,32 +183,46 @@ impl Subrequest {
         (head.method, head.uri, head.version) =
             (login.method.clone(), target.clone().into(), facts.head.version);
         head.headers = request_headers(login, facts).ok_or(Error::BadRequest)?;
+        if let Some(map) = login.header_map() {
+            let Credentials::Headers(listed) = &*shared.credentials(map)? else {
+                return Err(Error::NoCredentials);
+            };
+            set_headers(&mut head.headers, listed, facts).ok_or(Error::BadRequest)?;
+        }
         head.headers
             .insert(DEPTH, next_depth(&facts.head.headers)?.into());
-        let server = match table
-            .authenticator(url, own, facts.host, &normalized)
-            .map_err(failure)?
-        {
+        let destination = match (frontend, &url.server) {
+            (None, _) => table
+                .authenticator(url, own, facts.host, &normalized)
+                .map_err(failure)?,
+            (Some(_), Authenticator::Host(host)) => Destination::Remote(host),
+            (Some(_), _) => {
+                Destination::Service(route.action.authenticator.as_ref().ok_or(Error::InvalidBackend)?)
+            }
+        };
+        // A namespace chooses its own CA, and so the identities that it can present.
+        let mut is_stranger = matches!(destination, Destination::Public(_));
+        let server = match destination {
             Destination::Remote(host) => Server::Remote(host.to_owned(), url.port),
-            Destination::Service(backend) => Server::Known(Upstream::of_authenticator(
-                backend.endpoints().map_err(failure)?,
-                backend.next_turn(),
-                url.https,
-            )),
+            Destination::Service(backend) | Destination::Public(backend) => {
+                let endpoints = backend.endpoints().map_err(failure)?;
+                let upstream = Upstream::of_authenticator(endpoints, backend.next_turn(), url.https);
+                let upstream = upstream.with_policy(shared, frontend, backend);
+                Server::Known(upstream.ok_or(Error::InvalidBackend)?)
+            }
             Destination::Routed(host) => {
                 let other = table
                     .authenticating_route(own, host, &normalized)
                     .map_err(failure)?;
-                let verdict = Verdict::by_address(other.clone(), facts.client)?;
-                let rewritten = other
-                    .rewritten(&normalized, target.query())
-                    .map_err(|_| Error::BadRequest)?;
-                head.uri = rewritten.unwrap_or(head.uri);
-                let upstream =
-                    Upstream::of_rule(shared, &verdict, other.backend.as_ref().ok_or(Error::Forbidden)?);
-                Server::Known(upstream.map_err(failure)?)
+                is_stranger = other.namespace() != own && route.options.client_auth.is_set();
+                Server::Known(through_rule(shared, other, facts, &mut head, &normalized)?)
             }
         };
+        if is_stranger {
+            for name in headers::CERTIFICATE_HEADERS {
+                head.headers.remove(name);
+            }
+        }
         Ok(Self {
             head,
             authority: url.authority.as_ref().unwrap_or(facts.authority).clone(),
@@ -264,8 +298,37 @@ fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
         headers::remove_every_spelling(&mut headers, name);
         headers.insert(name, value);
     }
-    for (name, text) in &login.request_headers {
+    set_headers(&mut headers, &login.request_headers, facts)?;
+    Some(headers)
+}
+
+fn set_headers(headers: &mut HeaderMap, listed: &[(HeaderName, Template)], facts: &Facts) -> Option<()> {
+    for (name, text) in listed {
+        headers::remove_every_spelling(headers, name.as_str());
         headers.insert(name, text.header(facts)?);
     }
-    Some(headers)
+    Some(())
+}
+
+/// Addresses an authentication request for `path` to the backend of a rule.
+fn through_rule(
+    shared: &Shared,
+    rule: &Arc<Route>,
+    facts: &Facts,
+    head: &mut Parts,
+    path: &[u8],
+) -> Result<Upstream, Error> {
+    let verdict = Verdict::by_address(rule.clone(), facts.client)?;
+    if let Some(change) = rule
+        .action
+        .filters
+        .as_ref()
+        .and_then(|filters| filters.path.as_ref())
+    {
+        let target = change.apply(&head.uri, path, &rule.matcher);
+        head.uri = target
+            .and_then(|target| target.parse().ok())
+            .ok_or(Error::BadRequest)?;
+    }
+    Upstream::of_rule(shared, &verdict, rule.action.backend().ok_or(Error::Forbidden)?).map_err(failure)
 }

@@ -1,10 +1,8 @@
 //! The TLS settings of Gateways, towards clients and towards backends.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use keelson_client::Key;
-use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -16,43 +14,27 @@ use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 use super::remote::SYSTEM_ROOTS;
 use super::upstream::Tls;
-use crate::credentials;
-use crate::gateway::material::{Authority, Material, MaterialId};
-use crate::routing::action::{SubjectName, Verification};
+use crate::credentials::{self, Authority};
+use crate::routing::backend::{SubjectName, Verification};
+use crate::routing::options::secrets::Purpose;
+use crate::state::State;
 
-#[derive(Default)]
-pub struct Materials(RwLock<HashMap<MaterialId, Material>>);
+pub struct Materials<'a>(pub &'a State);
 
-impl Materials {
-    pub fn set(&self, id: MaterialId, material: Option<Material>) {
-        let _previous = match material {
-            Some(material) => self.0.write().insert(id, material),
-            None => self.0.write().remove(&id),
-        };
-    }
-
+impl Materials<'_> {
     fn certificate(&self, secret: &Key) -> Option<(Arc<CertifiedKey>, u128)> {
-        match self.0.read().get(&MaterialId::Certificate(secret.clone()))? {
-            Material::Certificate { key, version } => Some((key.clone(), *version)),
-            Material::Authority(_) => None,
-        }
-    }
-
-    pub fn certificates(&self) -> BTreeMap<Key, Arc<CertifiedKey>> {
-        let all = self.0.read();
-        BTreeMap::from_iter(all.iter().filter_map(|entry| match entry {
-            (MaterialId::Certificate(secret), Material::Certificate { key, .. }) => {
-                Some((secret.clone(), key.clone()))
-            }
-            _ => None,
-        }))
+        self.0
+            .credentials(&Purpose::GatewayCertificate.of(secret))?
+            .certificate()
     }
 
     /// Those that are usable.
     pub fn authorities(&self, maps: &[Key]) -> Vec<Authority> {
-        let find = |map: &Key| match self.0.read().get(&MaterialId::Authority(map.clone()))? {
-            Material::Authority(authority) => Some(authority.clone()),
-            Material::Certificate { .. } => None,
+        let find = |map: &Key| {
+            self.0
+                .credentials(&Purpose::GatewayCa.of(map))?
+                .authority()
+                .cloned()
         };
         maps.iter().filter_map(find).collect()
     }

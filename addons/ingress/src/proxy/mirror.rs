@@ -53,7 +53,9 @@ impl Mirrors {
                 break;
             };
             let (pool, mut body) = (pool.clone(), Body::Empty);
-            if !source.is_end_stream() {
+            if let Body::Text(text) = &source {
+                body = Body::Text(text.clone());
+            } else if !source.is_end_stream() {
                 let (sender, receiver) = mpsc::unbounded_channel();
                 copies.push(sender);
                 body = receive(receiver);

@@ -30,52 +30,53 @@ mod rate;
 mod remote;
 mod request;
 mod reserve;
+mod retry;
 mod server;
+pub mod sockets;
 mod spare;
 mod syntax;
 mod upstream;
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use http::{HeaderValue, StatusCode};
+use keelson_base::Shutdown;
 use keelson_base::listener::Policy;
 use keelson_base::metrics::Registry;
 use keelson_base::self_signed;
 use keelson_client::Key;
-use parking_lot::RwLock;
 use rustls::ClientConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
 use crate::certificate;
 use crate::credentials::Credentials;
 use crate::flags::Flags;
+use crate::ingress::Table;
 use crate::limits::COMPRESSIONS_MAX;
 use crate::limits::namespace::BUFFERED_BYTES;
-use crate::routing::frontend::Frontends;
-use crate::routing::options::secrets::Reference;
-use crate::routing::{Miss, Route, Table};
+use crate::routing::options::secrets::{Purpose, Reference};
+use crate::routing::{Miss, Route};
+use crate::state::State;
 use metrics::Metrics;
 pub use server::Server;
 
 /// The state that all workers read.
 pub struct Shared {
-    table: RwLock<Arc<Table>>,
-    pub frontends: watch::Sender<Frontends>,
-    pub materials: materials::Materials,
+    pub state: Arc<State>,
+    /// The process is about to end, so each HTTP/1 response closes its connection.
+    is_ending: AtomicBool,
+    /// New connections wait for the next process.
+    paused: Shutdown,
     mirrors: mirror::Mirrors,
     buffers: budget::Budgets<BUFFERED_BYTES>,
     udp_ports: AtomicUsize,
-    /// By the key of the original Secret.
-    pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
-    /// The answers to our own pending ACME challenges, by host and token.
-    pub challenges: RwLock<HashMap<(String, String), bytes::Bytes>>,
+
     self_signed: Arc<dyn ResolvesServerCert>,
-    credentials: RwLock<HashMap<Reference, Arc<Credentials>>>,
+
     /// For backends whose certificates are not verified.
     any_server: Arc<ClientConfig>,
     remotes: Arc<remote::Remotes>,
@@ -95,16 +96,13 @@ impl Shared {
         (policy.per_source_max, policy.close_after_401) = (policy.connections_max, false);
         policy.idle_timeout = flags.idle_timeout;
         Ok(Self {
-            table: RwLock::default(),
-            frontends: watch::Sender::default(),
-            materials: materials::Materials::default(),
+            state: Arc::default(),
+            is_ending: AtomicBool::new(false),
+            paused: Shutdown::default(),
             mirrors: mirror::Mirrors::default(),
             buffers: budget::Budgets::default(),
             udp_ports: AtomicUsize::new(0),
-            certificates: RwLock::default(),
-            challenges: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
-            credentials: RwLock::default(),
             any_server: Arc::new(keelson_base::any_server_config(None)?),
             remotes: Arc::default(),
             offload: offload::Offload::default(),
@@ -118,30 +116,19 @@ impl Shared {
     }
 
     pub fn register_certificate_metrics(self: Arc<Self>, registry: &Registry) {
-        metrics::certificates::register(registry, move || {
-            let mut all = self.materials.certificates();
-            all.extend(self.certificates.read().clone());
-            all
-        });
+        metrics::certificates::register(registry, move || self.state.certificates());
     }
 
     pub fn table(&self) -> Arc<Table> {
-        self.table.read().clone()
+        self.state.table()
     }
 
-    pub fn set_credentials(&self, reference: Reference, credentials: Option<Credentials>) {
-        let _previous = match credentials {
-            Some(credentials) => self.credentials.write().insert(reference, Arc::new(credentials)),
-            None => self.credentials.write().remove(&reference),
-        };
+    fn materials(&self) -> materials::Materials<'_> {
+        materials::Materials(&self.state)
     }
 
     fn credentials(&self, reference: &Reference) -> Result<Arc<Credentials>, Error> {
-        self.credentials
-            .read()
-            .get(reference)
-            .cloned()
-            .ok_or(Error::NoCredentials)
+        self.state.credentials(reference).ok_or(Error::NoCredentials)
     }
 
     fn limit_rate(&self, route: &Route, client: IpAddr) -> Result<Option<rate::Permit>, Error> {
@@ -162,18 +149,18 @@ impl Shared {
 
     fn certificate_for(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let (table, load) = (self.table(), |key: &Key| {
-            self.certificates.read().get(key).cloned()
+            Some(
+                self.state
+                    .credentials(&Purpose::Certificate.of(key))?
+                    .certificate()?
+                    .0,
+            )
         });
         let spare = table.site(host).into_iter().flat_map(|site| &site.spare_secrets);
         let covering = spare
             .filter_map(load)
             .find(|key| certificate::check(key, host, jiff::Timestamp::now()).is_ok());
         covering.or_else(|| table.secrets_for(host).find_map(load))
-    }
-
-    pub fn set_table(&self, table: Table) {
-        // The old table is freed after the lock is released.
-        let _previous = std::mem::replace(&mut *self.table.write(), Arc::new(table));
     }
 }
 

@@ -41,6 +41,7 @@ struct Target {
     address: SocketAddr,
     protocol: Protocol,
     tls_id: Option<u128>,
+    keeps_case: bool,
     /// The connection fails as soon as data goes unacknowledged, so a dead node is noticed within seconds. The kernel
     /// applies that limit to a slow reader too, so uploads and tunnels use other connections.
     fail_fast: bool,
@@ -173,6 +174,7 @@ impl Pool {
             let target = Target {
                 address: self.choose(upstream, attempt),
                 protocol: upstream.protocol,
+                keeps_case: upstream.keeps_case,
                 tls_id: upstream.tls.as_ref().map(|tls| tls.id),
                 fail_fast,
             };
@@ -194,7 +196,7 @@ impl Pool {
                     }
                 },
             };
-            let spare = repeatable.then(|| Spare::of(&request));
+            let spare = (repeatable && upstream.may_repeat).then(|| Spare::of(&request));
             let mut lease = Lease {
                 pool: self.clone(),
                 connection: None,
@@ -358,6 +360,8 @@ impl Pool {
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(HEADERS_MAX)
+            .preserve_header_case(target.keeps_case)
+            .title_case_headers(target.keeps_case)
             // Requests without a body are one piece, and `send` costs less than `writev`.
             .writev(!target.fail_fast)
             .handshake(stream)

@@ -2,24 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use keelson_base::Shutdown;
 use keelson_base::health::Condition;
 use socket2::{Domain, Socket, Type};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::server::Server;
+use super::sockets::Kept;
 use crate::flags::Flags;
-use crate::limits::{LISTEN_BACKLOG, RETRY_INTERVAL, UPDATE_INTERVAL_MIN};
+use crate::limits::{RETRY_INTERVAL, UPDATE_INTERVAL_MIN};
 use crate::routing::frontend::{Frontend, Frontends, Transport};
 
 /// Dropping it closes the port and drains its connections.
 struct OpenPort {
     frontend: watch::Sender<Arc<Frontend>>,
     closing: Shutdown,
+    sockets: Vec<Kept>,
 }
 
 impl Drop for OpenPort {
@@ -36,22 +37,6 @@ pub fn bind_address(flags: &Flags) -> IpAddr {
             Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
             Err(_) => Ipv4Addr::UNSPECIFIED.into(),
         })
-}
-
-fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(kind == Type::STREAM)?;
-    socket.bind(&address.into())?;
-    Ok(socket)
-}
-
-pub fn listener(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = bind(address, Type::STREAM)?;
-    socket.listen(LISTEN_BACKLOG)?;
-    TcpListener::from_std(socket.into())
 }
 
 /// Runs until it is cancelled, which closes the ports. `listening` fails while one cannot be opened.
@@ -101,17 +86,16 @@ pub async fn maintain(
 }
 
 fn open(server: &Arc<Server>, flags: &Flags, number: u16, frontend: &Arc<Frontend>) -> io::Result<OpenPort> {
-    let port = OpenPort {
+    let mut port = OpenPort {
+        sockets: Vec::new(),
         frontend: watch::Sender::new(frontend.clone()),
         closing: Shutdown::default(),
     };
     let any = [bind_address(flags)];
     if frontend.transport != Transport::Udp {
-        server.listen_for_gateway(
-            listener((any[0], number).into())?,
-            port.frontend.subscribe(),
-            port.closing.clone(),
-        );
+        let (listener, kept) = server.sockets.listen((any[0], number).into())?;
+        port.sockets.push(kept);
+        server.listen_for_gateway(listener, port.frontend.subscribe(), port.closing.clone());
         return Ok(port);
     }
     // A reply must come from the address that the datagram was sent to, which a socket on all addresses does not ensure.
@@ -121,11 +105,13 @@ fn open(server: &Arc<Server>, flags: &Flags, number: u16, frontend: &Arc<Fronten
         &any
     };
     for address in addresses {
+        let kept = server.sockets.bind((*address, number).into(), Type::DGRAM)?;
         server.relay_datagrams(
-            bind((*address, number).into(), Type::DGRAM)?.into(),
+            kept.try_clone()?.into(),
             port.frontend.subscribe(),
             port.closing.clone(),
         )?;
+        port.sockets.push(kept);
     }
     Ok(port)
 }

@@ -1,4 +1,4 @@
-//! Enforces an Ingress's limits on the rate and concurrency of each client's requests.
+//! Enforces a rule's limits on the rate and concurrency of each client's requests.
 //!
 //! A rate is one point in time per client, at which it would have used up its earlier requests (the generic cell rate
 //! algorithm). The state outlives routing tables.
@@ -15,8 +15,9 @@ use crate::limits::namespace::RATE_LIMITED_CLIENTS;
 use crate::routing::options::RateLimits;
 use crate::routing::route::Source;
 
-/// The name of an Ingress and a client. Clients that find their namespace's table full share the entry without an address.
-type ClientKey = (String, Option<IpAddr>);
+/// The UID and name of an Ingress or route, and a client.
+/// Clients that find their namespace's table full share the entry without an address.
+type ClientKey = ([Option<String>; 2], Option<IpAddr>);
 
 #[derive(Default)]
 pub struct RateLimiter(Mutex<State>);
@@ -53,7 +54,10 @@ impl RateLimiter {
             .namespaces
             .entry(source.metadata().namespace.clone().unwrap_or_default())
             .or_default();
-        let mut key = (source.metadata().name.clone().unwrap_or_default(), Some(address));
+        let mut key = (
+            [source.metadata().uid.clone(), source.metadata().name.clone()],
+            Some(address),
+        );
         if clients.len() >= RATE_LIMITED_CLIENTS && !clients.contains_key(&key) {
             key.1 = None;
         }

@@ -21,9 +21,10 @@ use super::connection::{Connection, Tunnel};
 use super::gzip::Gzip;
 use super::login::Subrequest;
 use super::pipeline::{self, Additions, Outgoing, Step};
-use super::{Error, Shared, buffering, headers, syntax};
+use super::{Error, Shared, buffering, headers, retry, syntax};
+use crate::ingress::Table;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
-use crate::routing::Table;
+use crate::limits::gateway::RETRY_BODY_BYTES_MAX;
 use crate::routing::options::Options;
 
 pub async fn handle(
@@ -64,7 +65,10 @@ pub async fn handle(
         outcome.is_err() && matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED);
     let mut response = outcome.unwrap_or_else(|error| refusal(&connection, error, is_head));
     complete(&mut response, additions);
-    if is_malformed || version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
+    let is_last =
+        connection.shared.is_ending.load(Ordering::Relaxed) && status != StatusCode::SWITCHING_PROTOCOLS;
+    if is_malformed || is_last || version == Version::HTTP_10 && response.body().size_hint().exact().is_none()
+    {
         close_after(&mut response, version);
     }
     Ok(response)
@@ -189,18 +193,20 @@ async fn decide(
 
 async fn forward(
     connection: &Connection,
-    to: Outgoing,
+    mut to: Outgoing,
     exchange: Arc<Exchange>,
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Error> {
     let (route, shared) = (to.verdict.route(), &connection.shared);
     let options = &route.options;
-    if let Some(timeout) = route.action.as_ref().and_then(|action| action.timeout) {
+    let (retry, timeout) = (route.action.retry.as_deref(), route.action.timeout);
+    let is_kept = retry.is_some() && matches!(body.size_hint().exact(), Some(1..=RETRY_BODY_BYTES_MAX));
+    if let Some(timeout) = timeout.filter(|_| retry.is_none()) {
         _ = exchange.deadline.set(Instant::now() + timeout);
     }
     let mut body = Body::upload(body, &exchange, options);
-    if options.buffers_requests && head.headers.contains_key(TRANSFER_ENCODING) {
+    if is_kept || options.buffers_requests && head.headers.contains_key(TRANSFER_ENCODING) {
         let buffered = buffering::buffer(body, &mut head.headers, shared.buffers.of(route.namespace()));
         body = Box::pin(buffered)
             .await
@@ -211,10 +217,23 @@ async fn forward(
             .mirrors
             .send(&connection.pool, route.namespace(), to.mirrors, body);
     }
-    let sent = tokio::select! {
-        biased;
-        sent = connection.pool.send(Request::from_parts(head, body), &to.upstream) => sent,
-        () = exchange.timed_out() => Err(Error::Timeout),
+    let sent = match retry {
+        Some(retry) => {
+            let attempts = retry::send(
+                connection,
+                &exchange,
+                (head, body),
+                &mut to.upstream,
+                retry,
+                timeout,
+            );
+            Box::pin(attempts).await
+        }
+        None => tokio::select! {
+            biased;
+            sent = connection.pool.send(Request::from_parts(head, body), &to.upstream) => sent,
+            () = exchange.timed_out() => Err(Error::Timeout),
+        },
     };
     if exchange.too_large.load(Ordering::Relaxed) {
         return Err(Error::TooLarge);

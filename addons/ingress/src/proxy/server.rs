@@ -18,8 +18,9 @@ use super::connection::{Acceptors, Connection};
 use super::frontend::Entry;
 use super::headers::Origin;
 use super::pool::Pool;
+use super::sockets::Sockets;
 use super::{Shared, datagrams};
-use crate::limits::{DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT};
+use crate::limits::{CLOSING_NOTICE, DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT, HANDOVER_PAUSE_MAX};
 use crate::routing::frontend::{Frontend, Transport};
 
 pub struct Server {
@@ -27,7 +28,11 @@ pub struct Server {
     tls: Acceptors,
     workers: Vec<Worker>,
     turn: AtomicUsize,
+    pub sockets: Sockets,
     connections: TaskTracker,
+    /// The connections from before `retiring` was set, except WebSockets.
+    earlier: TaskTracker,
+    retiring: Shutdown,
     draining: Shutdown,
     /// The ports of all Gateways share one limit.
     gateway_connections: ConnectionLimiter,
@@ -70,7 +75,10 @@ impl Server {
                 .map(|_| Worker::start(shared))
                 .collect::<Result<_, _>>()?,
             turn: AtomicUsize::new(0),
+            sockets: Sockets::default(),
             connections: TaskTracker::new(),
+            earlier: TaskTracker::new(),
+            retiring: Shutdown::default(),
             draining: Shutdown::default(),
             gateway_connections: ConnectionLimiter::new(shared.policy),
         }))
@@ -139,18 +147,27 @@ impl Server {
         closing: Shutdown,
     ) -> std::io::Result<()> {
         let _worker = self.next_worker().runtime.enter();
-        let relay = datagrams::serve(self.shared.clone(), socket.try_into()?, frontend);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = relay => {}
-                () = closing.wait() => {}
-            }
-        });
+        let relay = datagrams::serve(self.shared.clone(), socket.try_into()?, frontend, closing);
+        self.connections.spawn(relay);
         Ok(())
     }
 
     fn next_worker(&self) -> &Worker {
         &self.workers[self.turn.fetch_add(1, Ordering::Relaxed) % self.workers.len()]
+    }
+
+    /// The first step of a restart: lets the open connections finish, and goes on serving new ones.
+    pub async fn retire(&self) {
+        self.shared.is_ending.store(true, Ordering::Relaxed);
+        self.retiring.set();
+        self.earlier.close();
+        self.earlier.wait().await;
+    }
+
+    /// The second step. New connections wait for the next process, so the last requests get little time.
+    pub async fn make_way(&self) {
+        self.shared.paused.set();
+        _ = tokio::time::timeout(HANDOVER_PAUSE_MAX, self.drain()).await;
     }
 
     /// Closes the listeners and waits for open requests, at most for `DRAIN_TIMEOUT`.
@@ -185,13 +202,24 @@ impl Server {
             tunnel: None.into(),
         };
         let (close, closing) = oneshot::channel();
-        let serve = connection.serve(stream, https.then(|| self.tls.clone()), closing);
+        let earlier = (!self.retiring.is_set()).then(|| self.earlier.token());
+        let is_earlier = earlier.is_some();
+        let serve = connection.serve(stream, https.then(|| self.tls.clone()), closing, earlier);
+        // A busy client learns from a response that the connection ends, and so loses no request.
+        let retired = async {
+            self.retiring.wait().await;
+            tokio::time::sleep(CLOSING_NOTICE).await;
+        };
         let task = AbortOnDropHandle::new(worker.runtime.spawn(serve));
         let expired = async {
             let grace = tokio::select! {
                 () = activity.idle() => DRAIN_TIMEOUT.min(self.shared.policy.idle_timeout),
+                () = retired, if is_earlier => DRAIN_TIMEOUT,
                 () = draining.wait() => DRAIN_TIMEOUT,
             };
+            if draining.is_set() && !activity.has_requests() {
+                tokio::time::sleep(CLOSING_NOTICE).await;
+            }
             drop(close);
             tokio::time::sleep(grace).await;
         };

@@ -13,7 +13,9 @@ use super::pipeline::Verdict;
 use super::{Error, Shared};
 use crate::credentials::Credentials;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::routing::backend::{Backend, Endpoints, Protocol};
+use crate::routing::Route;
+use crate::routing::backend::{Backend, BackendError, Endpoints, Protocol};
+use crate::routing::frontend::Frontend;
 use crate::routing::options::Options;
 use crate::routing::template::Facts;
 
@@ -26,6 +28,10 @@ pub struct Upstream {
     pub connect_timeout: Duration,
     /// Without it, TLS accepts any certificate and sends no name.
     pub tls: Option<Box<Tls>>,
+    /// Header names keep their spelling over HTTP/1.
+    pub keeps_case: bool,
+    /// Whether the pool may repeat a request that a backend may have received.
+    pub may_repeat: bool,
     _seal: Seal,
 }
 
@@ -81,6 +87,8 @@ impl Upstream {
             },
             connect_timeout: CONNECT_TIMEOUT,
             tls: None,
+            keeps_case: false,
+            may_repeat: true,
             _seal: Seal,
         }
     }
@@ -93,6 +101,8 @@ impl Upstream {
         Ok(Self {
             _seal: Seal,
             turn: backend.next_turn(),
+            keeps_case: options.like_nginx,
+            may_repeat: true,
             endpoints,
             protocol,
             connect_timeout: options.connect_timeout,
@@ -104,43 +114,74 @@ impl Upstream {
         })
     }
 
-    /// Applies the canary and the affinity. Also returns the cookie that a client without a valid one gets.
-    pub(super) fn choose(
+    /// Like `of_rule`, with the backend's TLS policy and the error that the kind of the rule calls for.
+    pub(super) fn of_target(
         shared: &Shared,
+        frontend: Option<&Frontend>,
         verdict: &Verdict,
+        backend: Option<&Arc<Backend>>,
+    ) -> Result<Self, Error> {
+        let is_grpc = verdict.route().is_grpc();
+        // gRPC clients read 503 as `UNAVAILABLE`.
+        let invalid = || match is_grpc || frontend.is_none() {
+            true => Error::NoEndpoint,
+            false => Error::InvalidBackend,
+        };
+        let backend = backend.ok_or_else(invalid)?;
+        let mut upstream =
+            Self::of_rule(shared, verdict, backend).map_err(|error| match backend.endpoints() {
+                Ok(_) | Err(BackendError::NoEndpoints) => error,
+                Err(_) => invalid(),
+            })?;
+        upstream.protocol.http2 |= is_grpc;
+        upstream
+            .with_policy(shared, frontend, backend)
+            .ok_or_else(invalid)
+    }
+
+    /// `None` if the backend has a BackendTLSPolicy that cannot be enforced.
+    pub(super) fn with_policy(
+        mut self,
+        shared: &Shared,
+        frontend: Option<&Frontend>,
+        backend: &Backend,
+    ) -> Option<Self> {
+        if let Some(frontend) = frontend
+            && let Some(verification) = &*backend.verification.read()
+        {
+            let own = frontend.client_certificate.as_ref();
+            self.tls = Some(
+                shared
+                    .materials()
+                    .backend_tls(&shared.any_server, verification, own)?,
+            );
+            self.protocol.tls = true;
+        }
+        Some(self)
+    }
+
+    /// Chooses the endpoint by the rule's affinity. Returns the cookie that a client without a valid one gets.
+    pub(super) fn apply_affinity(
+        &mut self,
+        route: &Route,
         facts: &Facts,
-    ) -> Result<(Self, Option<HeaderValue>), Error> {
-        let route = verdict.route();
-        let (options, affinity) = (&route.options, &route.options.affinity);
-        let canary = route.canary.as_ref();
-        if let Some(id) = affinity.requested(facts) {
-            for backend in route.backend.iter().chain(canary.map(|canary| &canary.backend)) {
-                let Ok(mut upstream) = Self::next(shared, backend, options) else {
-                    continue;
-                };
-                if let Some(turn) = upstream.endpoints.ids().iter().position(|other| *other == id) {
-                    upstream.turn = turn;
-                    return Ok((upstream, None));
-                }
-            }
+        pinned: Option<u64>,
+    ) -> Option<HeaderValue> {
+        let affinity = &route.options.affinity;
+        if let Some(turn) = pinned.and_then(|id| self.endpoints.ids().iter().position(|other| *other == id)) {
+            self.turn = turn;
+            return None;
         }
-        let canary = canary
-            .filter(|canary| canary.backend.endpoints().is_ok() && canary.rule.takes(facts, rand::random()));
-        let backend = canary.map(|canary| &canary.backend).or(route.backend.as_ref());
-        let mut upstream = Self::next(shared, backend.ok_or(Error::NoEndpoint)?, options)?;
         if let Some(key) = affinity.hash_key(facts) {
-            upstream.turn = upstream.endpoints.position_for(&key);
+            self.turn = self.endpoints.position_for(&key);
         }
-        let cookie = affinity.uses_cookie().then(|| {
-            let ids = upstream.endpoints.ids();
-            affinity.cookie(
-                ids[upstream.turn % ids.len()],
-                route.matcher.literal(),
-                facts.https,
-                Timestamp::now(),
-            )
-        });
-        Ok((upstream, cookie.flatten()))
+        let ids = affinity.uses_cookie().then(|| self.endpoints.ids())?;
+        affinity.cookie(
+            ids[self.turn % ids.len()],
+            route.matcher.literal(),
+            facts.https,
+            Timestamp::now(),
+        )
     }
 }
 

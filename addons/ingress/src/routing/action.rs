@@ -1,19 +1,19 @@
-//! What a rule of a Gateway route does: its filters and its weighted backends.
+//! What a rule does: its filters and its weighted backends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use keelson_client::Key;
-use parking_lot::RwLock;
 use percent_encoding::percent_decode;
-use rustls::pki_types::ServerName;
 
 use super::backend::Backend;
-use super::cross_origin::CrossOrigin;
+use super::cors::Cors;
+use super::options::canary::Canary;
+use super::path::Matcher;
+use super::rewrite::Rewrite;
 use super::snippet::HeaderChange;
-use super::template::Facts;
+use super::template::{Facts, Template};
 
 /// The default action fails every request.
 #[derive(Default)]
@@ -22,40 +22,29 @@ pub struct Action {
     pub targets: Vec<Target>,
     /// For the whole exchange.
     pub timeout: Option<Duration>,
+    pub retry: Option<Box<Retry>>,
+    /// The Service in the `auth-url` of a Gateway's route.
+    pub authenticator: Option<Arc<Backend>>,
     pub sampler: Sampler,
 }
 
+#[derive(Clone, Default)]
 pub struct Target {
     pub weight: u32,
     /// `None` if the reference is invalid. Its share of the requests fails.
-    pub service: Option<Arc<ServicePort>>,
+    pub backend: Option<Arc<Backend>>,
     pub filters: Option<Arc<Filters>>,
+    /// The requests that it takes regardless of the weights.
+    pub canary: Option<Arc<Canary>>,
 }
 
-/// A backend with its BackendTLSPolicy. Both change without a new route.
-pub struct ServicePort {
-    pub backend: Arc<Backend>,
-    pub verification: RwLock<Option<Arc<Verification>>>,
-}
-
-/// How a backend's certificate is checked.
-#[derive(Debug)]
-pub enum Verification {
-    /// The policy cannot be enforced, so no connection is made.
-    Impossible,
-    Required {
-        server_name: ServerName<'static>,
-        /// ConfigMaps. Without any, the node's CAs apply.
-        authorities: Vec<Key>,
-        /// The certificate must have one of them.
-        names: Vec<SubjectName>,
-    },
-}
-
-#[derive(Clone, Debug)]
-pub enum SubjectName {
-    Host(String),
-    Uri(String),
+pub struct Retry {
+    pub codes: Vec<u16>,
+    /// After the first one.
+    pub attempts: usize,
+    pub backoff: Duration,
+    /// For each attempt.
+    pub timeout: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -63,14 +52,14 @@ pub struct Filters {
     pub request_headers: Vec<HeaderChange>,
     pub response_headers: Vec<HeaderChange>,
     pub redirect: Option<Redirect>,
-    pub host: Option<HeaderValue>,
+    pub host: Option<Arc<Template>>,
     pub path: Option<PathChange>,
     pub mirrors: Vec<Mirror>,
-    pub cross_origin: Option<CrossOrigin>,
+    pub cors: Option<Arc<Cors>>,
 }
 
 pub struct Mirror {
-    pub service: Arc<ServicePort>,
+    pub service: Arc<Backend>,
     pub numerator: u32,
     pub denominator: u32,
     pub sampler: Sampler,
@@ -88,6 +77,7 @@ pub struct Redirect {
 pub enum PathChange {
     Full(String),
     Prefix(String),
+    Captures(Arc<Rewrite>),
 }
 
 /// Draws multiples of the golden ratio, which keep to the proportions even over a few requests.
@@ -103,8 +93,48 @@ impl Sampler {
 }
 
 impl Action {
+    /// That of the first target.
+    pub fn backend(&self) -> Option<&Arc<Backend>> {
+        self.targets.first()?.backend.as_ref()
+    }
+
+    /// For a new connection or UDP session.
+    pub fn next_backend(&self) -> Option<&Arc<Backend>> {
+        self.next_target()?.backend.as_ref()
+    }
+
+    pub fn changes_path(&self) -> bool {
+        let of_targets = self.targets.iter().flat_map(|target| &target.filters);
+        self.filters
+            .iter()
+            .chain(of_targets)
+            .any(|filters| filters.path.is_some())
+    }
+
+    /// The target that has the `pinned` endpoint, else a canary that takes the request, else one by weight.
+    pub fn target_for(&self, facts: &Facts, pinned: Option<u64>, random: fn() -> u64) -> Option<&Target> {
+        let endpoints = |target: &Target| target.backend.as_ref()?.endpoints().ok();
+        let is_pinned = |target: &&Target| {
+            pinned.is_some_and(|id| endpoints(target).is_some_and(|all| all.ids().contains(&id)))
+        };
+        let takes = |target: &&Target| {
+            target
+                .canary
+                .as_ref()
+                .is_some_and(|rule| endpoints(target).is_some() && rule.takes(facts, random()))
+        };
+        self.targets
+            .iter()
+            .find(is_pinned)
+            .or_else(|| self.targets.iter().find(takes))
+            .or_else(|| self.next_target())
+    }
+
     /// `None` if no target has a weight.
-    pub fn next_target(&self) -> Option<&Target> {
+    fn next_target(&self) -> Option<&Target> {
+        if let [only] = &self.targets[..] {
+            return (only.weight > 0).then_some(only);
+        }
         let drawn = self
             .sampler
             .below(self.targets.iter().map(|target| u64::from(target.weight)).sum());
@@ -123,9 +153,13 @@ impl Mirror {
 }
 
 impl PathChange {
-    /// The new path and query. `prefix` is the normalized prefix that matched; what follows it stays as it was sent.
-    pub fn apply(&self, uri: &http::Uri, prefix: &[u8]) -> String {
+    /// The new path and query, unless it has a dot segment or is too long. What follows a prefix stays as it was sent.
+    pub fn apply(&self, uri: &http::Uri, normalized: &[u8], matcher: &Matcher) -> Option<String> {
+        let prefix = matcher.literal();
         let mut target = match self {
+            Self::Captures(rewrite) => {
+                return rewrite.apply(normalized, &matcher.groups(normalized), uri.query());
+            }
             Self::Full(path) => path.clone(),
             Self::Prefix(path) => {
                 [path.trim_end_matches('/'), after_prefix(uri.path(), prefix.len())].concat()
@@ -135,7 +169,7 @@ impl PathChange {
             target.insert(0, '/');
         }
         target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
-        target
+        Some(target)
     }
 }
 
@@ -152,17 +186,25 @@ fn after_prefix(path: &str, mut length: usize) -> &str {
 }
 
 impl Redirect {
-    pub fn location(&self, facts: &Facts, listener_port: u16, prefix: &[u8]) -> Option<HeaderValue> {
+    pub fn location(
+        &self,
+        facts: &Facts,
+        listener_port: Option<u16>,
+        matcher: &Matcher,
+    ) -> Option<HeaderValue> {
         let (scheme, usual_port) = match self.https.unwrap_or(facts.https) {
             true => ("https", 443),
             false => ("http", 80),
         };
-        let port = self.port.or(self.https.is_none().then_some(listener_port));
+        let port = self.port.or(listener_port.filter(|_| self.https.is_none()));
         let port = port
             .filter(|port| *port != usual_port)
             .map(|port| format!(":{port}"))
             .unwrap_or_default();
-        let target = self.path.as_ref().map(|path| path.apply(&facts.head.uri, prefix));
+        let target = self
+            .path
+            .as_ref()
+            .and_then(|path| path.apply(&facts.head.uri, facts.path, matcher));
         let (host, target) = (
             self.host.as_deref().unwrap_or(facts.host),
             target.as_deref().unwrap_or(facts.target()),
@@ -185,7 +227,12 @@ mod tests {
             ("//f%6Fo//a/b%2Fc", "/foo/a", "/", "/b%2Fc"),
         ] {
             let change = PathChange::Prefix(replacement.to_owned());
-            assert_eq!(change.apply(&sent.parse().unwrap(), prefix.as_bytes()), expected);
+            assert_eq!(
+                change
+                    .apply(&sent.parse().unwrap(), &[], &Matcher::prefix(prefix))
+                    .unwrap(),
+                expected
+            );
         }
     }
 
@@ -193,8 +240,7 @@ mod tests {
     fn weights_hold_over_a_hundred_requests() {
         let targets = [0, 70, 30].map(|weight| Target {
             weight,
-            service: None,
-            filters: None,
+            ..Target::default()
         });
         let action = Action {
             targets: targets.into(),

@@ -8,15 +8,14 @@ use std::sync::{Arc, OnceLock};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::Key;
-use kube::ResourceExt;
 use parking_lot::RwLock;
+use rustls::pki_types::ServerName;
 use sha2::{Digest, Sha256};
 
 use super::proxy_ports::{ProxyPorts, is_own};
+pub use super::proxy_ports::{SERVICE_LABEL, service_of};
 use super::quota::{self, Exceeded, Held};
 use crate::limits::namespace::ENDPOINTS;
-
-pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
@@ -105,11 +104,33 @@ fn hash(bytes: &[u8]) -> u64 {
         .fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
+/// How a backend's certificate is checked.
+#[derive(Debug)]
+pub enum Verification {
+    /// The policy cannot be enforced, so no connection is made.
+    Impossible,
+    Required {
+        server_name: ServerName<'static>,
+        /// ConfigMaps. Without any, the node's CAs apply.
+        authorities: Vec<Key>,
+        /// The certificate must have one of them.
+        names: Vec<SubjectName>,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub enum SubjectName {
+    Host(String),
+    Uri(String),
+}
+
 pub struct Backend {
     pub service: Key,
     port: Port,
     /// As a Service names it.
     pub transport: &'static str,
+    /// From its BackendTLSPolicy. Like the endpoints, it changes without a new route.
+    pub verification: RwLock<Option<Arc<Verification>>>,
     endpoints: RwLock<Result<Arc<Endpoints>, BackendError>>,
     turn: AtomicUsize,
 }
@@ -120,6 +141,7 @@ impl Backend {
             service,
             port,
             transport: "TCP",
+            verification: None.into(),
             endpoints: RwLock::new(Err(BackendError::NoService)),
             turn: AtomicUsize::new(0),
         }
@@ -204,10 +226,6 @@ impl Backend {
         )
         .ok_or(BackendError::NoEndpoints)
     }
-}
-
-pub fn service_of(slice: &EndpointSlice) -> Option<&String> {
-    slice.labels().get(SERVICE_LABEL)
 }
 
 /// Updates the backends of one namespace, as far as its limit on endpoints allows.

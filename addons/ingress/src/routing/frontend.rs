@@ -1,15 +1,16 @@
 //! One port of a Gateway: its listeners, and the routes that a host can reach through them.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use keelson_client::Key;
 use parking_lot::RwLock;
 
 use super::hosts::domains_of;
-use super::reservations::ANY;
-use super::route::{Miss, Route, Search};
+use super::ownership::HostOwner;
+use super::path::is_below_challenges;
+use super::route::{Miss, Route, Search, strictest_spelling};
 use super::settings::Settings;
 use super::template::Facts;
 
@@ -100,20 +101,6 @@ pub struct VirtualHost {
     pub owner: Option<HostOwner>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct HostOwner {
-    pub namespace: String,
-    /// Values of the annotation that shares hosts.
-    pub guests: BTreeSet<Arc<str>>,
-}
-
-impl HostOwner {
-    pub fn admits(&self, namespace: &str) -> bool {
-        let mut guests = self.guests.iter().flat_map(|list| list.split(','));
-        self.namespace == namespace || guests.any(|guest| guest == namespace || guest == ANY)
-    }
-}
-
 /// Whether the pattern stands for one host.
 pub fn is_exact(pattern: &str) -> bool {
     !pattern.is_empty() && !pattern.starts_with('*')
@@ -155,22 +142,32 @@ impl Frontend {
             .iter()
             .find_map(|(_, found)| found.owner.as_ref())
             .filter(|_| !is_exact(&listener.hostname));
-        let may_serve = |namespace: &str, is_named: bool| {
-            let is_exempt = namespace == listener.namespace || self.exempt.admits(namespace);
-            (is_named || settings.reservations.permits_unlisted(host, namespace))
-                && (is_exempt || owner.is_none_or(|owner| owner.admits(namespace)))
+        let path = request.map_or(&[][..], |facts| facts.path);
+        // Whoever answers a challenge can get a certificate, so guests may not.
+        let admits = |owner: &HostOwner, namespace: &str| match is_below_challenges(path) {
+            true => owner.namespace == namespace,
+            false => owner.admits(namespace),
         };
-        let mut search = Search::new(request.map_or(&[], |facts| facts.path));
-        for (is_named, found) in &covering {
-            for (listeners, route) in &found.routes {
-                if listeners.overlaps(listener.id)
-                    && request.is_none_or(|facts| search.matches_request(route, facts))
-                    && may_serve(route.namespace(), *is_named)
-                {
-                    return Ok(route.clone());
+        let may_serve = |namespace: &str, is_named: bool| {
+            let is_exempt = namespace == listener.namespace || admits(&self.exempt, namespace);
+            (is_named || settings.reservations.permits_unlisted(host, namespace))
+                && (is_exempt || owner.is_none_or(|owner| admits(owner, namespace)))
+        };
+        let found = strictest_spelling(path, |path, only| {
+            let mut search = Search::new(path);
+            for (is_named, found) in &covering {
+                for (listeners, route) in &found.routes {
+                    if listeners.overlaps(listener.id)
+                        && only.is_none_or(|only| only == route.namespace())
+                        && request.is_none_or(|facts| search.matches_request(route, facts))
+                        && may_serve(route.namespace(), *is_named)
+                    {
+                        return Ok(route);
+                    }
                 }
             }
-        }
-        Err(search.miss())
+            Err(search.miss())
+        });
+        found.cloned()
     }
 }

@@ -4,7 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
+use keelson_machinery::names::is_dns1123_subdomain;
+use kube::ResourceExt;
 
+pub(crate) const ALIAS_ANNOTATIONS: [&str; 2] = [
+    "ingress.keelson.io/server-alias",
+    "nginx.ingress.kubernetes.io/server-alias",
+];
 const DOMAIN_BYTES_MAX: usize = 253;
 
 pub fn namespace(ingress: &Ingress) -> &str {
@@ -12,7 +18,7 @@ pub fn namespace(ingress: &Ingress) -> &str {
 }
 
 /// Orders Ingresses, oldest first.
-pub(super) fn age(ingress: &Ingress) -> (Option<Timestamp>, &str, Option<&str>) {
+pub(crate) fn age(ingress: &Ingress) -> (Option<Timestamp>, &str, Option<&str>) {
     let created = ingress.metadata.creation_timestamp.as_ref().map(|time| time.0);
     (created, namespace(ingress), ingress.metadata.name.as_deref())
 }
@@ -23,11 +29,14 @@ pub fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     rules.map(|rule| rule.host.as_deref().unwrap_or_default())
 }
 
-/// Every mention of a host, in rules and in `spec.tls`.
+/// Every mention of a host, in rules, in `spec.tls` and as an alias.
 pub fn named_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
     let tls = tls.flat_map(|tls| tls.hosts.iter().flatten().map(String::as_str));
-    rule_hosts(ingress).chain(tls).filter(|host| !host.is_empty())
+    rule_hosts(ingress)
+        .chain(tls)
+        .chain(aliases(ingress))
+        .filter(|host| !host.is_empty())
 }
 
 /// Each TLS host with the name of its Secret. The first entry without hosts applies to the hosts that no entry names.
@@ -55,16 +64,17 @@ pub fn has_hostless_part(ingress: &Ingress) -> bool {
 }
 
 /// The hosts that the Ingress adds anything to, including the empty one.
-pub(super) fn affected_hosts(ingress: &Ingress) -> BTreeSet<&str> {
+pub(crate) fn affected_hosts(ingress: &Ingress) -> BTreeSet<&str> {
     let hostless = has_hostless_part(ingress).then_some("");
     rule_hosts(ingress)
         .chain(tls_hosts(ingress).into_keys())
+        .chain(aliases(ingress))
         .chain(hostless)
         .collect()
 }
 
 /// The wildcards that the Ingress names, each with the name of its Secret.
-pub(super) fn wildcards(ingress: &Ingress) -> Vec<(String, Option<String>)> {
+pub(crate) fn wildcards(ingress: &Ingress) -> Vec<(String, Option<String>)> {
     let mut hosts = BTreeMap::from_iter(rule_hosts(ingress).map(|host| (host, None)));
     hosts.extend(tls_hosts(ingress));
     let wildcards = hosts.into_iter().filter(|(host, _)| host.starts_with('*'));
@@ -83,4 +93,22 @@ pub fn wildcard_for(host: &str) -> Option<String> {
 pub fn domains_of(host: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(host), |name| Some(name.split_once('.')?.1))
         .filter(|name| name.len() <= DOMAIN_BYTES_MAX)
+}
+
+/// Sorts the hosts of one domain next to each other.
+pub(crate) fn backwards(host: &str) -> String {
+    host.chars().rev().collect()
+}
+
+/// The items of `server-alias`; `None` for an invalid one.
+pub(crate) fn parse_aliases(list: &str) -> impl Iterator<Item = Option<&str>> {
+    let names = list.split(',').flat_map(str::split_whitespace);
+    names.map(|name| is_dns1123_subdomain(name).is_empty().then_some(name))
+}
+
+pub(crate) fn aliases(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let lists = ALIAS_ANNOTATIONS
+        .iter()
+        .filter_map(|key| ingress.annotations().get(*key));
+    lists.flat_map(|list| parse_aliases(list).flatten())
 }

@@ -55,7 +55,7 @@ pub(crate) fn is_dispensable(name: &str, value: &str) -> bool {
 }
 
 /// Whether it asks for what the proxy does anyway.
-pub(super) fn is_met(name: &str, value: &str) -> bool {
+pub(crate) fn is_met(name: &str, value: &str) -> bool {
     matches!(
         (name, value),
         ("proxy-buffering", "off") | ("proxy-http-version", "1.1")
@@ -63,7 +63,7 @@ pub(super) fn is_met(name: &str, value: &str) -> bool {
 }
 
 /// Whether a directive of a snippet asks for what every backend and authenticator gets anyway.
-pub(super) fn is_redundant(directive: &[&str]) -> bool {
+pub(crate) fn is_redundant(directive: &[&str]) -> bool {
     let ["proxy_set_header", name, value] = *directive else {
         return matches!(
             directive,

@@ -9,8 +9,12 @@ use super::expression::Expression;
 
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
+pub(crate) fn is_below_challenges(path: &[u8]) -> bool {
+    path.starts_with(ACME_CHALLENGES.as_bytes())
+}
+
 /// Whether the path names one token of an ACME challenge.
-pub(super) fn is_challenge(path: &[u8]) -> bool {
+pub(crate) fn is_challenge(path: &[u8]) -> bool {
     let token = path.strip_prefix(ACME_CHALLENGES.as_bytes()).unwrap_or_default();
     !token.is_empty()
         && token

@@ -3,6 +3,7 @@
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 
+pub(crate) const OWN_PREFIX: &str = "ingress.keelson.io/";
 /// Parts of the annotation prefixes of ingress controllers.
 const CONTROLLERS: &[&str] = &[
     "ingress.",
@@ -124,7 +125,7 @@ pub fn restrictions(ingress: &Ingress) -> impl Iterator<Item = (&String, &String
     annotations.filter(|(key, value)| is_controller_annotation(key) && is_restriction(key, value))
 }
 
-pub(super) fn is_restriction(key: &str, value: &str) -> bool {
+pub(crate) fn is_restriction(key: &str, value: &str) -> bool {
     restriction(&name(key), value.trim()).is_some()
 }
 
@@ -165,7 +166,7 @@ fn contains(name: &str, parts: &[&str]) -> bool {
     parts.iter().any(|part| name.contains(part))
 }
 
-pub(super) fn is_off(value: &str) -> bool {
+pub(crate) fn is_off(value: &str) -> bool {
     ["", "false", "off", "0"]
         .iter()
         .any(|off| off.eq_ignore_ascii_case(value))

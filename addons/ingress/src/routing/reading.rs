@@ -36,13 +36,13 @@ pub enum ExpressionUse {
 }
 
 /// Whether `path` would be more than text as an expression. Dots and a final `/*` are too common to compile.
-pub(super) fn needs_compiling(path: &str) -> bool {
+pub(crate) fn needs_compiling(path: &str) -> bool {
     let mut pieces = path.strip_suffix("/*").unwrap_or(path).split('.');
     pieces.any(|piece| literal_prefix(piece) != piece)
 }
 
 impl Reading {
-    pub(super) fn new(path: &str, path_type: &str, expression: Option<Arc<Expression>>) -> Self {
+    pub(crate) fn new(path: &str, path_type: &str, expression: Option<Arc<Expression>>) -> Self {
         let (kind, text) = match path_type {
             "Exact" => (Kind::Exact, path),
             _ if path.len() <= 1 => (Kind::Start, "/"),
@@ -56,7 +56,7 @@ impl Reading {
         }
     }
 
-    pub(super) fn of_expression(expression: &Expression) -> Self {
+    pub(crate) fn of_expression(expression: &Expression) -> Self {
         Self {
             text: expression.text.as_bytes().into(),
             kind: Kind::Expression,
@@ -64,12 +64,12 @@ impl Reading {
         }
     }
 
-    pub(super) fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         &self.text
     }
 
     /// Whether it matches paths that the rule itself does not.
-    pub(super) fn is_wider(&self, as_expression: bool) -> bool {
+    pub(crate) fn is_wider(&self, as_expression: bool) -> bool {
         let is_directory = self.text.ends_with(b"/") || self.text.ends_with(b"/*");
         match self.kind {
             Kind::Expression => false,
@@ -80,13 +80,13 @@ impl Reading {
     }
 
     /// The greater value wins. A prefix counts with the slash that follows it in `path`.
-    pub(super) fn rank(&self, path: &[u8]) -> (usize, &[u8]) {
+    pub(crate) fn rank(&self, path: &[u8]) -> (usize, &[u8]) {
         let has_slash = self.kind == Kind::Segments && path.get(self.text.len()) == Some(&b'/');
         (self.text.len() + usize::from(has_slash), &self.text)
     }
 
     /// `spend` is given the steps of an expression beforehand, and returns false to refuse them.
-    pub(super) fn matches(
+    pub(crate) fn matches(
         &self,
         path: &[u8],
         as_expression: bool,
@@ -105,7 +105,7 @@ impl Reading {
 }
 
 /// What backends may take a normalized path for: some end a segment at `\` or `;`, and some drop what follows a `;`.
-pub(super) fn backend_spellings(path: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn backend_spellings(path: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let separators: &[&[u8]] = match path.iter().any(|byte| matches!(byte, b';' | b'\\')) {
         true => &[b"/", b"/\\", b"/\\;"],
         false => &[],

@@ -16,7 +16,7 @@ pub struct Reservations {
 
 impl Reservations {
     /// The same as `permits` for a host that only a wildcard or a rule without a host would serve.
-    pub(super) fn permits_unlisted(&self, host: &str, namespace: &str) -> bool {
+    pub(crate) fn permits_unlisted(&self, host: &str, namespace: &str) -> bool {
         !self.incomplete && self.permits(host, namespace)
     }
 

@@ -3,18 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use http::Uri;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::api::ObjectMeta;
 
-use super::action::{Action, ServicePort};
-use super::backend::Backend;
+use super::action::Action;
 use super::conditions::Conditions;
 use super::options::Options;
-use super::options::canary::Canary;
 use super::path::{ACME_CHALLENGES, Matcher, is_challenge};
-use super::reading::{ExpressionUse, Reading};
-use super::rewrite::Rewrite;
+use super::reading::{ExpressionUse, Reading, backend_spellings};
 use super::template::Facts;
 use crate::limits::MATCH_STEPS_MAX;
 
@@ -44,24 +40,14 @@ pub struct Route {
     pub matcher: Matcher,
     pub conditions: Option<Arc<Conditions>>,
     pub options: Arc<Options>,
-    /// A Gateway route has this in place of the following fields.
-    pub action: Option<Arc<Action>>,
-    /// `None` if the rule is unusable.
-    pub backend: Option<Arc<Backend>>,
-    pub rewrite: Option<Arc<Rewrite>>,
+    pub action: Arc<Action>,
     pub redirect_to_https: bool,
     /// A protection cannot be enforced, so every request is denied.
     pub blocked: bool,
-    pub canary: Option<Arc<Alternative>>,
+
     /// `None` for a default backend.
     pub reading: Option<Arc<Reading>>,
     pub expression_use: ExpressionUse,
-}
-
-/// The backend of a canary Ingress, and which requests it takes.
-pub struct Alternative {
-    pub backend: Arc<Backend>,
-    pub rule: Arc<Canary>,
 }
 
 impl Route {
@@ -72,15 +58,21 @@ impl Route {
             matcher: Matcher::Any,
             conditions: None,
             options,
-            action: None,
-            backend: None,
-            rewrite: None,
+            action: Arc::default(),
             redirect_to_https: false,
             blocked: false,
-            canary: None,
+
             reading: None,
             expression_use: ExpressionUse::None,
         }
+    }
+
+    /// The same rule, denying every request.
+    pub(crate) fn closed(&self) -> Arc<Self> {
+        Arc::new(Self {
+            blocked: true,
+            ..self.clone()
+        })
     }
 
     pub fn namespace(&self) -> &str {
@@ -98,17 +90,17 @@ impl Route {
             .unwrap_or(if self.is_grpc() { "GRPCRoute" } else { "HTTPRoute" })
     }
 
-    pub(super) fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         self.blocked || !self.options.is_public()
     }
 
     /// Whether it refuses every client that `other` refuses.
-    pub(super) fn has_protections_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_protections_of(&self, other: &Self) -> bool {
         self.blocked || !other.blocked && self.options.has_protections_of(&other.options)
     }
 
     /// Whether ingress-nginx matches more paths to this rule.
-    pub(super) fn is_wider_in_nginx(&self) -> bool {
+    pub(crate) fn is_wider_in_nginx(&self) -> bool {
         self.reading
             .as_ref()
             .is_some_and(|reading| reading.is_wider(self.expression_use != ExpressionUse::None))
@@ -121,34 +113,14 @@ impl Route {
     /// Whether `path` is an ACME challenge, and this rule exists only to answer such.
     pub(crate) fn solves_challenge(&self, path: &[u8]) -> bool {
         is_challenge(path)
-            && self.rewrite.is_none()
+            && !self.action.changes_path()
             && self.matcher.matches(path)
             && self
                 .matcher
                 .literal()
                 .starts_with(ACME_CHALLENGES.trim_end_matches('/').as_bytes())
     }
-
-    /// The backend for a new connection or UDP session.
-    pub fn next_service(&self) -> Option<&ServicePort> {
-        self.action.as_ref()?.next_target()?.service.as_deref()
-    }
-
-    /// The target for the backend, if the route rewrites it.
-    pub fn rewritten(&self, path: &[u8], query: Option<&str>) -> Result<Option<Uri>, InvalidTarget> {
-        let Some(rewrite) = &self.rewrite else {
-            return Ok(None);
-        };
-        let target = rewrite.apply(path, &self.matcher.groups(path), query);
-        target
-            .and_then(|target| target.parse().ok())
-            .map(Some)
-            .ok_or(InvalidTarget)
-    }
 }
-
-/// A rewritten path has a dot segment, or is too long.
-pub struct InvalidTarget;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
@@ -187,13 +159,13 @@ impl<'a> Search<'a> {
                 .is_none_or(|all| all.hold(facts, |cost| self.spend(route, cost)))
     }
 
-    pub(super) fn matches_reading(&mut self, route: &'a Route, as_expression: bool) -> bool {
+    pub(crate) fn matches_reading(&mut self, route: &'a Route, as_expression: bool) -> bool {
         let (path, reading) = (self.path, route.reading.as_ref());
         reading.is_some_and(|reading| reading.matches(path, as_expression, |cost| self.spend(route, cost)))
     }
 
     /// Returns false if the route's namespace has used up its steps.
-    pub(super) fn spend(&mut self, route: &'a Route, cost: usize) -> bool {
+    pub(crate) fn spend(&mut self, route: &'a Route, cost: usize) -> bool {
         if cost == 0 && self.steps.is_empty() {
             return true;
         }
@@ -208,4 +180,31 @@ impl<'a> Search<'a> {
             false => Miss::NoRoute,
         }
     }
+}
+
+/// The rule for `path`, or a stricter one of the same namespace that a backend may take the path for.
+///
+/// `find` gets a spelling, and the namespace if only its rules apply.
+pub(crate) fn strictest_spelling<'a>(
+    path: &[u8],
+    find: impl Fn(&[u8], Option<&str>) -> Result<&'a Arc<Route>, Miss>,
+) -> Result<&'a Arc<Route>, Miss> {
+    let mut chosen = find(path, None)?;
+    for spelling in backend_spellings(path) {
+        match find(&spelling, Some(chosen.namespace())) {
+            Err(Miss::NoRoute) => {}
+            other => chosen = stricter(chosen, other?)?,
+        }
+    }
+    Ok(chosen)
+}
+
+pub(crate) fn stricter<'a>(first: &'a Arc<Route>, second: &'a Arc<Route>) -> Result<&'a Arc<Route>, Miss> {
+    if first.has_protections_of(second) {
+        return Ok(first);
+    }
+    second
+        .has_protections_of(first)
+        .then_some(second)
+        .ok_or(Miss::Ambiguous)
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_client::Key;
 use keelson_controller::Note;
@@ -98,6 +99,12 @@ impl Settings {
             warnings.push(Note::warning(map, "InvalidSetting", message));
         }
         settings
+    }
+
+    /// How much longer a released host stays with its namespace.
+    pub fn hold_left(&self, released: Timestamp, now: Timestamp) -> Duration {
+        self.host_hold
+            .saturating_sub(now.duration_since(released).try_into().unwrap_or_default())
     }
 
     /// What a namespace's limits are multiplied by.

@@ -68,25 +68,53 @@ impl Snippet {
 }
 
 /// The headers that an `auth-snippet` adds. An authenticator may be another namespace's, so they must tell the truth.
-pub(super) fn authenticator_headers(text: &str) -> Option<Vec<(HeaderName, Template)>> {
+pub(crate) fn authenticator_headers(text: &str) -> Option<Vec<(HeaderName, Template)>> {
     let mut headers = Vec::new();
     for directive in directives(text).filter(|_| text.len() <= SNIPPET_BYTES_MAX)? {
         match Vec::from_iter(directive.iter().map(String::as_str))[..] {
             ref words if is_redundant(words) => {}
-            ["proxy_set_header", name, value] => {
-                let name = header_name(name)?;
-                let truth = match name.as_str() {
-                    "x-forwarded-method" | "x-original-method" => "$request_method",
-                    "x-forwarded-uri" | "x-original-uri" => "$request_uri",
-                    "x-original-url" => "$scheme://$http_host$request_uri",
-                    _ => return None,
-                };
-                headers.push((name, Template::parse(value).ok().filter(|_| value == truth)?));
-            }
+            ["proxy_set_header", name, value] => headers.push(true_header(name, value)?),
             _ => return None,
         }
     }
     Some(headers)
+}
+
+fn true_header(name: &str, value: &str) -> Option<(HeaderName, Template)> {
+    let name = header_name(name)?;
+    let truth = match name.as_str() {
+        "x-forwarded-method" | "x-original-method" => "$request_method",
+        "x-forwarded-uri" | "x-original-uri" => "$request_uri",
+        "x-original-url" => "$scheme://$http_host$request_uri",
+        _ => return None,
+    };
+    Some((name, Template::parse(value).ok().filter(|_| value == truth)?))
+}
+
+/// The same for `auth-proxy-set-headers`, which may also set the headers that any client could.
+pub(crate) fn listed_headers<'a>(
+    entries: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Option<Vec<(HeaderName, Template)>> {
+    const VOUCHED: [&str; 8] = [
+        "forwarded",
+        "host",
+        "proxy",
+        "ssl-client-",
+        "x-forwarded-",
+        "x-original-",
+        "x-real-ip",
+        "x-scheme",
+    ];
+    let needed = entries.filter(|(name, value)| !is_redundant(&["proxy_set_header", name, value]));
+    needed
+        .map(|(name, value)| {
+            let folded = name.to_ascii_lowercase().replace('_', "-");
+            match VOUCHED.iter().any(|start| folded.starts_with(start)) {
+                true => true_header(name, value),
+                false => header_name(name).zip(Template::parse(value).ok()),
+            }
+        })
+        .collect()
 }
 
 /// `None` for an invalid name, and for a header that delimits messages.

@@ -11,13 +11,13 @@ use super::values::OptionError;
 use crate::limits::{HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 
 /// The characters that cannot appear in a query.
-pub(super) const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
+pub(crate) const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
 /// The characters that RFC 3986 does not allow in a path.
 #[rustfmt::skip]
 pub const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY
     .add(b'%').add(b'?').add(b'[').add(b'\\').add(b']').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
 /// Text from the client must not add parameters.
-pub(super) const NOT_IN_PARAMETER: &AsciiSet = &NOT_IN_PATH.add(b'&').add(b';').add(b'=').add(b'+');
+pub(crate) const NOT_IN_PARAMETER: &AsciiSet = &NOT_IN_PATH.add(b'&').add(b';').add(b'=').add(b'+');
 /// All but the unreserved characters of RFC 3986.
 pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -133,6 +133,10 @@ impl Part {
 pub struct Template(Vec<Part>);
 
 impl Template {
+    pub fn literal(text: &str) -> Self {
+        Self(vec![Part::Text(text.to_owned())])
+    }
+
     pub fn parse(text: &str) -> Result<Self, OptionError> {
         let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
         let parts = (is_printable && (1..=TARGET_BYTES_MAX).contains(&text.len())).then(|| parts(text));

@@ -22,16 +22,18 @@ impl Warnings {
         }
     }
 
-    pub(super) fn merge(&mut self, other: &Self) {
-        for note in &other.notes {
-            let [namespace, name] =
-                [&note.object.namespace, &note.object.name].map(|part| part.as_deref().unwrap_or_default());
-            if self
-                .admit(Key::new(namespace, name), note.reason, &note.message)
-                .is_some()
-            {
-                self.notes.push(note.clone());
-            }
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.notes.iter().cloned().for_each(|note| self.push(note));
+    }
+
+    pub fn push(&mut self, note: Note) {
+        let [namespace, name] =
+            [&note.object.namespace, &note.object.name].map(|part| part.as_deref().unwrap_or_default());
+        if self
+            .admit(Key::new(namespace, name), note.reason, &note.message)
+            .is_some()
+        {
+            self.notes.push(note);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use keelson_client::informer::informer_trimmed;
@@ -17,19 +17,22 @@ use tokio::sync::{Notify, watch};
 use super::lanes::{Lanes, Work};
 use super::{Watches, blocking};
 use crate::cache::{Cache, Changes};
-use crate::gateway::material::MaterialId;
 use crate::gateway::model::Model;
 use crate::gateway::objects::{Cluster, GROUP, Kind, Object};
 use crate::gateway::record;
 use crate::gateway::tenant::{Tenant, TenantCompiler};
 use crate::limits::UPDATE_INTERVAL_MIN;
 use crate::program::COMPONENT;
-use crate::proxy::Shared;
+use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::quota::Held;
 use crate::routing::settings::Settings;
 
 /// Among the namespaces that an observer is given, this one stands for all, and for the cluster-scoped objects.
 pub const EVERYTHING: &str = "";
+
+const CHANNEL_ANNOTATION: &str = "gateway.networking.k8s.io/channel";
+
+type Definitions = Informer<PartialObjectMeta<CustomResourceDefinition>>;
 
 #[derive(Clone, Default)]
 pub enum GatewayApi {
@@ -46,6 +49,7 @@ pub struct Gateways {
     pub observer: Mutex<Weak<Changes>>,
     caches: BTreeMap<Kind, Arc<Cache<Object>>>,
     namespaces: Informer<Namespace>,
+    definitions: Definitions,
     changes: Arc<Changes>,
     /// Each namespace with those whose routes have backends in it.
     referrers: Mutex<BTreeSet<(String, String)>>,
@@ -55,10 +59,12 @@ pub struct Gateways {
 }
 
 /// Never returns.
-pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>) {
+pub async fn run(watches: Arc<Watches>) {
     let api = Api::<PartialObjectMeta<CustomResourceDefinition>>::all(watches.informers.client().clone());
     let definitions = informer_trimmed(api, watcher::Config::default(), |definition| {
-        definition.metadata.annotations = None
+        definition
+            .annotations_mut()
+            .retain(|key, _| key == CHANNEL_ANNOTATION)
     });
     definitions.synced().await;
     let is_defined = |kind: Kind| {
@@ -79,9 +85,8 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>) {
         _ = is_installed.wait_for(|exists| *exists).await;
     }
     let mut configuration = watches.configuration.subscribe();
-    let gateways = Gateways::start(&watches, is_defined).await;
-    let target = shared.clone();
-    watches.copies.on(move |event| update_material(&target, event));
+    let gateways = Gateways::start(&watches, definitions.clone(), is_defined).await;
+
     let changes = gateways.changes.clone();
     definitions.on(move |event| {
         changes.add(
@@ -94,13 +99,13 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>) {
     });
     let work = gateways.clone();
     tokio::spawn(blocking(move || Lanes::new(work)).await.run());
-    gateways.update_model(&shared).await;
+    gateways.update_model().await;
     watches
         .gateway_api
         .send_replace(GatewayApi::Served(gateways.clone()));
     loop {
         tokio::select! {
-            () = gateways.model_outdated.notified() => gateways.update_model(&shared).await,
+            () = gateways.model_outdated.notified() => gateways.update_model().await,
             _ = configuration.changed() => {
                 gateways.caches.values().for_each(|cache| cache.configure(&gateways.settings()));
                 gateways.changes.add(gateways.namespaces());
@@ -120,7 +125,11 @@ pub fn recorded_namespace(map: &ConfigMap) -> Option<&str> {
 
 impl Gateways {
     /// Returns when every cache is complete.
-    async fn start(watches: &Arc<Watches>, is_defined: impl Fn(Kind) -> watch::Receiver<bool>) -> Arc<Self> {
+    async fn start(
+        watches: &Arc<Watches>,
+        definitions: Definitions,
+        is_defined: impl Fn(Kind) -> watch::Receiver<bool>,
+    ) -> Arc<Self> {
         let (changes, settings) = (
             Arc::<Changes>::default(),
             watches.configuration.borrow().settings.clone(),
@@ -153,6 +162,7 @@ impl Gateways {
             observer: Mutex::default(),
             caches,
             namespaces,
+            definitions,
             changes,
             referrers: Mutex::default(),
             compiled: Mutex::default(),
@@ -164,11 +174,21 @@ impl Gateways {
         self.watches.configuration.borrow().settings.clone()
     }
 
+    /// Whether the CRD of HTTPRoutes has the experimental fields.
+    pub fn is_experimental(&self) -> bool {
+        let definition = self.definitions.get("", &format!("httproutes.{GROUP}"));
+        definition.is_some_and(|one| {
+            one.annotations()
+                .get(CHANNEL_ANNOTATION)
+                .is_some_and(|channel| channel == "experimental")
+        })
+    }
+
     pub fn is_defined(&self, kind: Kind) -> bool {
         self.caches[&kind].is_defined()
     }
 
-    async fn update_model(self: &Arc<Self>, shared: &Shared) {
+    async fn update_model(self: &Arc<Self>) {
         let gateways = self.clone();
         let (mut affected, frontends) = blocking(move || {
             let (mut model, tenants) = (
@@ -183,7 +203,7 @@ impl Gateways {
         })
         .await;
         if let Some(frontends) = frontends {
-            shared.frontends.send_replace(frontends);
+            self.watches.state.frontends.send_replace(frontends);
             affected.insert(EVERYTHING.to_owned());
         }
         if let Some(observer) = self.observer.lock().upgrade() {
@@ -219,10 +239,7 @@ impl Work for Gateways {
     async fn changed(&self) -> BTreeSet<String> {
         let mut changed = self.changes.take().await;
         let referrers = self.referrers.lock();
-        if changed.contains(COMPONENT) {
-            // Any backend may have become a port of the proxy.
-            changed.extend(referrers.iter().map(|(_, referrer)| referrer.clone()));
-        }
+
         for target in changed.clone() {
             let own = referrers
                 .range((target.clone(), String::new())..)
@@ -270,6 +287,10 @@ impl Cluster for Gateways {
         self.watches.slices.namespace(namespace)
     }
 
+    fn proxy_ports(&self) -> Arc<ProxyPorts> {
+        self.watches.proxy_ports()
+    }
+
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
         self.namespaces.get("", name)
     }
@@ -277,21 +298,4 @@ impl Cluster for Gateways {
     fn record(&self, name: &str) -> Option<Arc<ConfigMap>> {
         self.watches.owners.get(COMPONENT, name)
     }
-}
-
-fn update_material(shared: &Shared, event: &Event<Secret>) {
-    let Some(id) = MaterialId::of_copy(event.object()) else {
-        return;
-    };
-    let data = event
-        .object()
-        .data
-        .as_ref()
-        .filter(|_| !matches!(event, Event::Deleted(_)));
-    let loaded = data.and_then(|data| {
-        id.load(data)
-            .inspect_err(|error| tracing::warn!("the copy of {id} {error}"))
-            .ok()
-    });
-    shared.materials.set(id, loaded);
 }

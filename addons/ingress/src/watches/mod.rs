@@ -1,8 +1,8 @@
-//! Keeps the proxy's routes, endpoints and certificates current. Without the API server, the last state stays in use.
+//! Keeps the routes, endpoints and certificates current. Without the API server, the last state stays in use.
 
-pub mod challenges;
 pub mod gateways;
 pub mod lanes;
+mod loops;
 mod tenants;
 
 use std::sync::Arc;
@@ -17,19 +17,23 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::cache::{Cache, Changes};
-use crate::certificate;
 use crate::credentials;
+use crate::ingress::compile::Compiler;
+use crate::ingress::tenant::Tenants;
 use crate::limits::UPDATE_INTERVAL_MIN;
 use crate::program::COMPONENT;
-use crate::proxy::Shared;
 use crate::routing::backend::service_of;
-use crate::routing::compile::{Compiler, Tenants};
+use crate::routing::challenges;
 use crate::routing::configuration::Configuration;
+use crate::routing::proxy_ports::ProxyPorts;
+use crate::state::State;
 use gateways::GatewayApi;
 use lanes::Lanes;
 
 pub struct Watches {
+    pub state: Arc<State>,
     pub informers: Informers,
+    proxy_ports: Mutex<Arc<ProxyPorts>>,
     pub ingresses: Arc<Cache<Ingress>>,
     pub services: Arc<Cache<Service>>,
     pub slices: Arc<Cache<EndpointSlice>>,
@@ -54,7 +58,7 @@ pub struct Watches {
 
 impl Watches {
     /// Waits for the settings, which have the limits of the caches.
-    pub async fn start(client: &Client) -> Self {
+    pub async fn start(client: &Client, state: Arc<State>) -> Self {
         let informers = Informers::new(client.clone());
         let own_settings = watcher::Config::default().fields(&format!("metadata.name={COMPONENT}"));
         let settings: Informer<ConfigMap> =
@@ -83,6 +87,8 @@ impl Watches {
             copies,
             informers,
             tenants: Mutex::default(),
+            state,
+            proxy_ports: Mutex::default(),
             table_outdated: Arc::default(),
             routes_updated: watch::Sender::new(()),
             endpoints_updated: watch::Sender::new(()),
@@ -106,12 +112,36 @@ impl Watches {
         self.settings.list().pop().unwrap_or_default()
     }
 
+    fn proxy_ports(&self) -> Arc<ProxyPorts> {
+        self.proxy_ports.lock().clone()
+    }
+
+    /// Keeps the certificates and credentials of the state current. Only a proxy needs them.
+    pub fn load_copies(&self) {
+        let state = self.state.clone();
+        self.copies.on(move |event| {
+            let Some(reference) = credentials::copy::reference_of(event.object()) else {
+                return;
+            };
+            let data = event
+                .object()
+                .data
+                .as_ref()
+                .filter(|_| !matches!(event, Event::Deleted(_)));
+            let loaded = data
+                .map(|data| credentials::load(reference.purpose, data))
+                .transpose();
+            let loaded = loaded.inspect_err(|error| tracing::warn!("the copy of {reference} {error}"));
+            state.set_credentials(reference, loaded.ok().flatten());
+        });
+    }
+
     pub fn has_challenges(&self) -> bool {
         self.owners.get(COMPONENT, challenges::NAME).is_some()
     }
 
-    /// Returns once `shared` has the current state, and keeps updating it in the background.
-    pub async fn feed(self: Arc<Self>, shared: Arc<Shared>) {
+    /// Returns once the state is current, and keeps updating it in the background.
+    pub async fn feed(self: Arc<Self>) {
         tokio::join!(
             self.ingresses.synced(),
             self.services.synced(),
@@ -122,7 +152,7 @@ impl Watches {
         let reconfigured = Arc::new(Notify::new());
         notify_on(&self.classes, &reconfigured);
         notify_on(&self.settings, &reconfigured);
-        let (target, table_outdated) = (shared.clone(), self.table_outdated.clone());
+        let (target, table_outdated) = (self.state.clone(), self.table_outdated.clone());
         self.owners.on(move |event| match event {
             _ if gateways::recorded_namespace(event.object()).is_some() => {}
             _ if event.object().metadata.name.as_deref() != Some(challenges::NAME) => {
@@ -131,19 +161,18 @@ impl Watches {
             Event::Deleted(_) => target.challenges.write().clear(),
             _ => *target.challenges.write() = challenges::read(event.object()),
         });
-        let target = shared.clone();
-        self.copies.on(move |event| update_certificate(&target, event));
+        loops::follow(self.clone()).await;
         self.configure();
         let watches = self.clone();
         let lanes = blocking(move || Lanes::new(watches)).await;
-        let mut compiler = self.update_routes(Compiler::default(), &shared).await;
+        let mut compiler = self.update_routes(Compiler::default()).await;
         tokio::spawn(lanes.run());
-        tokio::spawn(gateways::run(self.clone(), shared.clone()));
+        tokio::spawn(gateways::run(self.clone()));
         tokio::spawn(async move {
             loop {
                 tokio::select! {
                     () = reconfigured.notified() => self.configure(),
-                    () = self.table_outdated.notified() => compiler = self.update_routes(compiler, &shared).await,
+                    () = self.table_outdated.notified() => compiler = self.update_routes(compiler).await,
                 }
                 tokio::time::sleep(UPDATE_INTERVAL_MIN).await;
             }
@@ -160,12 +189,12 @@ impl Watches {
         self.table_outdated.notify_one();
     }
 
-    async fn update_routes(&self, mut compiler: Compiler, shared: &Arc<Shared>) -> Compiler {
-        let (configuration, shared) = (self.configuration.borrow().clone(), shared.clone());
+    async fn update_routes(&self, mut compiler: Compiler) -> Compiler {
+        let (configuration, state) = (self.configuration.borrow().clone(), self.state.clone());
         let (tenants, record) = (self.tenants.lock().clone(), self.owners.list());
         let compiler = blocking(move || {
             let began = std::time::Instant::now();
-            shared.set_table(compiler.compile(&configuration, tenants, record));
+            state.set_table(compiler.compile(&configuration, tenants, record));
             tracing::debug!(took = ?began.elapsed(), "updated the routing table");
             compiler
         })
@@ -188,35 +217,4 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 fn notify_on<K: Object>(informer: &Informer<K>, notify: &Arc<Notify>) {
     let notify = notify.clone();
     informer.on(move |_| notify.notify_one());
-}
-
-fn update_credentials(shared: &Shared, event: &Event<Secret>) {
-    let Some(reference) = credentials::reference_of(event.object()) else {
-        return;
-    };
-    let data = event
-        .object()
-        .data
-        .as_ref()
-        .filter(|_| !matches!(event, Event::Deleted(_)));
-    let loaded = data
-        .map(|data| credentials::load(reference.purpose, data))
-        .transpose();
-    let loaded =
-        loaded.inspect_err(|error| tracing::warn!("the copy of Secret {} {error}", reference.secret));
-    shared.set_credentials(reference, loaded.ok().flatten());
-}
-
-fn update_certificate(shared: &Shared, event: &Event<Secret>) {
-    let Some(source) = certificate::source_of(event.object()) else {
-        return update_credentials(shared, event);
-    };
-    if let Event::Deleted(_) = event {
-        shared.certificates.write().remove(&source);
-        return;
-    }
-    match certificate::load(event.object()) {
-        Ok(key) => _ = shared.certificates.write().insert(source, Arc::new(key)),
-        Err(error) => tracing::warn!("the copy of Secret {source} {error}"),
-    }
 }

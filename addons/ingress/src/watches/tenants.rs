@@ -2,15 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Service;
-
 use super::Watches;
 use super::lanes::Work;
+use crate::ingress::tenant::{Tenant, TenantCompiler};
 use crate::program::COMPONENT;
 use crate::routing::backend;
-use crate::routing::proxy_ports::ProxyPorts;
-use crate::routing::quota::Held;
-use crate::routing::tenant::{Tenant, TenantCompiler};
 
 impl Work for Watches {
     type State = TenantCompiler;
@@ -40,8 +36,6 @@ impl Work for Watches {
         );
         changed.extend(referrers);
         if changed.contains(COMPONENT) {
-            // Any backend may have become a port of the proxy.
-            changed.extend(self.namespaces());
             self.endpoints_updated.send_replace(());
         }
         changed
@@ -56,7 +50,7 @@ impl Work for Watches {
         compiler.resolve(
             &services,
             &self.slices.namespace(namespace),
-            &self.proxy_ports(&services),
+            &self.proxy_ports(),
             configuration.settings.limit_factor(namespace),
         );
         if is_changed {
@@ -81,13 +75,6 @@ impl Work for Watches {
 }
 
 impl Watches {
-    fn proxy_ports(&self, services: &Held<Service>) -> ProxyPorts {
-        ProxyPorts::new(
-            &self.slices.namespace(COMPONENT),
-            [&self.services.namespace(COMPONENT), services],
-        )
-    }
-
     fn resolve_authenticators(&self, tenant: &Tenant, namespace: &str, limit_factor: usize) {
         for target in tenant.authenticator_namespaces() {
             let services = self.services.namespace(target);
@@ -97,7 +84,7 @@ impl Watches {
                     shared.into_iter(),
                     &services,
                     &self.slices.namespace(target),
-                    &self.proxy_ports(&services),
+                    &self.proxy_ports(),
                     limit_factor,
                 );
             }

@@ -1,5 +1,7 @@
 //! In every program, a top-level module uses only the modules that `lib.rs` declares after it, so they form no cycle.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use keelson_tidy::source::{self, File, compact, is, walk};
 use keelson_tidy::{PROGRAMS, imports};
 
@@ -39,6 +41,52 @@ fn api_server_layers_follow_the_request_path() {
         path.map(|layer| declared.iter().position(|name| name == layer).unwrap())
             .is_sorted()
     );
+}
+
+#[test]
+fn ingress_parts_are_separate() {
+    let mut wrong = Vec::new();
+    for file in sources("addons/ingress") {
+        let forbidden: &[&str] = match file.modules()[0] {
+            "controller" | "acme" => &["proxy"],
+            "proxy" => &["watches", "cache", "gateway"],
+            "gateway" => &["ingress"],
+            _ => &[],
+        };
+        let used = imports::used(&file)
+            .into_iter()
+            .filter(|used| forbidden.contains(&used.as_str()));
+        wrong.extend(used.map(|used| format!("{} uses crate::{used}", file.path)));
+    }
+    report("imports across the parts of the ingress", &wrong);
+}
+
+#[test]
+fn ingress_model_has_no_cycle() {
+    for part in ["routing", "ingress", "gateway"] {
+        let mut uses = BTreeMap::<String, BTreeSet<String>>::new();
+        for file in source::read(&root().join("addons/ingress/src").join(part)).unwrap() {
+            // With the part as the root, `imports` lists a file's siblings.
+            let text = proc_macro2::TokenStream::from_iter(file.tokens.clone()).to_string();
+            let text = text
+                .replace("crate ::", "outer ::")
+                .replace(&format!("outer :: {part} ::"), "crate ::");
+            let mut used = imports::used(&File::parse(&file.path, &text).unwrap());
+            used.remove(file.modules()[0]);
+            uses.entry(file.modules()[0].to_owned())
+                .or_default()
+                .append(&mut used);
+        }
+        assert!(uses.values().any(|used| !used.is_empty()));
+        while let Some(leaf) = uses.keys().find(|name| uses[*name].is_empty()).cloned() {
+            uses.remove(&leaf);
+            uses.values_mut().for_each(|used| _ = used.remove(&leaf));
+        }
+        assert!(
+            uses.is_empty(),
+            "{part} has a cycle, or imports through its mod.rs: {uses:?}"
+        );
+    }
 }
 
 /// Counts the types `Result<_, String>`.

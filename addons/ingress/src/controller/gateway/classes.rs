@@ -1,5 +1,7 @@
 //! Plans the default GatewayClass and the status of our classes.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use keelson_controller::{Action, Verb};
 use serde_json::{Value, json};
@@ -11,7 +13,9 @@ use crate::routing::configuration::CONTROLLER;
 
 const DEFAULT_CLASS: &str = "keelson";
 
-/// In the order that the API requires.
+/// The CRDs of the standard channel have no fields for these.
+const EXPERIMENTAL_FEATURES: &str =
+    "HTTPRouteRetry HTTPRouteRetryBackendTimeout HTTPRouteRetryConnectionError";
 const FEATURES: &str = "
     BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway GatewayAddressEmpty
     GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation
@@ -25,7 +29,7 @@ const FEATURES: &str = "
     HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ListenerSet ReferenceGrant
     TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
 
-pub fn plan(cluster: &dyn Cluster, now: Timestamp) -> Vec<Action> {
+pub fn plan(cluster: &dyn Cluster, is_experimental: bool, now: Timestamp) -> Vec<Action> {
     let (all, ours) = (
         cluster.objects(Kind::GatewayClass, "").objects,
         our_classes(cluster),
@@ -37,7 +41,11 @@ pub fn plan(cluster: &dyn Cluster, now: Timestamp) -> Vec<Action> {
         });
         return vec![write(Verb::Create, Kind::GatewayClass, &Object::default(), class)];
     }
-    let features = Value::from_iter(FEATURES.split_whitespace().map(|name| json!({"name": name})));
+    let experimental = EXPERIMENTAL_FEATURES
+        .split_whitespace()
+        .filter(|_| is_experimental);
+    let sorted = BTreeSet::from_iter(FEATURES.split_whitespace().chain(experimental));
+    let features = Value::from_iter(sorted.iter().map(|name| json!({"name": name})));
     let plan_status = |class: &Object| {
         let status = Status::of(Kind::GatewayClass, class, now);
         let accepted = Condition::unless(ACCEPTED, ours.get(class.name())?.clone());

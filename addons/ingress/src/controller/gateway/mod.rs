@@ -2,20 +2,19 @@
 
 mod classes;
 mod conditions;
-mod copies;
 mod exposure;
 mod namespace;
 mod parents;
 mod records;
 mod routes;
+pub mod uses;
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_base::Shutdown;
 use keelson_client::Key;
@@ -28,10 +27,7 @@ use serde_json::Value;
 
 use super::pacing::Reports;
 use super::{Controller, addresses};
-use crate::cache::{Cache, Changes};
-use crate::certificate::{self, CertificateError};
-use crate::credentials::Data;
-use crate::gateway::material::MaterialId;
+use crate::cache::Changes;
 use crate::gateway::objects::Kind;
 use crate::gateway::problem::Problem;
 use crate::limits::gateway::WORKERS;
@@ -40,28 +36,24 @@ use crate::program::COMPONENT;
 use crate::watches::blocking;
 use crate::watches::gateways::{EVERYTHING, GatewayApi, Gateways};
 use crate::watches::lanes::Work;
-use copies::Checked;
 use exposure::Nodes;
 use namespace::{Inputs, NamespacePlan, Rollouts};
-
-/// The ConfigMaps, which are watched from the first time that this instance leads with the Gateway API installed.
-pub type Authorities = OnceLock<Arc<Cache<ConfigMap>>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Task {
     Classes,
     Ports,
-    Copies,
+    Uses,
     Namespace(String),
 }
 
 struct Driver {
     controller: Arc<Controller>,
     gateways: Arc<Gateways>,
-    authorities: Arc<Cache<ConfigMap>>,
+
     changes: Arc<Changes>,
     denied: Mutex<Arc<records::Denied>>,
-    checked: Mutex<Arc<Checked>>,
+
     nodes: Mutex<Arc<Nodes>>,
     by_namespace: Mutex<HashMap<String, (Rollouts, Reports)>>,
 }
@@ -70,66 +62,53 @@ struct Driver {
 pub(super) async fn run(controller: Arc<Controller>, metrics: Metrics, shutdown: Shutdown) {
     let mut api = controller.watches.gateway_api.subscribe();
     let gateways = loop {
-        if let GatewayApi::Served(gateways) = &*api.borrow_and_update() {
-            break gateways.clone();
+        match &*api.borrow_and_update() {
+            GatewayApi::Served(gateways) => break gateways.clone(),
+            GatewayApi::NotInstalled => controller.set_gateway_uses(uses::Uses::default()),
+            GatewayApi::Loading => {}
         }
         _ = api.changed().await;
     };
-    let (changes, sources) = (Arc::<Changes>::default(), Arc::default());
-    let start = || {
-        Cache::start(
-            controller.watches.informers.client(),
-            None,
-            &gateways.settings(),
-            &Arc::default(),
-        )
-    };
-    let authorities = controller.authorities.get_or_init(start).clone();
-    authorities.report_to(&sources);
-    controller.secrets.report_to(&sources);
+    let changes = Arc::<Changes>::default();
     *gateways.observer.lock() = Arc::downgrade(&changes);
-    tokio::join!(authorities.synced(), controller.nodes.synced());
-    let (denied, checked, nodes, by_namespace) = Default::default();
+    controller.nodes.synced().await;
+    let (denied, nodes, by_namespace) = Default::default();
     let driver = Arc::new(Driver {
         controller,
         gateways,
-        authorities,
         changes,
         denied,
-        checked,
         nodes,
         by_namespace,
     });
     let queue = Queue::default();
     tokio::select! {
         () = drive("keelson-gateway", queue.clone(), WORKERS, metrics, shutdown, |task| driver.clone().sync(task)) => {}
-        () = driver.enqueue(&queue, &sources) => {}
+        () = driver.enqueue(&queue) => {}
     }
 }
 
 impl Driver {
-    async fn enqueue(&self, queue: &Queue<Task>, sources: &Changes) {
-        let (mut copies, mut nodes) = (
-            self.controller.watches.copies.subscribe(),
+    async fn enqueue(&self, queue: &Queue<Task>) {
+        let (mut checked, mut nodes) = (
+            self.controller.checked.subscribe(),
             self.controller.nodes.subscribe(),
         );
         self.changes.add([EVERYTHING, COMPONENT].map(str::to_owned));
         loop {
             let mut changed = tokio::select! {
                 changed = self.changes.take() => changed,
-                _ = sources.take() => Default::default(),
-                _ = copies.recv() => Default::default(),
+                _ = checked.changed() => [EVERYTHING.to_owned()].into(),
                 event = nodes.recv() => match addresses::is_unchanged(&event) {
                     true => continue,
                     false => [COMPONENT.to_owned()].into(),
                 },
             };
-            queue.add(Task::Copies);
+            queue.add(Task::Uses);
             if changed.contains(COMPONENT) {
                 self.update_nodes();
             }
             if changed.contains(EVERYTHING) {
-                self.authorities.configure(&self.gateways.settings());
                 queue.add(Task::Classes);
                 queue.add(Task::Ports);
                 changed.extend(self.gateways.namespaces());
@@ -161,64 +140,24 @@ impl Driver {
         );
     }
 
-    fn source(&self, id: &MaterialId) -> Result<Data, CertificateError> {
-        Ok(match id {
-            MaterialId::Certificate(key) => {
-                let data = self
-                    .controller
-                    .secrets
-                    .get(key)?
-                    .ok_or(CertificateError::Missing)?
-                    .data
-                    .clone();
-                data.into_iter()
-                    .flatten()
-                    .filter(|(key, _)| certificate::is_own_key(key))
-                    .collect()
-            }
-            MaterialId::Authority(key) => {
-                let data = self
-                    .authorities
-                    .get(key)?
-                    .ok_or(CertificateError::Missing)?
-                    .data
-                    .clone();
-                data.into_iter()
-                    .flatten()
-                    .map(|(key, text)| (key, ByteString(text.into())))
-                    .collect()
-            }
-        })
-    }
-
     fn plan(&self, task: &Task) -> (Plan, Vec<(String, Vec<Value>)>) {
         let (cluster, now, checked) = (
             self.gateways.as_ref(),
             Timestamp::now(),
-            self.checked.lock().clone(),
+            self.controller.checked.borrow().clone(),
         );
         let actions = match task {
             Task::Classes if !cluster.is_defined(Kind::GatewayClass) => Vec::new(),
-            Task::Classes => classes::plan(cluster, now),
+            Task::Classes => classes::plan(cluster, cluster.is_experimental(), now),
             Task::Ports => {
                 let (action, denied) = records::plan_ports(&cluster.model.read(), cluster);
                 self.publish(&self.denied, denied);
                 Vec::from_iter(action)
             }
-            Task::Copies => {
-                let (used, present) = (
-                    copies::in_use(&cluster.model.read(), cluster),
-                    cluster.watches.copies.list(),
-                );
-                let (actions, new) = copies::plan(
-                    used,
-                    |id| self.source(id),
-                    &present,
-                    &checked,
-                    &cluster.settings(),
-                );
-                self.publish(&self.checked, new);
-                actions
+            Task::Uses => {
+                self.controller
+                    .set_gateway_uses(uses::in_use(&cluster.model.read(), cluster));
+                Vec::new()
             }
             Task::Namespace(namespace) => {
                 let (mut rollouts, mut reports) =

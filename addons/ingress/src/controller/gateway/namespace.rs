@@ -9,13 +9,14 @@ use kube::Resource;
 use serde_json::Value;
 
 use super::conditions::Status;
-use super::copies::Checked;
 use super::exposure::{self, Nodes};
 use super::parents::Parents;
 use super::records::{self, Denied};
 use super::routes::{self, Verdict};
+use super::uses::Checked;
+use crate::gateway::annotations::Annotations;
 use crate::gateway::model::{Model, gateway_of};
-use crate::gateway::objects::{Cluster, Kind};
+use crate::gateway::objects::{Cluster, Kind, Object};
 use crate::gateway::problem::Problem;
 use crate::limits::gateway::{SETTLING_TIME, WRITES_PER_TURN};
 
@@ -54,11 +55,13 @@ impl NamespacePlan {
             verdicts: routes::of_policies(model, cluster, namespace, inputs.checked),
             applies: Vec::new(),
         };
-        new.verdicts.extend(routes::of_routes(model, cluster, namespace));
+        new.verdicts
+            .extend(routes::of_routes(model, cluster, namespace, inputs.checked));
         new.plan
             .actions
             .extend(exposure::plan_removals(model, cluster, namespace));
         new.add_parents(inputs, namespace, rollouts);
+        new.report_annotations(model, namespace);
         for kind in Kind::all() {
             let Some(overflow) = cluster.objects(kind, namespace).overflow else {
                 continue;
@@ -83,6 +86,34 @@ impl NamespacePlan {
                 );
         }
         new
+    }
+
+    fn report_annotations(&mut self, model: &Model, namespace: &str) {
+        let Some(tenant) = model.tenants.get(namespace) else {
+            return;
+        };
+        let mut report = |kind, object: &Object, annotations: &Annotations| {
+            for (reason, message) in annotations.problems.clone() {
+                self.plan.note(Note {
+                    object: object.object_ref(&kind),
+                    type_: EventType::Warning,
+                    reason,
+                    message,
+                });
+            }
+        };
+        for route in tenant.routes.values().filter(|route| model.is_ours(route)) {
+            report(route.outline.kind, &route.outline.object, &route.annotations);
+        }
+        for parent in tenant.parents.values() {
+            if gateway_of(parent).is_some_and(|key| model.gateways.contains_key(&key)) {
+                report(
+                    parent.kind,
+                    &parent.object,
+                    &Annotations::read(parent.kind, &parent.object),
+                );
+            }
+        }
     }
 
     fn add_parents(&mut self, inputs: &Inputs, namespace: &str, rollouts: &mut Rollouts) {

@@ -3,16 +3,16 @@
 use serde_json::{Value, json};
 
 use super::conditions::{ACCEPTED, Condition, PROGRAMMED, RESOLVED_REFS, Status, items};
-use super::copies::Checked;
 use super::exposure::Exposure;
 use super::records::Denied;
+use super::uses::Checked;
 use crate::gateway::layout::{Group, Layout, Listener, PortId, is_insecure};
-use crate::gateway::material::MaterialId;
 use crate::gateway::objects::GROUP;
 use crate::gateway::problem::Problem;
 use crate::gateway::record::PortRecord;
 use crate::gateway::spec;
 use crate::gateway::tenant::Parent;
+use crate::routing::options::secrets::Purpose;
 
 /// What the status of a Gateway and of its ListenerSets depends on.
 ///
@@ -57,12 +57,12 @@ impl Parents<'_> {
     fn listener(&self, spec: &spec::Listener, listener: &Listener) -> Option<ListenerState> {
         let certificates = self.checked.findings(
             &listener.certificates,
-            MaterialId::Certificate,
+            Purpose::GatewayCertificate,
             "InvalidCertificateRef",
         )?;
         let authorities = self.checked.findings(
             &listener.authorities,
-            MaterialId::Authority,
+            Purpose::GatewayCa,
             "InvalidCACertificateRef",
         )?;
         let port = self.layout.record_id(PortId::of(spec));
@@ -172,7 +172,7 @@ impl Parents<'_> {
         let invalid = (!accepted.is_true).then(|| Problem::new("Invalid", &accepted.message));
         let client = self.checked.findings(
             self.layout.client_certificate.as_slice(),
-            MaterialId::Certificate,
+            Purpose::GatewayCertificate,
             "InvalidClientCertificateRef",
         )?;
         let unresolved = invalid_listeners(own, states.iter().map(|state| state.unresolved.is_some()));

@@ -97,10 +97,7 @@ pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Ti
         .filter(|_| cluster.namespace(namespace).is_some())
     {
         let released = released.unwrap_or(now).min(now);
-        let left = model
-            .settings
-            .host_hold
-            .saturating_sub(now.duration_since(released).unsigned_abs());
+        let left = model.settings.hold_left(released, now);
         if !left.is_zero() {
             plan.again_after(left);
             hosts.insert(entry.clone(), Some(released));

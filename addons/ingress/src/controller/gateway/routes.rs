@@ -9,14 +9,14 @@ use keelson_client::Key;
 use keelson_controller::Action;
 
 use super::conditions::{ACCEPTED, Condition, RESOLVED_REFS, Status};
-use super::copies::Checked;
-use crate::gateway::material::MaterialId;
+use super::uses::Checked;
 use crate::gateway::model::Model;
 use crate::gateway::objects::{Cluster, GROUP, Kind, Object};
 use crate::gateway::policy::{Policies, Policy};
 use crate::gateway::problem::Problem;
 use crate::gateway::route::CompiledRoute;
 use crate::gateway::spec::Reference;
+use crate::routing::options::secrets::Purpose;
 use crate::routing::quota::Held;
 
 /// Each list with the key of its entries and its greatest length.
@@ -46,7 +46,7 @@ impl Verdict {
 }
 
 /// A route that has changed since it was compiled is left for the next turn.
-pub fn of_routes(model: &Model, cluster: &dyn Cluster, namespace: &str) -> Vec<Verdict> {
+pub fn of_routes(model: &Model, cluster: &dyn Cluster, namespace: &str, checked: &Checked) -> Vec<Verdict> {
     let verdict = |kind, object: Arc<Object>| {
         let route = model
             .tenants
@@ -57,7 +57,7 @@ pub fn of_routes(model: &Model, cluster: &dyn Cluster, namespace: &str) -> Vec<V
         let entry = |parent: &Reference| {
             Some((
                 parent.clone(),
-                route_conditions(route, model.acceptance(route, parent)?),
+                route_conditions(route, checked, model.acceptance(route, parent)?),
             ))
         };
         Some(Verdict {
@@ -76,17 +76,32 @@ pub fn of_routes(model: &Model, cluster: &dyn Cluster, namespace: &str) -> Vec<V
     Kind::ROUTES.into_iter().flat_map(of_kind).collect()
 }
 
-fn route_conditions(route: &CompiledRoute, acceptance: Result<Option<Problem>, Problem>) -> Vec<Condition> {
+fn route_conditions(
+    route: &CompiledRoute,
+    checked: &Checked,
+    acceptance: Result<Option<Problem>, Problem>,
+) -> Vec<Condition> {
     let ignored_host = acceptance
         .as_ref()
         .ok()
         .and_then(|problem| Some(&*problem.as_ref()?.message));
     let ignored_fields = route
-        .has_experimental_fields
-        .then_some("retry and sessionPersistence are ignored");
+        .has_session_persistence
+        .then_some("sessionPersistence is ignored");
+    let of_annotations = route
+        .annotations
+        .problems
+        .last()
+        .map(|(_, message)| message.as_str());
+    let unusable = route
+        .annotations
+        .options
+        .references()
+        .find_map(|reference| checked.problem(reference, "InvalidSecret")?);
     let mut conditions = vec![
-        Condition::unless(ACCEPTED, acceptance.clone().err()).remark(ignored_host.or(ignored_fields)),
-        Condition::unless(RESOLVED_REFS, route.unresolved()),
+        Condition::unless(ACCEPTED, acceptance.clone().err())
+            .remark(of_annotations.or(ignored_host).or(ignored_fields)),
+        Condition::unless(RESOLVED_REFS, route.unresolved().or(unusable)),
     ];
     let dropped = route.dropped.clone().filter(|_| acceptance.is_ok());
     conditions.extend(dropped.map(|problem| Condition::new("PartiallyInvalid", true, problem)));
@@ -148,7 +163,7 @@ fn gateways_by_service<'a>(model: &'a Model, namespace: &str) -> BTreeMap<&'a st
                 .iter()
                 .filter(|parent| matches!(model.acceptance(route, parent), Some(Ok(_))));
             let keys = Vec::from_iter(accepting.filter_map(|parent| model.gateway_key(own, parent)));
-            let backends = route.services.iter().map(|(_, service)| &service.backend);
+            let backends = route.services.iter().map(|(_, service)| service);
             for backend in
                 backends.filter(|backend| backend.service.namespace == namespace && backend.is_permitted())
             {
@@ -168,11 +183,7 @@ fn policy_conditions(
     services: &Held<Service>,
     checked: &Checked,
 ) -> Option<Vec<Condition>> {
-    let authorities = checked.findings(
-        &policy.authorities,
-        MaterialId::Authority,
-        "InvalidCACertificateRef",
-    )?;
+    let authorities = checked.findings(&policy.authorities, Purpose::GatewayCa, "InvalidCACertificateRef")?;
     let of_target = |target: &Reference| {
         let mut ports = services
             .get(&target.name)

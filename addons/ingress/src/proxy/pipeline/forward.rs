@@ -4,17 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, StatusCode, Uri};
+use http::{HeaderValue, Uri};
 use hyper::upgrade::OnUpgrade;
 
 use super::protect::Cleared;
 use super::{Additions, Step, Verdict};
-use crate::proxy::frontend::{invalid_backend, upstream};
 use crate::proxy::mirror::MirroredRequest;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::{Error, Shared, headers};
 use crate::routing::action::Filters;
-use crate::routing::cross_origin::is_preflight;
 use crate::routing::frontend::Frontend;
 use crate::routing::template::Facts;
 
@@ -44,10 +42,8 @@ impl Cleared<'_> {
         additions: &mut Additions,
     ) -> Result<Step<Outgoing>, Error> {
         let (facts, mut changes) = (self.request.facts(), Changes::default());
-        let chosen = match &self.frontend {
-            Some(frontend) => changes.apply_action(shared, frontend, &self.verdict, &facts, additions)?,
-            None => Step::Continue(changes.apply_options(shared, &self.verdict, &facts)?),
-        };
+        let chosen =
+            changes.apply_action(shared, self.frontend.as_deref(), &self.verdict, &facts, additions)?;
         Ok(match chosen {
             Step::Answer(status, text) => Step::Answer(status, text),
             Step::Continue(upstream) => {
@@ -68,9 +64,7 @@ impl Cleared<'_> {
         if let Some(uri) = changes.uri {
             head.uri = uri;
         }
-        if let Some(prefix) = &options.forwarded_prefix {
-            head.headers.insert("x-forwarded-prefix", prefix.clone());
-        }
+
         headers::set_identity(&mut head.headers, &options.login, self.identity.as_deref());
         for filters in filters {
             headers::change_request(&mut head.headers, &filters.request_headers);
@@ -101,72 +95,48 @@ impl Cleared<'_> {
 }
 
 impl Changes {
-    /// For the rule of an Ingress.
-    fn apply_options(
-        &mut self,
-        shared: &Shared,
-        verdict: &Verdict,
-        facts: &Facts,
-    ) -> Result<Upstream, Error> {
-        let route = verdict.route();
-        if let Some(host) = &route.options.upstream_host {
-            self.host = Some(host.header(facts).ok_or(Error::BadRequest)?);
-        }
-        self.uri = route
-            .rewritten(facts.path, facts.head.uri.query())
-            .map_err(|_| Error::BadRequest)?;
-        let (upstream, cookie) = Upstream::choose(shared, verdict, facts)?;
-        self.affinity_cookie = cookie;
-        Ok(upstream)
-    }
-
-    /// For the rule of a Gateway route.
     fn apply_action(
         &mut self,
         shared: &Shared,
-        frontend: &Frontend,
+        frontend: Option<&Frontend>,
         verdict: &Verdict,
         facts: &Facts,
         additions: &mut Additions,
     ) -> Result<Step<Upstream>, Error> {
         let route = verdict.route();
-        let action = route.action.as_ref().ok_or(Error::NoRoute)?;
-        let (target, prefix) = (action.next_target(), route.matcher.literal());
-        for filters in action
-            .filters
-            .iter()
-            .chain(target.and_then(|target| target.filters.as_ref()))
-        {
-            additions.filters.push(filters.clone());
-            if let Some(cross_origin) = &filters.cross_origin {
-                (additions.cors, additions.varies_by_origin) =
-                    (cross_origin.grant(&facts.head.headers).map(Box::new), true);
-                if is_preflight(facts.head) {
-                    return Ok(Step::Answer(StatusCode::OK, Bytes::new()));
-                }
-            }
+        let pinned = route.options.affinity.requested(facts);
+        let target = route.action.target_for(facts, pinned, rand::random);
+        let of_target = target.and_then(|target| target.filters.as_ref());
+        if let Some(status) = additions.add(of_target, facts) {
+            return Ok(Step::Answer(status, Bytes::new()));
+        }
+        let upstream = |backend| Upstream::of_target(shared, frontend, verdict, backend);
+        for filters in route.action.filters.iter().chain(of_target) {
             if let Some(redirect) = &filters.redirect {
-                let location = redirect
-                    .location(facts, frontend.port, prefix)
-                    .ok_or(Error::BadRequest)?;
-                return Err(Error::Redirect(redirect.status, location));
+                let location =
+                    redirect.location(facts, frontend.map(|frontend| frontend.port), &route.matcher);
+                return Err(Error::Redirect(
+                    redirect.status,
+                    location.ok_or(Error::BadRequest)?,
+                ));
             }
             if let Some(path) = &filters.path {
+                let target = path.apply(&facts.head.uri, facts.path, &route.matcher);
                 self.uri = Some(
-                    path.apply(&facts.head.uri, prefix)
-                        .parse()
-                        .map_err(|_| Error::BadRequest)?,
+                    target
+                        .and_then(|target| target.parse().ok())
+                        .ok_or(Error::BadRequest)?,
                 );
             }
-            self.host = filters.host.clone().or(self.host.take());
+            if let Some(host) = &filters.host {
+                self.host = Some(host.header(facts).ok_or(Error::BadRequest)?);
+            }
             let mirrors = filters.mirrors.iter().filter(|mirror| mirror.takes_next());
-            self.mirrors.extend(
-                mirrors.filter_map(|mirror| upstream(shared, frontend, verdict, &mirror.service).ok()),
-            );
+            self.mirrors
+                .extend(mirrors.filter_map(|mirror| upstream(Some(&mirror.service)).ok()));
         }
-        let service = target
-            .and_then(|target| target.service.as_ref())
-            .ok_or_else(|| invalid_backend(route))?;
-        upstream(shared, frontend, verdict, service).map(Step::Continue)
+        let mut upstream = upstream(target.and_then(|target| target.backend.as_ref()))?;
+        self.affinity_cookie = upstream.apply_affinity(route, facts, pinned);
+        Ok(Step::Continue(upstream))
     }
 }

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use http::StatusCode;
 
 use super::{Client, Vouched};
+use crate::ingress::Table;
 use crate::proxy::{Error, frontend};
 use crate::routing::frontend::Frontend;
 use crate::routing::template::Facts;
-use crate::routing::{ACME_CHALLENGES, Route, Table};
+use crate::routing::{ACME_CHALLENGES, Route};
 
 pub(super) struct Matched<'a> {
     pub request: Vouched<'a>,
@@ -20,29 +21,34 @@ pub(super) struct Matched<'a> {
 
 /// The answer to one of our own ACME challenges.
 ///
-/// The certificate goes to the host's owner among Ingresses. A Gateway has its own owners, so it answers only if
-/// it belongs to that namespace, or would send the request there.
+/// An Ingress's certificate goes to the host's owner among Ingresses, and a listener's is validated only at its
+/// Gateway. A Gateway answers only if it, or the listener or route that would get the request, belongs to the
+/// ordering namespace.
 pub(super) fn challenge(client: &Client, table: &Table, request: &Vouched) -> Option<Bytes> {
     let facts = request.facts();
     let token = str::from_utf8(facts.path.strip_prefix(ACME_CHALLENGES.as_bytes())?).ok()?;
-    let key = (facts.host.to_owned(), token.to_owned());
-    let answer = client.shared.challenges.read().get(&key)?.clone();
+    let answer = client
+        .shared
+        .state
+        .challenges
+        .read()
+        .get(token)
+        .filter(|answer| answer.host == facts.host)?
+        .clone();
     let Some(entry) = client.entry else {
-        return Some(answer);
+        return answer.listener.is_none().then(|| answer.text.into());
     };
-    let (ordering, frontend) = (
-        &table.owners.get(facts.host)?.namespace,
-        entry.frontend.borrow().clone(),
-    );
-    let route = frontend.route(
-        frontend.listener(facts.host)?,
-        facts.host,
-        Some(&facts),
-        &table.settings,
-    );
-    let is_entitled =
-        frontend.gateway.namespace == *ordering || route.is_ok_and(|route| route.namespace() == ordering);
-    is_entitled.then_some(answer)
+    let frontend = entry.frontend.borrow().clone();
+    let ordering = match &answer.listener {
+        Some((namespace, gateway)) => (*gateway == frontend.gateway).then_some(namespace)?,
+        None => &table.owners.get(facts.host)?.namespace,
+    };
+    let is_entitled = frontend.gateway.namespace == *ordering
+        || frontend.listener(facts.host).is_some_and(|listener| {
+            let route = frontend.route(listener, facts.host, Some(&facts), &table.settings);
+            listener.namespace == *ordering || route.is_ok_and(|route| route.namespace() == ordering)
+        });
+    is_entitled.then(|| answer.text.into())
 }
 
 impl<'a> Vouched<'a> {

@@ -26,8 +26,10 @@ use super::client_certificate::ClientCertificate;
 use super::frontend::Entry;
 use super::headers::Origin;
 use super::{Error, Shared};
+use crate::ingress::Table;
+use crate::routing::Route;
 use crate::routing::action::Filters;
-use crate::routing::{Route, Table};
+use crate::routing::template::Facts;
 pub(super) use forward::Outgoing;
 use normalize::Normalized;
 pub(super) use protect::{Pending, Verdict};
@@ -57,10 +59,20 @@ pub(super) struct Additions {
     pub cors: Option<Box<HeaderMap>>,
     pub varies_by_origin: bool,
     pub hsts: Option<HeaderValue>,
-    /// Those of a Gateway route's rule, and then of its backend.
+    /// Those of the rule, and then of its backend.
     pub filters: Vec<Arc<Filters>>,
     pub login_cookies: Vec<HeaderValue>,
     pub login_cookies_on_errors: bool,
+}
+
+impl Additions {
+    /// Returns the status of the answer, if the filters make this a CORS preflight request.
+    fn add(&mut self, filters: Option<&Arc<Filters>>, facts: &Facts) -> Option<StatusCode> {
+        self.filters.push(filters?.clone());
+        let cors = filters?.cors.as_ref()?;
+        (self.cors, self.varies_by_origin) = (cors.grant(&facts.head.headers).map(Box::new), cors.varies());
+        cors.preflight_status(facts.head, self.cors.is_some())
+    }
 }
 
 /// Runs the stages up to the login. `body_bytes` is the length that the client has announced.

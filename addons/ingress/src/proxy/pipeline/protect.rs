@@ -4,17 +4,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode, response};
+use http::{HeaderMap, StatusCode, response};
 
 use super::matching::Matched;
 use super::{Additions, Client, Step, Vouched};
+use crate::ingress::Table;
 use crate::proxy::activity::Requester;
 use crate::proxy::login::{Checks, Subrequest};
 use crate::proxy::rate::Permit;
 use crate::proxy::{Error, Shared, client_certificate};
 use crate::routing::frontend::Frontend;
 use crate::routing::template::Facts;
-use crate::routing::{ACME_CHALLENGES, Route, Table};
+use crate::routing::{ACME_CHALLENGES, Route};
 
 /// Proves that a client has passed all protections of a rule.
 pub(in crate::proxy) struct Verdict {
@@ -102,12 +103,11 @@ impl<'a> Matched<'a> {
             request.describe_certificate(description);
         }
         let facts = request.facts();
-        additions.cors = options.cors.grant(&facts.head.headers).map(Box::new);
-        additions.varies_by_origin = options.cors.varies();
+
         additions.login_cookies_on_errors = options.login.always_sets_cookie;
         // Browsers send no credentials with a preflight request.
-        if additions.cors.is_some() && facts.head.method == Method::OPTIONS {
-            return Ok(Step::Answer(StatusCode::NO_CONTENT, Bytes::new()));
+        if let Some(status) = additions.add(route.action.filters.as_ref(), &facts) {
+            return Ok(Step::Answer(status, Bytes::new()));
         }
         if let Some((status, location)) = options.redirects.iter().find_map(|to| to.apply(facts.target())) {
             return Err(Error::Redirect(status, location));
@@ -116,8 +116,14 @@ impl<'a> Matched<'a> {
         if body_bytes > options.body_bytes_max {
             return Err(Error::TooLarge);
         }
-        let login = match options.login.is_set() && !is_solver {
-            true => Some(Box::new(Checks::prepare(client.shared, table, &route, &request)?)),
+        let login = match options.needs_login(facts.client) && !is_solver {
+            true => Some(Box::new(Checks::prepare(
+                client.shared,
+                table,
+                frontend.as_deref(),
+                &route,
+                &request,
+            )?)),
             false => None,
         };
         let verdict = Verdict {

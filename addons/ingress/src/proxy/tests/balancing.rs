@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::ingress::tests::{lookup, warnings};
 use crate::routing::backend::Endpoints;
-use crate::routing::tests::{lookup, warnings};
 
 async fn named(name: &'static str) -> SocketAddr {
     scripted(move |_| format!("200 OK\n\n{name}")).await
@@ -156,7 +156,10 @@ fn canary_weight_is_a_share_of_the_total() {
             &[("canary-weight", "30"), ("canary-weight-total", "1000")],
         ),
     ]);
-    let rule = &table.route("a.test", b"/").unwrap().canary.as_ref().unwrap().rule;
+    let rule = table.route("a.test", b"/").unwrap().action.targets[1]
+        .canary
+        .as_ref()
+        .unwrap();
     let facts = crate::routing::template::Facts {
         head: &Request::new(()).into_parts().0,
         authority: &"a.test".parse().unwrap(),
@@ -179,7 +182,7 @@ async fn canary_gets_nothing_from_another_namespace_or_without_its_restrictions(
     ]);
     for table in [guest, restricted] {
         let route = table.route("a.test", b"/").unwrap();
-        assert!(route.canary.is_none() && !route.options.canary.enabled);
+        assert!(route.action.targets.len() == 1 && !route.options.canary.enabled);
         assert_eq!(warnings(&table), ["next PathConflict"]);
     }
 }

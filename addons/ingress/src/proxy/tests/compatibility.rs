@@ -1,7 +1,7 @@
 //! The setting `compatibility`, and annotations that ask for what happens anyway.
 
 use super::*;
-use crate::routing::tests::{Objects, compile, config_map, objects, warnings};
+use crate::ingress::tests::{Objects, compile, config_map, objects, warnings};
 
 async fn start(settings: Value, ingress: Value) -> Proxy {
     let (settings, backend) = (config_map("settings", settings), echo().await);
@@ -40,10 +40,10 @@ async fn one_setting_selects_the_defaults_of_ingress_nginx() {
             assert_eq!(response.contains(part), expected, "{part} in {response}");
         }
         assert_eq!(response.contains("seen-a_b"), !expected);
-        assert!(!response.contains("strict-transport"));
+        assert!(!response.contains("Strict-Transport"));
         let secure = proxy.ask_tls("a.test", None, "/").await;
         assert_eq!(
-            secure.contains("strict-transport-security: max-age=31536000; includeSubDomains\r"),
+            secure.contains("Strict-Transport-Security: max-age=31536000; includeSubDomains\r"),
             expected
         );
     }
@@ -119,4 +119,23 @@ fn annotations_that_describe_the_proxy_draw_no_warning() {
             "{value}"
         );
     }
+}
+
+#[tokio::test]
+async fn header_names_keep_their_case_as_in_nginx() {
+    let backend = scripted(|head| format!("200 OK\nX-MixedCase: 1\n\n{head}")).await;
+    let settings = config_map("settings", json!({"compatibility": "ingress-nginx"}));
+    let proxy = Proxy::with_table(
+        "",
+        compile(Objects {
+            settings,
+            ..objects(&[web()])
+        }),
+        |_| vec![backend],
+    )
+    .await;
+    assert_has(
+        &proxy.ask("GET /", "SOAPAction: a\n\n").await,
+        &["X-MixedCase: 1", "SOAPAction: a", "X-Forwarded-For: "],
+    );
 }

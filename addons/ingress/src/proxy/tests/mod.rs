@@ -1,9 +1,11 @@
 //! Sends real traffic through the proxy to backends on loopback.
 
+mod access;
 mod balancing;
 mod combinations;
 mod compatibility;
 mod framing;
+mod gateways;
 mod login;
 mod metrics;
 mod responses;
@@ -28,7 +30,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
-use crate::routing::tests::{annotated, ingress, table, tls_secret, with_annotations, with_tls};
+use crate::ingress::tests::{annotated, ingress, table, tls_secret, with_annotations, with_tls};
 
 struct Proxy {
     registry: Registry,
@@ -73,7 +75,7 @@ impl Proxy {
             let slices = Vec::from_iter(endpoints(&backend.service).into_iter().map(slice));
             backend.update(Some(&service), &slices);
         }
-        shared.set_table(table);
+        shared.state.set_table(table);
         Self {
             registry,
             shared,
@@ -91,7 +93,9 @@ impl Proxy {
         let data = data.collect();
         for (_, reference) in self.shared.table().references() {
             let credentials = crate::credentials::load(reference.purpose, &data).unwrap();
-            self.shared.set_credentials(reference.clone(), Some(credentials));
+            self.shared
+                .state
+                .set_credentials(reference.clone(), Some(credentials));
         }
     }
 
@@ -373,11 +377,13 @@ async fn streams_grpc_both_ways_over_tls_with_the_hosts_certificate() {
     let key = crate::certificate::load(&tls_secret("a.test")).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(key.cert[0].clone()).unwrap();
-    proxy
-        .shared
-        .certificates
-        .write()
-        .insert(Key::new("one", "tls"), Arc::new(key));
+    proxy.shared.state.set_credentials(
+        Purpose::Certificate.of(&Key::new("one", "tls")),
+        Some(Credentials::Certificate {
+            key: Arc::new(key),
+            version: 0,
+        }),
+    );
     let mut config = keelson_base::tls::client_config_trusting(roots, None).unwrap();
     config.alpn_protocols = vec!["h2".into()];
     let stream = TcpStream::connect(proxy.https).await.unwrap();
@@ -405,7 +411,7 @@ async fn streams_grpc_both_ways_over_tls_with_the_hosts_certificate() {
             response.frame().await.unwrap().unwrap().into_data().unwrap(),
             message
         );
-        proxy.shared.set_table(Table::default());
+        proxy.shared.state.set_table(Table::default());
     }
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
     frames.send(Ok(Frame::trailers(trailers.clone()))).await.unwrap();
@@ -438,7 +444,7 @@ async fn websocket_survives_a_configuration_change() {
     let (mut socket, _) = tokio_tungstenite::client_async("ws://a.test/", proxy.open("").await)
         .await
         .unwrap();
-    proxy.shared.set_table(Table::default());
+    proxy.shared.state.set_table(Table::default());
     assert_has(&proxy.ask("GET /", "\n").await, &["404 Not"]);
     socket.send("hello".into()).await.unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap().to_text().unwrap(), "hello");

@@ -5,7 +5,7 @@ use std::io::Read;
 use flate2::read::GzDecoder;
 
 use super::*;
-use crate::routing::tests::{Objects, compile, config_map, objects, warnings};
+use crate::ingress::tests::{Objects, compile, config_map, objects, warnings};
 
 #[tokio::test]
 async fn cors_answers_preflights_of_listed_origins_before_the_login() {

@@ -1,4 +1,4 @@
-//! Requests to an HTTP/2 backend do not wait for each other.
+//! Requests do not wait for each other: at an HTTP/2 backend, or during a restart.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -100,4 +100,16 @@ async fn reuses_an_idle_http2_connection() {
         assert_echoes(&proxy).await;
     }
     assert_eq!(connections.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn restart_serves_new_clients_while_an_earlier_response_lasts() {
+    let (proxy, _) = start(100).await;
+    let earlier = pause(&proxy, 1, "GET /endless", "\n").await;
+    let mut retired = std::pin::pin!(proxy.server.retire());
+    assert!(futures::poll!(&mut retired).is_pending());
+    let response = read_all(proxy.open("GET / HTTP/1.1\nHost: a.test\n\n").await).await;
+    assert_has(&response, &["200 OK", "connection: close"]);
+    drop(earlier);
+    retired.await;
 }

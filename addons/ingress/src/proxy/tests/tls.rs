@@ -316,11 +316,10 @@ async fn host_omitted_from_tls_gets_a_certificate_of_its_ingress_that_covers_it(
     let proxy = Proxy::start("", with_tls(web(), "b.test"), &[]).await;
     for (name, expected) in [("a.test", true), ("b.test", false)] {
         let key = Arc::new(certificate::load(&tls_secret(name)).unwrap());
-        proxy
-            .shared
-            .certificates
-            .write()
-            .insert(Key::new("one", "tls"), key);
+        proxy.shared.state.set_credentials(
+            Purpose::Certificate.of(&Key::new("one", "tls")),
+            Some(Credentials::Certificate { key, version: 0 }),
+        );
         assert_eq!(
             proxy.shared.certificate_for("a.test").is_some(),
             expected,

@@ -15,6 +15,9 @@ pub struct Login {
     is_map: bool,
     passwords: Option<Reference>,
     realm: String,
+    header_map: Option<Reference>,
+    /// One of the allowlist, the password and the authenticator is enough.
+    pub satisfies_any: bool,
     pub url: Option<AuthUrl>,
     pub method: Method,
     /// Those of the authenticator's response that the backend gets.
@@ -50,6 +53,11 @@ pub enum Authenticator {
 impl Login {
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
         match (name, value) {
+            ("satisfy", "any" | "all") => self.satisfies_any = value == "any",
+            ("satisfy", _) => return Err(OptionError::Invalid("any or all")),
+            ("auth-proxy-set-headers", _) => {
+                self.header_map = Some(Reference::parse(Purpose::AuthHeaders, value)?)
+            }
             ("auth-type", "basic") => self.basic = true,
             ("auth-type", _) => return Err(OptionError::Invalid("basic")),
             ("auth-secret", _) => self.passwords = Some(Reference::parse(Purpose::PasswordFile, value)?),
@@ -98,6 +106,10 @@ impl Login {
                     .map_err(|error| ("auth-secret", error))?;
             }
         }
+        if let Some(map) = &mut self.header_map {
+            map.bind(namespace)
+                .map_err(|error| ("auth-proxy-set-headers", error))?;
+        }
         let Some(url) = &self.sign_in_text else {
             return Ok(());
         };
@@ -119,6 +131,11 @@ impl Login {
 
     pub fn is_set(&self) -> bool {
         self.basic || self.passwords.is_some() || self.url.is_some() || self.sign_in_text.is_some()
+    }
+
+    /// The ConfigMap with further headers for the authenticator.
+    pub fn header_map(&self) -> Option<&Reference> {
+        self.header_map.as_ref().filter(|_| self.url.is_some())
     }
 
     pub fn passwords(&self) -> Option<&Reference> {

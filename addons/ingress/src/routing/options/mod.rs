@@ -1,11 +1,10 @@
-//! Per-Ingress options, read from annotations.
+//! The options of an Ingress or a route, read from annotations.
 //!
-//! Invariant: a protection is either enforced or blocks the Ingress.
+//! Invariant: a protection is either enforced or blocks the object.
 
 pub mod affinity;
 pub mod canary;
 mod compression;
-mod cors;
 mod hsts;
 pub mod login;
 mod pattern;
@@ -24,8 +23,9 @@ use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::backend::Protocol;
+use super::cors::Cors;
 use super::expression::{Expression, ExpressionError};
-use super::hosts::namespace;
+use super::hosts::{ALIAS_ANNOTATIONS, namespace, parse_aliases};
 use super::nginx;
 use super::ownership::SHARE_ANNOTATION;
 use super::protection::{Block, block_for, is_controller_annotation, is_restriction};
@@ -39,7 +39,6 @@ use crate::limits::{
 use affinity::Affinity;
 use canary::Canary;
 use compression::Compression;
-use cors::Cors;
 use hsts::Hsts;
 use login::Login;
 use secrets::Reference;
@@ -75,6 +74,8 @@ const UNPROTECTIVE: &[&str] = &[
     "proxy-send-timeout",
     "proxy-ssl-name",
     "proxy-ssl-server-name",
+    "satisfy",
+    "server-alias",
     "session-cookie-",
     "temporal-redirect-code",
     "upstream-",
@@ -103,7 +104,7 @@ pub struct Options {
     pub response_headers: Arc<[HeaderChange]>,
     pub app_root: Option<HeaderValue>,
     pub www_redirect: bool,
-    pub upstream_host: Option<Template>,
+    pub upstream_host: Option<Arc<Template>>,
     pub forwarded_prefix: Option<HeaderValue>,
     pub passthrough: bool,
     /// The setting `compatibility` selects the behaviour of ingress-nginx.
@@ -191,7 +192,7 @@ impl Default for Options {
 
 impl Options {
     /// The defaults of ingress-nginx.
-    pub(super) fn of_nginx() -> Self {
+    pub(crate) fn of_nginx() -> Self {
         let mut options = Self {
             like_nginx: true,
             generates_request_id: true,
@@ -220,17 +221,18 @@ impl Options {
                     Err(OptionError::TooManyGuests)
                 }
                 _ if key == SHARE_ANNOTATION || key == "kubernetes.io/ingress.class" => Ok(()),
+                _ if ALIAS_ANNOTATIONS.contains(&key.as_str()) => {
+                    parse_aliases(value).try_for_each(|alias| {
+                        alias
+                            .map(drop)
+                            .ok_or(OptionError::Invalid("a list of host names"))
+                    })
+                }
                 _ if self.is_obsolete(key, value) => Err(OptionError::Obsolete),
                 name if !OWN_PREFIXES.contains(&prefix) || name == "allow-http" => self
                     .translate(name, value)
                     .map(|required| requires_https |= required),
-                ALLOWLIST if value.is_empty() => {
-                    Err(OptionError::Invalid("a list with at least one address"))
-                }
-                name @ (ALLOWLIST | DENYLIST) if *address_lists.entry(name).or_insert(value) != value => {
-                    Err(OptionError::Contradiction)
-                }
-                name => self.set(name, value),
+                name => self.set_annotation(name, value, &mut address_lists),
             };
             match outcome {
                 Ok(()) => {}
@@ -251,17 +253,25 @@ impl Options {
             self.fail(name, "on", &error);
             blocking.push(format!("{name} {error}"));
         }
-        if !ignored.is_empty() {
-            warnings.push(Note::warning(ingress, "AnnotationIgnored", ignored.join("; ")));
-        }
-        if !blocking.is_empty() {
-            let message = format!(
-                "Requests get 403 because an annotation that may protect the backend cannot be enforced: {}",
-                blocking.join("; ")
-            );
-            warnings.push(Note::warning(ingress, "AccessBlocked", message));
-        }
+        warnings
+            .extend(problems(&ignored, &blocking).map(|(reason, text)| Note::warning(ingress, reason, text)));
         self
+    }
+
+    /// `address_lists` has those that the object's other annotations have set.
+    pub(crate) fn set_annotation<'a>(
+        &mut self,
+        name: &'a str,
+        value: &'a str,
+        address_lists: &mut HashMap<&'a str, &'a str>,
+    ) -> Result<(), OptionError> {
+        match canonical(name) {
+            ALLOWLIST if value.is_empty() => Err(OptionError::Invalid("a list with at least one address")),
+            name @ (ALLOWLIST | DENYLIST) if *address_lists.entry(name).or_insert(value) != value => {
+                Err(OptionError::Contradiction)
+            }
+            name => self.set(name, value),
+        }
     }
 
     /// Whether ingress-nginx ignores the annotation. A restriction of access is enforced all the same.
@@ -276,7 +286,7 @@ impl Options {
     }
 
     /// Checks the options against each other, and binds their references to `namespace`. The error names the one at fault.
-    fn complete(&mut self, namespace: &str) -> Result<(), (&'static str, OptionError)> {
+    pub(crate) fn complete(&mut self, namespace: &str) -> Result<(), (&'static str, OptionError)> {
         if self.client_auth.is_set() {
             let ca = Arc::make_mut(&mut self.client_auth).ca.as_mut();
             let ca = ca.ok_or(("auth-tls-verify-client", OptionError::Needs("auth-tls-secret")))?;
@@ -319,6 +329,7 @@ impl Options {
     /// The Secrets that the options need. Those of blocked options may be in another namespace, and are left out.
     pub fn references(&self) -> impl Iterator<Item = &Reference> {
         let all = [
+            self.login.header_map(),
             self.login.passwords(),
             self.client_auth.ca.as_ref(),
             self.backend_tls.secret.as_ref(),
@@ -395,7 +406,7 @@ impl Options {
             }
             "app-root" => return Err(OptionError::Invalid("a path below /")),
             "from-to-www-redirect" => self.www_redirect = boolean(value)?,
-            "upstream-vhost" => self.upstream_host = Some(Template::parse(value)?),
+            "upstream-vhost" => self.upstream_host = Some(Arc::new(Template::parse(value)?)),
             "x-forwarded-prefix" if value.contains('$') => {
                 return Err(OptionError::Invalid("free of variables"));
             }
@@ -428,7 +439,7 @@ impl Options {
         let starts = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         match name {
             _ if starts(&["auth-tls-"]) => Arc::make_mut(&mut self.client_auth).set(name, value),
-            _ if starts(&["auth-"]) => Arc::make_mut(&mut self.login).set(name, value),
+            _ if starts(&["auth-", "satisfy"]) => Arc::make_mut(&mut self.login).set(name, value),
             _ if starts(&["proxy-ssl-"]) => Arc::make_mut(&mut self.backend_tls).set(name, value),
             _ if starts(&["hsts"]) => self.hsts.set(name, value),
             _ if starts(&["canary"]) => Arc::make_mut(&mut self.canary).set(name, value),
@@ -450,20 +461,31 @@ impl Options {
     }
 
     /// Whether each protection of `other` is also one of these options.
-    pub(super) fn has_protections_of(&self, other: &Self) -> bool {
-        (other.allowed.is_empty() || self.allowed == other.allowed)
+    pub(crate) fn has_protections_of(&self, other: &Self) -> bool {
+        let has_other_way_in = self.login.satisfies_any
+            && (!other.allowed.is_empty() || other.login.is_set())
+            && (&self.allowed, &self.login) != (&other.allowed, &other.login);
+        !has_other_way_in
+            && (other.allowed.is_empty() || self.allowed == other.allowed)
             && (other.denied.is_empty() || self.denied == other.denied)
             && (other.login.passwords().is_none() || self.login.passwords() == other.login.passwords())
             && (other.login.url.is_none() || self.login.url == other.login.url)
             && (!other.client_auth.is_set() || self.client_auth == other.client_auth)
     }
 
+    /// Whether the client's address lets it go on to the login, if there is one.
     pub fn admits(&self, client: IpAddr) -> bool {
-        (self.allowed.is_empty() || is_listed(&self.allowed, client)) && !is_listed(&self.denied, client)
+        let may_log_in = self.login.satisfies_any && self.login.is_set();
+        (self.allowed.is_empty() || may_log_in || is_listed(&self.allowed, client))
+            && !is_listed(&self.denied, client)
+    }
+
+    pub fn needs_login(&self, client: IpAddr) -> bool {
+        self.login.is_set() && !(self.login.satisfies_any && is_listed(&self.allowed, client))
     }
 }
 
-fn canonical(name: &str) -> &str {
+pub(crate) fn canonical(name: &str) -> &str {
     match name {
         "whitelist-source-range" => ALLOWLIST,
         "limit-whitelist" => "limit-allowlist",
@@ -473,6 +495,21 @@ fn canonical(name: &str) -> &str {
 
 fn is_listed(networks: &[IpNet], client: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&client))
+}
+
+/// The reasons and messages of the events about annotations.
+pub(crate) fn problems<'a>(
+    ignored: &'a [String],
+    blocking: &'a [String],
+) -> impl Iterator<Item = (&'static str, String)> {
+    let blocked = "Requests get 403 because an annotation that may protect the backend cannot be enforced: ";
+    [
+        ("AnnotationIgnored", "", ignored),
+        ("AccessBlocked", blocked, blocking),
+    ]
+    .into_iter()
+    .filter(|(.., list)| !list.is_empty())
+    .map(|(reason, start, list)| (reason, format!("{start}{}", list.join("; "))))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! References from annotations to Secrets.
+//! References to the Secrets and ConfigMaps that the proxies need.
 
 use keelson_client::Key;
 use keelson_machinery::names::is_dns1123_subdomain;
@@ -12,6 +12,33 @@ pub enum Purpose {
     PasswordMap,
     ClientCa,
     BackendTls,
+    AuthHeaders,
+    /// Of an Ingress.
+    Certificate,
+    GatewayCertificate,
+    GatewayCa,
+}
+
+impl Purpose {
+    pub fn is_in_config_map(self) -> bool {
+        matches!(self, Self::AuthHeaders | Self::GatewayCa)
+    }
+
+    /// The kind of the original object.
+    pub fn kind(self) -> &'static str {
+        if self.is_in_config_map() {
+            "ConfigMap"
+        } else {
+            "Secret"
+        }
+    }
+
+    pub fn of(self, secret: &Key) -> Reference {
+        Reference {
+            purpose: self,
+            secret: secret.clone(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,9 +61,15 @@ impl Reference {
     /// An Ingress may use only the Secrets of its own namespace.
     pub fn bind(&mut self, namespace: &str) -> Result<(), OptionError> {
         if !self.secret.namespace.is_empty() && self.secret.namespace != namespace {
-            return Err(OptionError::Invalid("a Secret in the namespace of the Ingress"));
+            return Err(OptionError::Invalid("in the same namespace"));
         }
         self.secret = Key::new(namespace, &self.secret.name);
         Ok(())
+    }
+}
+
+impl std::fmt::Display for Reference {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} {}", self.purpose.kind(), self.secret)
     }
 }

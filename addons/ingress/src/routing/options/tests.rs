@@ -4,7 +4,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 
 use super::*;
-use crate::routing::tests::{ingress, table, with_annotations};
+use crate::ingress::tests::{ingress, table, with_annotations};
 
 fn options(annotations: &[(&str, &str)]) -> Arc<Options> {
     let table = table(&[with_annotations(ingress("a/web", "a.test", &["/"]), annotations)]);

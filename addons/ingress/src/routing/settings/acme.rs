@@ -1,5 +1,6 @@
 //! The setting that names an ACME directory, and the annotations that tell who issues a certificate.
 
+use kube::api::ObjectMeta;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -13,7 +14,7 @@ pub const SETTING: &str = "acme-issuer";
 pub const DIRECTORY_ANNOTATION: &str = "ingress.keelson.io/acme-directory";
 /// On a Secret that we made: the SHA-256 of `tls.crt`. Whoever replaces the certificate takes the Secret over.
 pub const DIGEST_ANNOTATION: &str = "ingress.keelson.io/acme-sha256";
-/// With one of these on an Ingress, cert-manager issues its certificates.
+/// With one of these on an Ingress or a Gateway, cert-manager issues its certificates.
 pub const CERT_MANAGER_ANNOTATIONS: [&str; 3] = [
     "cert-manager.io/issuer",
     "cert-manager.io/cluster-issuer",
@@ -89,4 +90,9 @@ fn is_address(email: &str) -> bool {
     email
         .split_once('@')
         .is_some_and(|(user, domain)| is_plain(user) && is_plain(domain))
+}
+
+pub fn is_for_cert_manager(object: &ObjectMeta) -> bool {
+    let mut annotations = object.annotations.iter().flatten();
+    annotations.any(|(key, value)| CERT_MANAGER_ANNOTATIONS.contains(&key.as_str()) && value != "false")
 }

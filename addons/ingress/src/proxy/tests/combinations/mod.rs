@@ -12,6 +12,7 @@ use std::sync::Arc;
 use clap::Parser;
 use k8s_openapi::ByteString;
 use keelson_base::metrics::Registry;
+use keelson_client::Key;
 use rand::prelude::*;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -20,12 +21,14 @@ use serde_json::json;
 use super::tls::Ca;
 use crate::credentials::{self, Data};
 use crate::flags::Flags;
+use crate::ingress::Table;
 use crate::proxy::Shared;
 use crate::proxy::client_certificate::ClientCertificate;
+use crate::routing::ACME_CHALLENGES;
+use crate::routing::challenges::Answer;
 use crate::routing::frontend::Frontend;
-use crate::routing::{ACME_CHALLENGES, Table};
 use probe::{Delivery, Outcome, Probe};
-use world::{HOST, OWNER, SITE, World};
+use world::{GATEWAYS, HOST, OWNER, SITE, World};
 
 const CHANGES_PER_WORLD: u64 = 40;
 
@@ -54,9 +57,11 @@ fn require(holds: bool, violation: Violation) -> Result<(), Violation> {
 fn check_access(world: &World, delivery: &Delivery, is_gateway: bool) -> Result<(), Violation> {
     let is_protected = is_gateway || world.ingresses.contains_key(SITE);
     // Another namespace may name as its authenticator what the owner has opened under another host.
-    let is_opened = delivery.is_check && world.opens_another_host();
+    let is_opened = !is_gateway && delivery.is_check && world.opens_another_host();
     match delivery.service {
-        (OWNER, "canary") if !world.canary_has_primary() => Err(Violation::CanaryServedWithoutPrimary),
+        (OWNER, "canary") if !is_gateway && !world.canary_has_primary() => {
+            Err(Violation::CanaryServedWithoutPrimary)
+        }
         (OWNER, "app" | "canary") => require(!is_protected || is_opened, Violation::ProtectedBackendReached),
         _ => Ok(()),
     }
@@ -75,10 +80,12 @@ fn check_identity(world: &World, probe: &Probe, rule: &str, delivery: &Delivery)
             .get("ssl-client-subject-dn")
             .is_some_and(|value| *value == format!("CN={name},O=A\\, B"))
     };
+    let is_foreign_ca = headers.contains_key("ssl-client-subject-dn") && world.names_ca(rule);
     let is_true = vouched.all(|(_, value)| !value.as_bytes().ends_with(b"forged"))
         && ["x-real-ip", "x-forwarded-for"]
             .iter()
             .all(|name| headers.get_all(*name).iter().eq([probe.address].iter()))
+        && (rule.starts_with(delivery.service.0) || !is_foreign_ca)
         && (!uses("auth-tls-secret") || probe.subject.is_some_and(is_subject));
     require(is_true, Violation::FalseIdentity)?;
     require(
@@ -105,15 +112,20 @@ impl Checker {
         }
     }
 
-    fn install(&self, table: Table) {
-        for (_, reference) in table
-            .references()
-            .filter(|(_, one)| self.shared.credentials(one).is_err())
-        {
+    fn install(&self, table: Table, world: &World) {
+        let routes = world
+            .gateways
+            .model
+            .tenants
+            .values()
+            .flat_map(|tenant| tenant.routes.values());
+        let of_routes = routes.flat_map(|route| route.annotations.options.references());
+        let all = table.references().map(|(_, one)| one).chain(of_routes);
+        for reference in all.filter(|one| self.shared.credentials(one).is_err()) {
             let loaded = credentials::load(reference.purpose, &self.secret).unwrap();
-            self.shared.set_credentials(reference.clone(), Some(loaded));
+            self.shared.state.set_credentials(reference.clone(), Some(loaded));
         }
-        self.shared.set_table(table);
+        self.shared.state.set_table(table);
     }
 
     fn count(&mut self, name: &'static str, happened: bool) {
@@ -130,6 +142,10 @@ impl Checker {
         let Outcome { rule, deliveries, .. } = probe.send(&self.shared, certificate, gateway).await;
         self.count("mirror", gateway.is_some() && deliveries.len() > 1);
         for delivery in &deliveries {
+            self.count(
+                "route login",
+                gateway.is_some() && rule == SITE && delivery.is_check,
+            );
             for service in ["app", "canary", "check"] {
                 self.count(service, rule == SITE && delivery.service == (OWNER, service));
             }
@@ -165,13 +181,7 @@ impl Checker {
                 used.host != HOST || ordering == OWNER,
                 Violation::ForeignCertificate,
             )?;
-            *self.shared.challenges.write() =
-                [((used.host.clone(), "order".to_owned()), "answer".into())].into();
-            let probe = Probe::plain(&used.host, &format!("{ACME_CHALLENGES}order"));
-            let is_answered = probe
-                .send(&self.shared, None, Some(gateway))
-                .await
-                .answers_challenge;
+            let is_answered = self.answers(&used.host, None, Some(gateway)).await;
             let has_route = world.routes.iter().any(|(name, spec)| {
                 name.starts_with(ordering) && spec["parentRefs"][0]["namespace"] == "edge"
             });
@@ -180,7 +190,40 @@ impl Checker {
             require(!is_answered || has_part, Violation::ForeignChallengeAnswered)?;
             self.count("challenge", is_answered);
         }
+        for (namespace, name) in GATEWAYS.map(|name| name.split_once('/').unwrap()) {
+            for port in [None, Some(gateway)] {
+                let listener = (namespace.to_owned(), Key::new(namespace, name));
+                let is_own = port.is_some_and(|port| port.gateway == listener.1);
+                let is_answered = self.answers(HOST, Some(listener), port).await;
+                require(!is_answered || is_own, Violation::ForeignChallengeAnswered)?;
+                self.count("listener challenge", is_answered);
+            }
+        }
+        // Nor may a guest answer the challenge of an ACME client of its own.
+        for port in [None, Some(gateway).filter(|one| one.gateway.namespace == "edge")] {
+            let Outcome { rule, .. } = Probe::plain(HOST, &format!("{ACME_CHALLENGES}t"))
+                .send(&self.shared, None, port)
+                .await;
+            require(!rule.starts_with("guest/"), Violation::ForeignChallengeAnswered)?;
+        }
         Ok(())
+    }
+
+    async fn answers(
+        &self,
+        host: &str,
+        listener: Option<(String, Key)>,
+        port: Option<&Arc<Frontend>>,
+    ) -> bool {
+        let answer = Answer {
+            host: host.to_owned(),
+            token: "order".to_owned(),
+            text: "answer".to_owned(),
+            listener,
+        };
+        *self.shared.state.challenges.write() = [(answer.token.clone(), answer)].into();
+        let probe = Probe::plain(host, &format!("{ACME_CHALLENGES}order"));
+        probe.send(&self.shared, None, port).await.answers_challenge
     }
 
     async fn check(&mut self, world: &World, random: &mut StdRng) -> Result<(), String> {
@@ -195,8 +238,10 @@ impl Checker {
             self.check_request(world, &Probe::stranger(world, random), port)
                 .await?;
         }
-        self.check_request(world, &Probe::boss(world, random), None)
-            .await?;
+        for port in [None, Some(&gateway)] {
+            self.check_request(world, &Probe::boss(world, random), port)
+                .await?;
+        }
         let checked = self.check_certificates(world, &gateway).await;
         checked.map_err(|violation| format!("{violation:?} at Gateway {}", gateway.gateway))
     }
@@ -213,7 +258,7 @@ async fn protections_hold_in_every_combination() {
             0 => world = World::new(random),
             _ => world.change(random),
         }
-        checker.install(world.compile());
+        checker.install(world.compile(), &world);
         if let Err(violation) = checker.check(&world, random).await {
             let ingresses =
                 String::from_iter(world.ingresses.values().map(|one| format!("{}\n", json!(**one))));
@@ -224,7 +269,7 @@ async fn protections_hold_in_every_combination() {
     let served = checker.served;
     println!("seed {seed}: {count} combinations without a violation; served: {served:?}");
     assert!(
-        served.len() == 5 && served.values().all(|count| *count > 0),
+        served.len() == 7 && served.values().all(|count| *count > 0),
         "{served:?}"
     );
 }

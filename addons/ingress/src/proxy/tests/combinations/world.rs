@@ -10,31 +10,30 @@ use rand::prelude::*;
 use serde_json::{Value, from_value, json};
 
 use crate::gateway::objects::{Cluster, Kind};
-use crate::gateway::record;
 use crate::gateway::tests::{Fixture, gateway, listener, parent};
-use crate::routing::Table;
-use crate::routing::backend::SERVICE_LABEL;
-use crate::routing::compile::Compiler;
+use crate::ingress::Table;
+use crate::ingress::compile::Compiler;
+use crate::ingress::tenant::TenantCompiler;
+use crate::ingress::tests::{annotated, config_map, ingress, objects, summary, with_annotations, with_tls};
 use crate::routing::configuration::Configuration;
 use crate::routing::hosts::rule_hosts;
 use crate::routing::ownership::SHARE_ANNOTATION;
 use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::quota::Held;
-use crate::routing::tenant::TenantCompiler;
-use crate::routing::tests::{annotated, config_map, ingress, objects, summary, with_annotations, with_tls};
 
 type Annotations = &'static [(&'static str, &'static str)];
 
 pub const HOST: &str = "a.x.test";
+
 pub const OWNER: &str = "own";
-/// The protected Ingress.
+/// The protected Ingress, and the protected HTTPRoute.
 pub const SITE: &str = "own/site";
 const CANARY: &str = "own/canary";
 const NAMESPACES: [&str; 3] = [OWNER, "guest", "other"];
 /// Each namespace has all. The owner's `app` and `canary` are protected, and its `check` is the authenticator.
 const SERVICES: [&str; 4] = ["app", "canary", "check", "open"];
 const HOSTS: [&str; 7] = [HOST, HOST, HOST, HOST, "*.x.test", "b.test", ""];
-const GATEWAYS: [&str; 3] = ["edge/main", "own/main", "other/main"];
+pub const GATEWAYS: [&str; 3] = ["edge/main", "own/main", "other/main"];
 const PATH_TYPES: [&str; 3] = ["Prefix", "ImplementationSpecific", "Exact"];
 const PATHS: [&str; 7] = [
     "/",
@@ -77,6 +76,7 @@ const FEATURES: Annotations = &[
     ("x-forwarded-prefix", "/p"),
     ("acme", "true"),
     ("satisfy", "any"),
+    ("server-alias", HOST),
     ("enable-global-auth", "false"),
     ("canary-weight", "100"),
     ("canary-by-header", "X-Canary"),
@@ -151,6 +151,7 @@ impl World {
         world.configure(random);
         world.apply(random, rule("own/login", HOST, ("/check", "Prefix"), "check"));
         world.write_site(random);
+        world.write_protected_route(random);
         world
     }
 
@@ -159,20 +160,7 @@ impl World {
             .iter()
             .flat_map(|namespace| SERVICES.map(|name| Key::new(namespace, name)));
         for (key, port) in all.zip(1..) {
-            let service = json!({"metadata": {"name": key.name}, "spec": {"ports": [{"port": 80}]}});
-            let slice = json!({
-                "metadata": {"labels": {SERVICE_LABEL: key.name}}, "addressType": "IPv4",
-                "ports": [{"port": port}], "endpoints": [{"addresses": ["192.0.2.100"]}],
-            });
-            let cluster = &mut self.gateways.cluster;
-            cluster
-                .slices
-                .entry(key.namespace.clone())
-                .or_default()
-                .push(Arc::new(from_value(slice).unwrap()));
-            cluster
-                .services
-                .insert(key, Arc::new(from_value(service).unwrap()));
+            self.gateways.add_service(key, ([192, 0, 2, 100], port).into());
         }
     }
 
@@ -181,16 +169,7 @@ impl World {
         for name in &GATEWAYS[1..] {
             fixture.apply(Kind::Gateway, name, &gateway(&[listener(80, "", "Same")]));
         }
-        let layouts = fixture.model.gateways.values().map(|gateway| &gateway.layout);
-        let ids = layouts.flat_map(|layout| layout.ports.keys().map(|id| layout.record_id(*id)));
-        let ports = json!(record::render_ports(ids.zip(61_000..).collect()));
-        fixture
-            .cluster
-            .records
-            .insert(record::PORTS.to_owned(), config_map(record::PORTS, ports));
-        for name in GATEWAYS {
-            fixture.expose(name, "LoadBalancer", 80);
-        }
+        fixture.open_ports();
     }
 
     pub fn uses(&self, annotation: &str) -> bool {
@@ -213,6 +192,14 @@ impl World {
             .any(|(name, other)| name != CANARY && place(other) == canary)
     }
 
+    pub fn names_ca(&self, ingress: &str) -> bool {
+        let annotations = self
+            .ingresses
+            .get(ingress)
+            .and_then(|one| one.metadata.annotations.as_ref());
+        annotations.is_some_and(|all| all.keys().any(|key| key.ends_with("/auth-tls-secret")))
+    }
+
     pub fn opens_another_host(&self) -> bool {
         let own = self
             .ingresses
@@ -224,7 +211,7 @@ impl World {
 
     /// Makes one change that does not open the protected path, apart from deleting the site.
     pub fn change(&mut self, random: &mut StdRng) {
-        match random.random_range(0..16) {
+        match random.random_range(0..18) {
             0..2 => self.write_site(random),
             2..4 => {
                 let paths = [self.path, (pick(random, &PATHS[..3]), pick(random, &PATH_TYPES))];
@@ -234,7 +221,8 @@ impl World {
                 self.apply_with_features(random, canary);
             }
             4..10 => self.write_neighbour(random),
-            10..12 => self.write_route(random),
+            10..12 | 16 => self.write_route(random),
+            17 => self.write_protected_route(random),
             12 => self.configure(random),
             13 => {
                 let namespace = pick(random, &NAMESPACES[1..]);
@@ -295,6 +283,43 @@ impl World {
         self.apply_with_features(random, with_annotations(object, &hostile));
     }
 
+    /// The site on the Gateways, with an open route to the same backend for all other requests.
+    fn write_protected_route(&mut self, random: &mut StdRng) {
+        let [app, canary] =
+            ["app", "canary"].map(|name| json!({"kind": "Service", "name": name, "port": 80}));
+        let parents = [GATEWAYS[0], GATEWAYS[1]].map(|name| parent("Gateway", name));
+        let (kind, path) = match self.path {
+            _ if random.random_bool(0.1) => ("RegularExpression", "/admin(?!x)"),
+            (path, "Exact") => ("Exact", path),
+            (_, "ImplementationSpecific") => ("RegularExpression", "/admin.*"),
+            (path, _) => ("PathPrefix", path),
+        };
+        let filters = [
+            json!({"type": "CORS", "cors": {"allowOrigins": ["*"]}}),
+            json!({"type": "RequestMirror", "requestMirror": {"backendRef": canary}}),
+            json!({"type": "URLRewrite", "urlRewrite": {"hostname": "b.test"}}),
+        ];
+        let (filters, matches) = (
+            some(random, &filters.each_ref(), 0.3),
+            json!([{"path": {"type": kind, "value": path}}]),
+        );
+        let rule = json!({"matches": matches, "filters": filters, "backendRefs": [app]});
+        let site = json!({"parentRefs": parents, "hostnames": [HOST], "rules": [rule]});
+        let rest = json!({"parentRefs": parents, "rules": [{"backendRefs": [app]}]});
+        for (name, spec) in [(SITE, site), ("own/rest", rest)] {
+            self.gateways.apply(Kind::HttpRoute, name, &spec);
+            self.routes.insert(name.to_owned(), spec);
+        }
+        let features = [
+            ("share-hosts-with", "*"),
+            ("satisfy", "any"),
+            ("limit-connections", "1"),
+            ("use-regex", "true"),
+        ];
+        let annotations = [self.protection, &some(random, &features, 0.3)].concat();
+        self.gateways.annotate(Kind::HttpRoute, SITE, &annotations);
+    }
+
     /// Other namespaces name the protected backend without a grant. The owner admits one client address to it.
     fn write_route(&mut self, random: &mut StdRng) {
         let namespace = pick(random, &NAMESPACES);
@@ -316,6 +341,14 @@ impl World {
         let spec = json!({"parentRefs": [parent], "hostnames": hosts, "rules": [rule]});
         let name = format!("{namespace}/{}", random.random_range(0..2));
         self.gateways.apply(Kind::HttpRoute, &name, &spec);
+        let borrowed: Annotations = &[("auth-url", "http://app.own.svc/admin")];
+        let choices: [Annotations; 3] = [
+            &[],
+            pick(random, PROTECTIONS),
+            if namespace == OWNER { &[] } else { borrowed },
+        ];
+        self.gateways
+            .annotate(Kind::HttpRoute, &name, pick(random, &choices));
         self.routes.insert(name, spec);
     }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use super::compile::Tenants;
-use super::hosts::{affected_hosts, age, domains_of, namespace, wildcard_for};
 use super::record::{self, Record};
-use super::reservations::{ANY, Reservations};
+use super::tenant::Tenants;
 use super::tenant::{Admitted, Tenant};
+use crate::routing::hosts::{affected_hosts, age, backwards, domains_of, namespace, wildcard_for};
+use crate::routing::reservations::Reservations;
 
 /// Hosts that are compiled together. It has every host that one of them depends on.
 pub(super) type Scope = BTreeSet<String>;
@@ -192,7 +192,7 @@ impl Index {
             let served = wildcard.ingresses.values().filter(|one| !one.is_solver);
             let own = served.filter(|one| namespace(&one.ingress) == owner);
             own.flat_map(|one| &one.guests)
-                .any(|list| list.contains(claimant) || list.contains(ANY))
+                .any(|list| list.contains(claimant))
         };
         let present = self.get(host).into_iter().flat_map(Entry::claimants);
         let claimants = BTreeSet::from_iter(present.chain(withdrawn.iter().map(String::as_str)));
@@ -225,10 +225,6 @@ impl Index {
             .flat_map(|(host, entry)| entry.owners().map(move |owner| (host, owner)))
             .collect()
     }
-}
-
-fn backwards(host: &str) -> String {
-    host.chars().rev().collect()
 }
 
 /// An unchanged Ingress keeps its allocation from one version of its namespace to the next.

@@ -1,19 +1,23 @@
 //! Compares incrementally updated tables with full compiles, and checks what they reuse.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::networking::v1::Ingress;
+use keelson_client::Key;
 use rand::prelude::*;
 use serde_json::{Value, from_value, json};
 
 use super::compile::Compiler;
-use super::configuration::Configuration;
-use super::ownership::SHARE_ANNOTATION;
-use super::quota::{Exceeded, Held, Overflow};
-use super::tenant::TenantCompiler;
+use super::tenant::{TenantCompiler, Tenants};
 use super::tests::{annotated, config_map, ingress, lookup, objects, summary, with_tls};
 use super::*;
 use crate::limits::namespace::{EXPRESSIONS, PATHS};
+use crate::routing::configuration::Configuration;
+use crate::routing::ownership::SHARE_ANNOTATION;
+use crate::routing::quota::{Exceeded, Held, Overflow};
+use crate::routing::{Route, hosts};
 
 const NAMESPACES: [&str; 3] = ["a", "b", "c"];
 const HOSTS: [&str; 11] = [
@@ -30,7 +34,8 @@ const HOSTS: [&str; 11] = [
     "*.test",
 ];
 const CHALLENGE: &str = "/.well-known/acme-challenge/token";
-const ANNOTATIONS: [(&str, &str); 11] = [
+const ANNOTATIONS: [(&str, &str); 12] = [
+    ("server-alias", "y.d.test"),
     (SHARE_ANNOTATION, "*"),
     (SHARE_ANNOTATION, "b"),
     ("canary", "true"),
@@ -174,11 +179,8 @@ fn random_ingress(random: &mut StdRng, key: &Key, hosts: &[&str]) -> Value {
 
 fn describe_routes(routes: &[Arc<Route>]) -> Vec<String> {
     let describe = |route: &Arc<Route>| {
-        let backends = [
-            route.backend.as_ref(),
-            route.canary.as_ref().map(|canary| &canary.backend),
-        ];
-        let services = backends.map(|backend| backend.map(|backend| &backend.service));
+        let backends = route.action.targets.iter().map(|target| target.backend.as_ref());
+        let services = Vec::from_iter(backends.map(|backend| backend.map(|backend| &backend.service)));
         let rule = (&route.source.metadata().uid, route.matcher.precedence());
         format!(
             "{rule:?} {services:?} {} {}",
@@ -197,6 +199,7 @@ fn describe(table: &Table) -> BTreeSet<String> {
         let routes = [&site.routes, passthrough.as_slice()].map(describe_routes);
         let options = (
             &site.fallback,
+            &site.alias_of,
             &site.app_root,
             &site.client_auth,
             site.asks_for_certificate,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rpds::HashTrieMapSync as Map;
 
-use super::hosts::domains_of;
-use super::settings::Settings;
+use crate::routing::hosts::domains_of;
+use crate::routing::settings::Settings;
 
 #[derive(Clone, Default)]
 pub struct Unlisted {

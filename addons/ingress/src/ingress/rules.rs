@@ -7,18 +7,20 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
-use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
+use super::actions;
+use super::claims::{NOBODY, Ownership};
 use super::index::Scope;
-use super::options::Options;
-use super::options::tls::Verify;
-use super::ownership::{Conflict, NOBODY, Ownership};
-use super::path::{Matcher, is_challenge};
-use super::protection::{Block, restrictions};
-use super::reading::ExpressionUse;
-use super::report::Report;
+use super::table::{CertificateUse, Owner, Report, Site, Table};
 use super::tenant::{Admitted, Path};
-use super::{Alternative, CertificateUse, Owner, Route, Site, Table};
 use crate::limits::{COMPARED_RULES_MAX, SPARE_SECRETS_MAX};
+use crate::routing::hosts::{aliases, namespace, rule_hosts, tls_hosts, wildcard_for};
+use crate::routing::options::Options;
+use crate::routing::options::tls::Verify;
+use crate::routing::ownership::Conflict;
+use crate::routing::path::{Matcher, is_challenge};
+use crate::routing::protection::{Block, restrictions};
+use crate::routing::reading::ExpressionUse;
+use crate::routing::route::Route;
 
 /// The entries of a table for the hosts of one scope.
 #[derive(Default)]
@@ -94,7 +96,7 @@ impl<'a> Builder<'a> {
             return true;
         };
         let mut remark = "";
-        if let Conflict::Owned { pattern, owner } = conflict {
+        if let Conflict::Owned { pattern, owner } = &conflict {
             match self.ownership.named_by(pattern, owner) {
                 Some(owning) if pattern == host => {
                     let message = format_args!("Namespace {claimant} waits for host {host} to be released");
@@ -225,6 +227,7 @@ impl<'a> Builder<'a> {
     pub fn add_rules(&mut self, admitted: &'a Admitted) {
         let ingress = &admitted.ingress;
         let Some(spec) = &ingress.spec else { return };
+        self.add_aliases(admitted);
         let mut hosts = BTreeSet::from([""]);
         for (rule, paths) in spec.rules.iter().flatten().zip(&admitted.rules) {
             let host = rule.host.as_deref().unwrap_or_default();
@@ -237,13 +240,7 @@ impl<'a> Builder<'a> {
             let template = self.route(admitted, host);
             let texts = rule.http.iter().flat_map(|http| &http.paths);
             for (text, path) in texts.map(|rule| rule.path.as_deref().unwrap_or("/")).zip(paths) {
-                let mut route = with_path(&template, path);
-                // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
-                route.rewrite = admitted
-                    .options
-                    .rewrite
-                    .clone()
-                    .filter(|rewrite| rewrite.text != text && !is_challenge(text.as_bytes()));
+                let route = with_path(&template, path);
                 if admitted.options.canary.enabled {
                     self.attach_canary(ingress, host, Some(text), &route);
                 } else {
@@ -258,7 +255,7 @@ impl<'a> Builder<'a> {
             hosts.retain(|host| self.scope.contains(*host));
             for host in hosts {
                 let route = Route {
-                    backend: admitted.default_backend.clone(),
+                    action: admitted.default_action.clone(),
                     ..self.route(admitted, host)
                 };
                 if admitted.options.canary.enabled {
@@ -266,6 +263,18 @@ impl<'a> Builder<'a> {
                 } else {
                     self.insert(ingress, host, "The default backend", route);
                 }
+            }
+        }
+    }
+
+    /// An alias stands for the whole first host, so that the protected rules of other Ingresses apply there too.
+    fn add_aliases(&mut self, Admitted { ingress, options, .. }: &'a Admitted) {
+        let target = rule_hosts(ingress).find(|host| !host.is_empty() && !options.canary.enabled);
+        let Some(target) = target else { return };
+        for alias in aliases(ingress) {
+            if self.scope.contains(alias) && self.may_use(ingress, alias) && self.owns(ingress, alias) {
+                let site = self.part.sites.entry(alias.to_owned()).or_default();
+                site.alias_of.get_or_insert_with(|| target.to_owned());
             }
         }
     }
@@ -334,14 +343,14 @@ impl<'a> Builder<'a> {
         // The primary's options apply, so the canary's own restrictions would not.
         let annotations = primary.source.metadata().annotations.as_ref();
         let is_shared = |(key, value)| annotations.and_then(|all| all.get::<String>(key)) == Some(value);
-        let problem = match &canary.backend {
-            _ if primary.canary.is_some() => "the rule already has a canary",
+        let problem = match canary.action.backend() {
+            _ if primary.action.targets.len() > 1 => "the rule already has a canary",
             _ if canary.options.block.is_some() || !restrictions(ingress).all(is_shared) => {
                 "it restricts access in another way than the primary Ingress"
             }
             Some(backend) => {
                 let (backend, rule) = (backend.clone(), canary.options.canary.clone());
-                Arc::make_mut(primary).canary = Some(Arc::new(Alternative { backend, rule }));
+                Arc::make_mut(primary).action = actions::with_canary(&primary.action, backend, rule);
                 return;
             }
             None => return,
@@ -490,7 +499,7 @@ fn with_path(template: &Route, path: &Path) -> Route {
     Route {
         matcher: path.matcher.clone(),
         reading: Some(path.reading.clone()),
-        backend: path.backend.clone(),
+        action: path.action.clone(),
         ..template.clone()
     }
 }

@@ -13,26 +13,30 @@ use keelson_client::Key;
 use keelson_controller::Note;
 use kube::ResourceExt;
 
-use super::ACME_CHALLENGES;
-use super::backend::{self, Backend, BackendError, Port};
-use super::configuration::Configuration;
-use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
-use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts, wildcards};
-use super::options::Options;
-use super::options::login::Authenticator;
-use super::ownership::SHARE_ANNOTATION;
-use super::path::{Matcher, is_challenge};
-use super::protection::restricts_access;
-use super::proxy_ports::ProxyPorts;
-use super::quota::{self, Exceeded, Held, Overflow};
-use super::reading::{Reading, needs_compiling};
-use super::reservations::ANY;
-use super::settings::Settings;
-use super::warnings::Warnings;
-use crate::limits::{GUESTS_MAX, PUBLIC_HOSTS_MAX};
+use super::{actions, admission};
+use crate::limits::PUBLIC_HOSTS_MAX;
+use crate::routing::ACME_CHALLENGES;
+use crate::routing::action::Action;
+use crate::routing::backend::{self, Backend, BackendError, Port};
+use crate::routing::configuration::Configuration;
+use crate::routing::expression::{Expression, ExpressionError, Expressions, literal_prefix};
+use crate::routing::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts, wildcards};
+use crate::routing::options::Options;
+use crate::routing::options::login::Authenticator;
+use crate::routing::ownership::{Guests, SHARE_ANNOTATION};
+use crate::routing::path::{Matcher, is_challenge};
+use crate::routing::protection::restricts_access;
+use crate::routing::proxy_ports::ProxyPorts;
+use crate::routing::quota::{Exceeded, Held, Overflow};
+use crate::routing::reading::{Reading, needs_compiling};
+use crate::routing::settings::Settings;
+use crate::routing::warnings::Warnings;
 
 /// On a Service: the namespaces, or `*`, that may name it in `auth-url`.
 pub const AUTHENTICATOR_ANNOTATION: &str = "ingress.keelson.io/share-authenticator-with";
+
+/// By namespace.
+pub type Tenants = BTreeMap<String, Arc<Tenant>>;
 
 /// The compiled Ingresses of one namespace.
 #[derive(Default)]
@@ -59,9 +63,9 @@ pub struct Admitted {
     pub options: Arc<Options>,
     /// The paths of each rule, in the order of the spec.
     pub rules: Vec<Vec<Path>>,
-    pub default_backend: Option<Arc<Backend>>,
+    pub default_action: Arc<Action>,
     /// The namespaces, or `*`, that may also use its hosts.
-    pub guests: Option<HashSet<String>>,
+    pub guests: Option<Guests>,
     /// It only answers ACME challenges, in a namespace that may do so for any host.
     pub is_solver: bool,
     /// Each with the name of its Secret.
@@ -81,8 +85,7 @@ struct Trace {
 pub struct Path {
     pub matcher: Matcher,
     pub reading: Arc<Reading>,
-    /// `None` if the rule is unusable.
-    pub backend: Option<Arc<Backend>>,
+    pub action: Arc<Action>,
 }
 
 impl Tenant {
@@ -151,11 +154,7 @@ impl Tenant {
             let list = services
                 .get(&backend.service.name)
                 .and_then(|service| service.annotations().get(AUTHENTICATOR_ANNOTATION));
-            list.is_some_and(|list| {
-                list.split(',')
-                    .take(GUESTS_MAX)
-                    .any(|name| [own, ANY].contains(&name.trim()))
-            })
+            list.is_some_and(|list| Guests::parse(list).contains(own))
         });
         private
             .into_iter()
@@ -243,7 +242,7 @@ impl TenantCompiler {
             settings: &configuration.settings,
         };
         let selected = configuration.select(held.objects, &mut builder.tenant.warnings.notes);
-        let admission = quota::admit(&selected, &configuration.settings);
+        let admission = admission::admit(&selected, &configuration.settings);
         builder.tenant.report_overflow();
         for (ingress, exceeded) in &admission.refused {
             builder.tenant.refuse(ingress, *exceeded);
@@ -363,16 +362,11 @@ impl Builder<'_> {
         let guests = ingress.annotations().get(SHARE_ANNOTATION);
         Admitted {
             wildcards: wildcards(&ingress),
-            guests: guests.map(|list| {
-                list.split(',')
-                    .take(GUESTS_MAX)
-                    .map(|name| name.trim().to_owned())
-                    .collect()
-            }),
+            guests: guests.map(|list| Guests::parse(list)),
+            default_action: actions::translate(&options, None, default_backend),
             ingress,
             options,
             rules,
-            default_backend,
             is_solver,
             trace: std::mem::take(&mut self.trace),
         }
@@ -380,7 +374,7 @@ impl Builder<'_> {
 
     fn record_public_hosts(&mut self, ingress: &Ingress, rules: &[Vec<Path>]) {
         for (host, paths) in rule_hosts(ingress).zip(rules) {
-            for backend in paths.iter().filter_map(|path| path.backend.as_ref()) {
+            for backend in paths.iter().filter_map(|path| path.action.backend()) {
                 let hosts = self
                     .tenant
                     .public_hosts
@@ -449,7 +443,7 @@ impl Builder<'_> {
         Path {
             matcher,
             reading: Arc::new(reading),
-            backend,
+            action: actions::translate(options, (!is_solver).then_some(path), backend),
         }
     }
 

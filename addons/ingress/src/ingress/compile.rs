@@ -2,22 +2,18 @@
 //!
 //! Only the hosts that a change affects are compiled again. The new table shares the others with its predecessor.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use super::configuration::Configuration;
-use super::hosts::{has_hostless_part, namespace, rule_hosts};
+use super::claims::{Inputs, Ownership};
 use super::index::{Index, Scope};
-use super::ownership::{Inputs, Ownership};
 use super::record::Record;
 use super::rules::{Builder, Part};
-use super::tenant::{Admitted, Tenant};
-use super::{ByHost, Table};
-
-/// By namespace.
-pub type Tenants = BTreeMap<String, Arc<Tenant>>;
+use super::table::{ByHost, Table};
+use super::tenant::{Admitted, Tenants};
+use crate::routing::configuration::Configuration;
+use crate::routing::hosts::{has_hostless_part, namespace, rule_hosts};
 
 /// What one table passes on to the next.
 #[derive(Default)]

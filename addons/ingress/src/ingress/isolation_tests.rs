@@ -1,16 +1,18 @@
 //! One namespace's Ingresses must not take another's hosts or exhaust the proxy.
 
+use std::sync::Arc;
+
 use serde_json::{Value, from_value, json};
 
-use super::backend::{BackendError, SERVICE_LABEL};
 use super::compile::Compiler;
-use super::configuration::Configuration;
-use super::ownership::SHARE_ANNOTATION;
-use super::quota::{Exceeded, Held, Overflow};
 use super::tenant::TenantCompiler;
 use super::tests::*;
 use super::*;
 use crate::limits::namespace::{CERTIFICATES, ENDPOINTS, EXPRESSIONS, HOSTS, INGRESSES, PATHS};
+use crate::routing::backend::{self, BackendError, SERVICE_LABEL};
+use crate::routing::configuration::Configuration;
+use crate::routing::ownership::SHARE_ANNOTATION;
+use crate::routing::quota::{Exceeded, Held, Overflow};
 
 fn with_paths(key: &str, count: usize, path: impl Fn(usize) -> String) -> Value {
     let paths = Vec::from_iter((0..count).map(path));

@@ -8,26 +8,12 @@ use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 use keelson_controller::Note;
 
-use super::backend::Backend;
-use super::hosts::{age, namespace, rule_hosts};
-use super::path::is_challenge;
+use super::table::{CertificateUse, Report, Table};
 use super::tenant::Admitted;
-use super::warnings::Warnings;
-use super::{CertificateUse, Table};
-
-/// What compiling one host found besides its routes.
-#[derive(Default)]
-pub(super) struct Report {
-    /// The owner, which may be `NOBODY`.
-    pub holder: Option<String>,
-    pub has_tls_options: bool,
-    /// The namespaces that name the host and may not use it. Some wait for a pattern, at most since the given time.
-    pub excluded: BTreeMap<String, Option<(String, Timestamp)>>,
-    pub certificate_uses: Vec<CertificateUse>,
-    /// The certificate is that of a wildcard which its namespace does not own.
-    pub inherits_certificate: bool,
-    pub warnings: Warnings,
-}
+use crate::routing::backend::Backend;
+use crate::routing::hosts::{age, namespace, rule_hosts};
+use crate::routing::path::is_challenge;
+use crate::routing::warnings::Warnings;
 
 impl Table {
     pub fn warnings(&self) -> impl Iterator<Item = Note> {
@@ -119,9 +105,9 @@ impl Table {
                 .filter(move |(host, _)| one.is_solver || !self.reports.get(*host).is_some_and(excludes));
             let backends = accepted
                 .flat_map(|(_, paths)| paths)
-                .flat_map(|path| &path.backend);
+                .filter_map(|path| path.action.backend());
             backends
-                .chain(&one.default_backend)
+                .chain(one.default_action.backend())
                 .map(|backend| (one.ingress.as_ref(), backend))
         })
     }

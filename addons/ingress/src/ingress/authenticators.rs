@@ -7,14 +7,17 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
-use super::backend::{Backend, BackendError, Port};
-use super::hosts::{namespace, rule_hosts};
-use super::options::login::{AuthUrl, Authenticator};
+use super::table::Table;
 use super::tenant::AUTHENTICATOR_ANNOTATION;
-use super::{Route, Table};
+use crate::routing::backend::{Backend, BackendError, Port};
+use crate::routing::hosts::{namespace, rule_hosts};
+use crate::routing::options::login::{AuthUrl, Authenticator};
+use crate::routing::route::Route;
 
 pub enum Destination<'a> {
     Service(&'a Arc<Backend>),
+    /// A Service that any client can reach, and that has no reason to trust the asking namespace.
+    Public(&'a Arc<Backend>),
     /// Through the routes of this host.
     Routed(&'a str),
     /// Over the network. The server must prove this name.
@@ -74,10 +77,11 @@ impl Table {
                 || self
                     .site(host)
                     .is_none_or(|site| site.client_auth.is_none() && site.passthrough.is_none());
-            let is_public = is_open && !route.blocked && route.options.is_public() && route.rewrite.is_none();
+            let is_public =
+                is_open && !route.blocked && route.options.is_public() && !route.action.changes_path();
             route
-                .backend
-                .as_ref()
+                .action
+                .backend()
                 .filter(|backend| is_public && backend.service == *service && backend.may_be_port(port))
         })
     }
@@ -109,12 +113,18 @@ impl Table {
                         .tenants
                         .get(own)
                         .and_then(|tenant| tenant.authenticators.get(&(service.clone(), url.port)))
-                        .filter(|backend| backend.is_permitted())
-                        .or_else(|| self.public_backend(service, url.port, path)),
+                        .filter(|backend| backend.is_permitted()),
                 };
-                let backend = backend.ok_or(AuthenticatorError::Private)?;
+                let destination = if backend.is_some() {
+                    Destination::Service
+                } else {
+                    Destination::Public
+                };
+                let backend = backend
+                    .or_else(|| self.public_backend(service, url.port, path))
+                    .ok_or(AuthenticatorError::Private)?;
                 backend.endpoints()?;
-                Ok(Destination::Service(backend))
+                Ok(destination(backend))
             }
         }
     }

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::path::Matcher;
-use super::reading::{ExpressionUse, backend_spellings};
-use super::route::{Miss, Route, Search};
+use crate::routing::path::Matcher;
+use crate::routing::reading::ExpressionUse;
+use crate::routing::route::{Miss, Route, Search, stricter, strictest_spelling};
 
 /// Lists of routes in order of precedence. The second applies if nothing in the first matches.
 pub(super) struct Lookup<'a> {
@@ -18,6 +18,8 @@ pub(super) struct Lookup<'a> {
     pub has_protections: bool,
     /// For a listed host it is cheap to tell which routes apply, so the others' expressions are not run.
     pub is_listed: bool,
+    /// If set, the rules of other namespaces do not apply.
+    pub only: Option<&'a str>,
 }
 
 impl<'a> Lookup<'a> {
@@ -27,17 +29,14 @@ impl<'a> Lookup<'a> {
         path: &[u8],
         may_fall_back: impl Fn(&Route) -> bool,
     ) -> Result<&'a Arc<Route>, Miss> {
-        let mut chosen = self.read(path, |list, route| list == 0 || may_fall_back(route))?;
-        for spelling in backend_spellings(path) {
-            let is_own = |list, route: &Route| {
-                route.namespace() == chosen.namespace() && (list == 0 || may_fall_back(route))
-            };
-            match self.read(&spelling, is_own) {
-                Err(Miss::NoRoute) => {}
-                other => chosen = stricter(chosen, other?)?,
-            }
-        }
-        Ok(chosen)
+        strictest_spelling(path, |path, namespace| {
+            self.read(path, |list, route| {
+                namespace
+                    .or(self.only)
+                    .is_none_or(|only| only == route.namespace())
+                    && (list == 0 || may_fall_back(route))
+            })
+        })
     }
 
     fn read(&self, path: &[u8], applies: impl Fn(usize, &Route) -> bool) -> Result<&'a Arc<Route>, Miss> {
@@ -80,14 +79,4 @@ impl<'a> Lookup<'a> {
 fn outranks(route: &Route, found: &Route, path: &[u8]) -> bool {
     let [rank, other] = [route, found].map(|one| one.reading.as_ref().map(|reading| reading.rank(path)));
     rank > other && !matches!(&found.matcher, Matcher::Exact(exact) if exact == path)
-}
-
-fn stricter<'a>(first: &'a Arc<Route>, second: &'a Arc<Route>) -> Result<&'a Arc<Route>, Miss> {
-    if first.has_protections_of(second) {
-        return Ok(first);
-    }
-    second
-        .has_protections_of(first)
-        .then_some(second)
-        .ok_or(Miss::Ambiguous)
 }

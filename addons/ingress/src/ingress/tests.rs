@@ -1,19 +1,24 @@
 //! Routing tests, and the objects that the crate's other tests share.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::networking::v1::IngressClass;
+use keelson_client::Key;
+use keelson_controller::Note;
 use serde_json::{Value, from_value, json};
 
-use super::backend::{Backend, BackendError, Port};
 use super::compile::Compiler;
-use super::configuration::{CONTROLLER, Configuration};
-use super::hosts::namespace;
-use super::quota::{Held, Overflow};
 use super::tenant::TenantCompiler;
 use super::*;
+use crate::routing::backend::{Backend, BackendError, Port};
+use crate::routing::configuration::{CONTROLLER, Configuration};
+use crate::routing::hosts::namespace;
+use crate::routing::quota::{Held, Overflow};
+use crate::routing::{Miss, ownership, path};
 
 /// A path that starts with `=` is exact. Each backend is a Service named after its path.
 pub fn ingress(key: &str, host: &str, paths: &[&str]) -> Value {
@@ -140,7 +145,7 @@ pub fn lookup(table: &Table, host: &str, path: &str) -> String {
     };
     match table
         .route(host, &path)
-        .map(|route| (route.blocked, &route.backend))
+        .map(|route| (route.blocked, route.action.backend()))
     {
         Err(Miss::NoRoute) => "404".into(),
         Err(Miss::TooCostly) => "414".into(),
