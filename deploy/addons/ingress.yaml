@@ -1,4 +1,4 @@
-# The API objects of the ingress add-on. The Group is every node; the User is control nodes only.
+# The API objects of the ingress add-on. The Group is every proxy, and the User keelson:ingress is the controller.
 apiVersion: v1
 kind: Namespace
 metadata: {name: keelson-ingress}
@@ -49,6 +49,25 @@ kind: RoleBinding
 metadata: {name: "keelson:ingress", namespace: keelson-ingress}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress"}
 subjects: [{kind: Group, name: "keelson:ingress"}]
+---
+# The proxies of control nodes keep these rights when a node selector replaces the Group.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "keelson:ingress-proxy"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "keelson:ingress"}
+subjects: [{kind: User, name: "keelson:ingress-proxy"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:ingress-proxy", namespace: kube-system}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress"}
+subjects: [{kind: User, name: "keelson:ingress-proxy"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:ingress-proxy", namespace: keelson-ingress}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress"}
+subjects: [{kind: User, name: "keelson:ingress-proxy"}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -78,6 +78,9 @@ scrape_configs:
   - job_name: keelson-ingress
     kubernetes_sd_configs: *nodes
     relabel_configs: [*node, {<<: *port, replacement: "$1:10254"}]
+  - job_name: keelson-ingress-controller
+    kubernetes_sd_configs: *nodes
+    relabel_configs: [*node, *control, {<<: *port, replacement: "$1:10270"}]
   - job_name: cloud-controller-manager
     <<: *https
     relabel_configs: [*node, *control, {<<: *port, replacement: "$1:10258"}]

@@ -19,7 +19,7 @@ trap 'kill $!' EXIT
 } > /dev/null
 sleep "$2"
 
-for program in keelson-{metrics,local-storage,ingress,logs,dashboard} cloud-controller-manager; do
+for program in keelson-{metrics,local-storage,ingress,ingress-controller,logs,dashboard} cloud-controller-manager; do
     awk -v program="$program" '{ kb[$1] = $2 } END { print program, kb["Rss:"], kb["Pss:"] }' \
         "/proc/$(cat "$KEELSON_DIR/run/$program.pid")/smaps_rollup"
 done | awk '

@@ -7,7 +7,7 @@ use clap::Parser;
 
 const UNITS: &str = "kube-store,kube-apiserver,kube-controller-manager,kube-scheduler,kubelet,kube-proxy,cluster-dns,\
     keelson-network,keelson-agent,keelson-balancer,keelson-metrics,keelson-local-storage,keelson-logs,keelson-ingress,\
-    keelson-dashboard,cloud-controller-manager,containerd,crio";
+    keelson-ingress-controller,keelson-dashboard,cloud-controller-manager,containerd,crio";
 
 /// Ships container and component logs to the sink in the ConfigMap kube-system/keelson-logs.
 #[derive(Parser, Clone, Debug)]

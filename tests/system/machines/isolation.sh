@@ -47,7 +47,7 @@ start_opensearch() {
 tenant_gets_only_its_share() {
     local opensearch
     # Peak memory counts from a start, and the ports may have been filled.
-    machine u1 systemctl restart keelson-{ingress,logs,metrics,dashboard,local-storage} cloud-controller-manager
+    machine u1 systemctl restart keelson-{ingress,ingress-controller,logs,metrics,dashboard,local-storage} cloud-controller-manager
     start_opensearch
     # Only u1 reaches OpenSearch.
     quietly k cordon worker

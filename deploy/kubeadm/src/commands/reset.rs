@@ -211,8 +211,10 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
     // These belong to the cluster, like the administrator's kubeconfig.
     let addons = optional::ALL
         .iter()
+        .map(|addon| addon.unit)
+        .chain([optional::INGRESS_PROXY.conf])
         .filter(|_| kubeconfigs.contains(&"admin"))
-        .map(|addon| layout.conf(addon.unit));
+        .map(|name| layout.conf(name));
     // A kept member needs to find the others.
     let servers = (!kept::path(layout).exists()).then(|| layout.api_servers());
     let others = [layout.proxy_config(), layout.rollback(), layout.record()];

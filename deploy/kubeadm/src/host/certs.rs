@@ -18,7 +18,7 @@ use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
 use crate::io::files::{read, write_public};
 use crate::io::output::{short_duration, table};
-use crate::model::addons::optional::{DASHBOARD, Optional};
+use crate::model::addons::optional::{DASHBOARD, INGRESS_PROXY_FILE, Optional};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 
@@ -138,6 +138,10 @@ fn entries(layout: &Layout) -> Vec<Entry> {
         if !crate::host::services::present(layout, &[addon.unit]).is_empty() {
             entries.extend(addon.identity.map(|_| embedded(addon.conf_file, addon.conf_file)));
             let unit = read(&crate::host::services::unit_file(layout, addon.unit)).unwrap_or_default();
+            entries.extend(
+                unit.contains(INGRESS_PROXY_FILE)
+                    .then(|| embedded(INGRESS_PROXY_FILE, INGRESS_PROXY_FILE)),
+            );
             entries.extend(
                 (addon.serves_tls || unit.contains("--webhook-cert-file="))
                     .then(|| leaf(addon.unit, addon.unit, serving_ca(layout, &addon), addon.unit)),

@@ -126,9 +126,16 @@ pub fn restart(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyh
     }
     let before = running(manager, layout)?;
     start(manager, layout, names)?;
-    for pid in names.iter().filter_map(|name| before.get(*name)) {
+    for (name, pid) in names.iter().filter_map(|name| before.get_key_value(*name)) {
+        let hands_over =
+            files::read(&unit_file(layout, name)).is_ok_and(|text| text.contains(units::RESTART_SIGNAL));
+        let signal = if hands_over {
+            Signal::SIGHUP
+        } else {
+            Signal::SIGTERM
+        };
         // The supervisor may have ended it already.
-        _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
+        _ = kill(Pid::from_raw(pid.cast_signed()), signal);
     }
     Ok(())
 }
@@ -207,8 +214,11 @@ pub(crate) fn installed_units(settings: &Settings) -> anyhow::Result<Vec<Unit>> 
     let present = present(&settings.layout, units::ALL);
     let mut all = units::of(settings)?;
     all.retain(|unit| present.contains(&unit.name));
-    let addons = optional::ALL.iter().filter(|addon| present.contains(&addon.unit));
-    all.extend(addons.map(|addon| units::optional::unit(settings, addon)));
+    all.extend(
+        optional::ALL
+            .iter()
+            .flat_map(|addon| units::optional::installed(settings, addon, &present)),
+    );
     Ok(all)
 }
 
@@ -272,6 +282,8 @@ fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
 fn end_orphan(name: &str, pid: i32) -> anyhow::Result<()> {
     let name = if [crate::render::units::AGENT, crate::render::units::BALANCER].contains(&name) {
         "kubeadm"
+    } else if name == optional::INGRESS_CONTROLLER {
+        optional::INGRESS.unit
     } else {
         name
     };

@@ -15,8 +15,8 @@ use crate::model::addons;
 use crate::model::configuration::{Arg, Volume};
 use crate::model::settings::Settings;
 
-pub(crate) use render::render_trial;
 pub use render::{HEADER, argument, render};
+pub(crate) use render::{RESTART_SIGNAL, render_trial};
 
 pub const AGENT: &str = "keelson-agent";
 pub const BALANCER: &str = "keelson-balancer";
@@ -32,6 +32,7 @@ pub const ALL: &[&str] = &[
     AGENT,
     addons::optional::DASHBOARD.unit,
     addons::optional::INGRESS.unit,
+    addons::optional::INGRESS_CONTROLLER,
     addons::optional::LOAD_BALANCER.unit,
     addons::optional::LOCAL_STORAGE.unit,
     addons::optional::METRICS.unit,
@@ -194,7 +195,9 @@ mod tests {
         settings.layout = crate::model::layout::Layout::default();
         settings.bin_dir = "/opt/keelson/releases/VERSION".into();
         settings.node.cri_socket = "unix:///run/containerd/containerd.sock".into();
-        let optional = addons::optional::ALL.map(|addon| optional::unit(&settings, &addon));
+        let optional = addons::optional::ALL
+            .iter()
+            .flat_map(|addon| optional::units(&settings, addon));
         for unit in control_plane(&settings).into_iter().chain(optional) {
             let path = format!("{}/../systemd/{}.service", env!("CARGO_MANIFEST_DIR"), unit.name);
             if std::env::var_os("UPDATE_UNITS").is_some() {

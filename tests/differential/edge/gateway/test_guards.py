@@ -3,9 +3,9 @@
 import pytest
 
 from .harness.api import Json
-from .harness.backends import ADDRESS, Port
+from .harness.backends import ADDRESS, Backend, Port
 from .harness.cluster import Cluster
-from .harness.objects import config_map, listener, mirror, resource, route, rule, to
+from .harness.objects import config_map, listener, mirror, resource, route, rule, service, to
 from .harness.traffic import NOT_SERVED, Client
 from .harness.wait import STARTUP_LIMIT_S, until
 
@@ -28,6 +28,15 @@ def test_two_gateways_form_no_cycle(cluster: Cluster, shared: Json, client: Clie
         cluster.expect_parent(cluster.create(item), ResolvedRefs="False/RefNotPermitted")
     client.expect({"/": 500})
     cluster.client(other).expect({"/": "a"})
+
+
+def test_endpoint_at_a_gateway_of_another_namespace(
+    cluster: Cluster, shared: Json, client: Client, backends: dict[str, Backend]
+) -> None:
+    relay, endpoints = service("red/relay", backends["a"])
+    endpoints |= {"ports": [{"name": "http", "port": 80}], "endpoints": [{"addresses": [client.address]}]}
+    looping = cluster.create(relay, endpoints, route("red/loop", shared, rule("relay")))
+    cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
 
 
 def test_port_stays_closed_while_quota_refuses_the_service(cluster: Cluster) -> None:

@@ -12,6 +12,7 @@ def identities: [
   {title: "API server's kubelet client", subjects: ($kubelet_client | split("\n"))},
   worker("kube-proxy", "network", "cluster-dns", "ingress", "load-balancer", "local-storage", "logs", "metrics", "dashboard"),
   addon("kube-proxy"; "system:kube-proxy"),
+  {title: "ingress on control nodes, as the proxy", subjects: ["User keelson:ingress-proxy"]},
   (("network", "cluster-dns", "ingress", "load-balancer", "local-storage", "logs", "metrics", "dashboard") as $name
     | addon($name; "keelson:\($name)"))
 ];

@@ -14,7 +14,7 @@ use crate::engine::Host;
 use crate::host::{certs, plugin_link, release, services};
 use crate::io::{files, process};
 use crate::model::addons;
-use crate::model::addons::optional::INGRESS;
+use crate::model::addons::optional::{INGRESS, INGRESS_CONTROLLER, INGRESS_PROXY};
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
@@ -118,6 +118,9 @@ impl UpgradeHost for Machine {
                 // The key must exist when the unit starts, which hands it to the add-on's user.
                 if restart.iter().any(|unit| unit.name == INGRESS.unit) {
                     certs::ensure_serving(new, &INGRESS.serving_leaf(new)?)?;
+                    if services::present(&new.layout, &[INGRESS_CONTROLLER]).is_empty() {
+                        INGRESS_PROXY.issue(new)?;
+                    }
                 }
             }
         } else {

@@ -84,7 +84,9 @@ impl Target {
         let addons = optional::ALL
             .iter()
             .filter(|addon| running.contains_key(addon.unit) && remove.contains(&addon.unit));
-        wanted.extend(addons.map(|addon| units::optional::unit(new, addon)));
+        let of_addons = addons.flat_map(|addon| units::optional::units(new, addon));
+        wanted
+            .extend(of_addons.filter(|unit| running.contains_key(unit.name) || !remove.contains(&unit.name)));
         remove
             .retain(|name| !units::optional::is_unit(name) && !wanted.iter().any(|unit| unit.name == *name));
         let mut restart = Vec::new();

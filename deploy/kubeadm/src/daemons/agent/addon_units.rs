@@ -6,7 +6,6 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::certificates::kubeconfig;
-use crate::certificates::pki;
 use crate::host::{certs, hardening, services};
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
@@ -60,21 +59,19 @@ async fn prepare(client: &Client, settings: &Settings, addon: &Optional) -> anyh
     if addon.serves_tls || addon.serves_webhook(settings) {
         certs::ensure_serving(settings, &addon.serving_leaf(settings)?)?;
     }
-    match addon.identity {
-        None => Ok(()),
-        Some(identity) if settings.layout.conf(identity.conf).exists() => {
-            kubeconfig::retarget(settings, identity.conf)
+    let proxy = addon
+        .has_controller_unit(settings)
+        .then_some(optional::INGRESS_PROXY);
+    for identity in addon.identity.into_iter().chain(proxy) {
+        if settings.layout.conf(identity.conf).exists() {
+            kubeconfig::retarget(settings, identity.conf)?;
+        } else if settings.node.control_plane {
+            identity.issue(settings)?;
+        } else {
+            credentials::refresh(client, settings, &[identity]).await?;
         }
-        Some(identity) if settings.node.control_plane => {
-            let identity = kubeconfig::Identity {
-                file: identity.conf,
-                user: identity.user.to_owned(),
-                subject: pki::subject(identity.user, &[identity.group]),
-            };
-            kubeconfig::write(settings, &identity)
-        }
-        Some(identity) => credentials::refresh(client, settings, &[identity]).await,
     }
+    Ok(())
 }
 
 fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
@@ -82,7 +79,7 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     let running = services::running(manager, layout)?;
     let mut changed: Vec<_> = addons
         .iter()
-        .map(|addon| units::optional::unit(settings, addon))
+        .flat_map(|addon| units::optional::units(settings, addon))
         .collect();
     changed.retain(|unit| {
         !running.contains_key(unit.name)
@@ -108,10 +105,16 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
 /// The unit goes last: without it the node reports the add-on as removed, and an interrupted removal is not repeated.
 fn remove(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     let layout = &settings.layout;
-    let names = services::present(layout, &Vec::from_iter(addons.iter().map(|addon| addon.unit)));
+    let names = services::present(
+        layout,
+        &Vec::from_iter(addons.iter().flat_map(Optional::unit_names)),
+    );
     // Credentials from an external CA could not be issued again.
     for name in names.iter().filter(|_| !settings.node.external_ca) {
         files::remove_file(&layout.conf(name))?;
+        if *name == optional::INGRESS.unit {
+            files::remove_file(&layout.conf(optional::INGRESS_PROXY.conf))?;
+        }
         for extension in ["crt", "key"] {
             files::remove_file(&layout.pki_file(&format!("{name}.{extension}")))?;
         }

@@ -11,6 +11,17 @@ pub const CONFIG_MAP: &str = "keelson-addons";
 /// Where each API server calls its node's ingress. A certificate for 127.0.0.1 would also be valid for the API server.
 pub(crate) const INGRESS_WEBHOOK_IP: &str = "127.0.0.80";
 
+/// The ingress's second unit on control nodes. It has the add-on's kubeconfig, which one process had up to release 0.3.
+pub(crate) const INGRESS_CONTROLLER: &str = "keelson-ingress-controller";
+/// The identity of the proxy beside it, which has only the rights of a worker's.
+pub(crate) const INGRESS_PROXY: Addon = Addon {
+    unit: INGRESS.unit,
+    conf: "keelson-ingress-proxy",
+    user: "keelson:ingress-proxy",
+    group: "keelson:ingress",
+};
+pub(crate) const INGRESS_PROXY_FILE: &str = "keelson-ingress-proxy.conf";
+
 /// An add-on that a cluster can do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Optional {
@@ -103,6 +114,20 @@ impl Optional {
         *self == INGRESS
             && settings.node.control_plane
             && (!settings.node.external_ca || certificate.exists())
+    }
+
+    /// Whether its controller has a unit of its own here. With an external CA, that takes the operator's kubeconfig.
+    pub(crate) fn has_controller_unit(&self, settings: &Settings) -> bool {
+        *self == INGRESS
+            && settings.node.control_plane
+            && (!settings.node.external_ca || settings.layout.conf(INGRESS_PROXY.conf).exists())
+    }
+
+    /// The units that it can have on a node.
+    pub(crate) fn unit_names(&self) -> impl Iterator<Item = &'static str> + use<> {
+        [self.unit]
+            .into_iter()
+            .chain((*self == INGRESS).then_some(INGRESS_CONTROLLER))
     }
 
     /// Fails if this node's release lacks the program.

@@ -36,6 +36,16 @@ pub(crate) fn worker_policy(cluster: &Cluster) -> Policy {
 }
 
 impl Addon {
+    /// Writes its kubeconfig on a control node.
+    pub(crate) fn issue(self, settings: &Settings) -> anyhow::Result<()> {
+        let identity = kubeconfig::Identity {
+            file: self.conf,
+            user: self.user.to_owned(),
+            subject: pki::subject(self.user, &[self.group]),
+        };
+        kubeconfig::write(settings, &identity)
+    }
+
     fn leaf(self, node: &str) -> Leaf {
         Leaf::client(
             self.conf,

@@ -30,7 +30,8 @@ pub enum State {
 pub fn states<'a>(addon: &Optional, status: &'a Status) -> BTreeMap<&'a str, State> {
     let state = |node: &NodeStatus| {
         let components = &node.report.components;
-        match components.get(addon.unit) {
+        let healths = addon.unit_names().filter_map(|unit| components.get(unit));
+        match healths.max_by_key(|health| **health != Health::Healthy) {
             _ if components.get(units::AGENT) == Some(&Health::Unknown) => State::Unknown,
             Some(Health::Healthy) => State::Running,
             Some(_) => State::NotRunning,
@@ -104,7 +105,9 @@ pub async fn wait(
         let mut absent = std::collections::BTreeSet::new();
         for addon in addons {
             for (node, state) in chosen_states(addon, &status, &placement) {
-                let problem = status[node].report.problems.get(addon.unit);
+                let problem = addon
+                    .unit_names()
+                    .find_map(|unit| status[node].report.problems.get(unit));
                 ensure!(
                     state == wanted || state == State::Unknown,
                     "{} is {state:?} on {node}: {}",

@@ -5,25 +5,88 @@ use std::path::Path;
 
 use super::{Sandbox, Unit, text};
 use crate::io::output::warn;
-use crate::model::addons::optional::{self, Optional};
+use crate::model::addons::optional::{self, INGRESS_CONTROLLER, INGRESS_PROXY, Optional};
 use crate::model::configuration::with_extra_args;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 
 /// Whether a unit belongs to an optional add-on.
 pub fn is_unit(name: &str) -> bool {
-    optional::ALL.iter().any(|addon| addon.unit == name)
+    optional::ALL
+        .iter()
+        .flat_map(Optional::unit_names)
+        .any(|unit| unit == name)
 }
 
-/// An add-on's unit on this node.
+/// An add-on's main unit on this node.
 pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
-    let layout = &settings.layout;
-    let mut sandbox = Sandbox::user(addon.account, Vec::new());
-    sandbox.hides = [settings.store_dir(), layout.backups(), layout.kubelet()]
-        .map(|dir| text(&dir))
-        .into();
+    main_unit(settings, addon, addon.has_controller_unit(settings))
+}
+
+/// All its units on this node, in the order in which an upgrade restarts them.
+pub(crate) fn units(settings: &Settings, addon: &Optional) -> Vec<Unit> {
+    let controller = addon
+        .has_controller_unit(settings)
+        .then(|| ingress_controller(settings));
+    [unit(settings, addon)].into_iter().chain(controller).collect()
+}
+
+/// Those of them that are `present`. Until a node is upgraded, its ingress is one unit.
+pub(crate) fn installed(settings: &Settings, addon: &Optional, present: &[&str]) -> Vec<Unit> {
+    let mut all = match present.contains(&INGRESS_CONTROLLER) {
+        true => units(settings, addon),
+        false => vec![main_unit(settings, addon, false)],
+    };
+    all.retain(|unit| present.contains(&unit.name));
+    all
+}
+
+fn sandbox(settings: &Settings, account: &'static str) -> Sandbox {
+    let hidden = [
+        settings.store_dir(),
+        settings.layout.backups(),
+        settings.layout.kubelet(),
+    ];
+    Sandbox {
+        hides: hidden.map(|dir| text(&dir)).into(),
+        ..Sandbox::user(account, Vec::new())
+    }
+}
+
+fn ingress_controller(settings: &Settings) -> Unit {
+    let (addon, mut sandbox) = (&optional::INGRESS, sandbox(settings, INGRESS_CONTROLLER));
+    let conf = text(&settings.layout.conf(addon.unit));
+    let flags = vec![
+        "controller".to_owned(),
+        format!("--kubeconfig={conf}"),
+        node_ip(settings),
+    ];
+    sandbox.owns.push(conf);
+    sandbox.hides.push(text(&settings.layout.pki()));
+    let extra = settings
+        .cluster
+        .keelson
+        .addons
+        .get(addon.name)
+        .into_iter()
+        .flat_map(|own| &own.extra_args);
+    let logging = Vec::from_iter(
+        extra
+            .filter(|arg| matches!(&*arg.name, "v" | "logging-format"))
+            .cloned(),
+    );
+    let unit = Unit {
+        name: INGRESS_CONTROLLER,
+        description: "Ingress controller",
+        ..assemble(settings, addon, with_extra_args(flags, &logging), sandbox)
+    };
+    super::with_fatal_file(settings, unit)
+}
+
+fn main_unit(settings: &Settings, addon: &Optional, has_controller_unit: bool) -> Unit {
+    let (layout, mut sandbox) = (&settings.layout, sandbox(settings, addon.account));
     let mut flags = Vec::new();
-    if let Some(identity) = addon.identity {
+    if let Some(identity) = has_controller_unit.then_some(INGRESS_PROXY).or(addon.identity) {
         let conf = text(&layout.conf(identity.conf));
         flags.extend([
             format!("--kubeconfig={conf}"),
@@ -47,7 +110,7 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
         optional::METRICS => metrics(settings),
         optional::LOCAL_STORAGE => local_storage(settings, &mut sandbox),
         optional::LOAD_BALANCER => load_balancer(settings, &mut sandbox),
-        optional::INGRESS => ingress(settings, &mut sandbox),
+        optional::INGRESS => ingress(settings, &mut sandbox, has_controller_unit),
         optional::LOGS => logs(settings, &mut sandbox),
         _ => dashboard(settings),
     });
@@ -62,16 +125,23 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
             .owns
             .extend((flag == "--state-dir").then(|| dir.to_owned()));
     }
+    let mut unit = assemble(settings, addon, flags, sandbox);
+    // The controller stops last, because it takes the stopped proxy out of the Gateways' Services.
+    unit.after
+        .extend(has_controller_unit.then_some(INGRESS_CONTROLLER));
+    super::with_fatal_file(settings, unit)
+}
+
+fn assemble(settings: &Settings, addon: &Optional, flags: Vec<String>, mut sandbox: Sandbox) -> Unit {
     hide_backups(settings, addon, &flags, &mut sandbox);
-    let unit = Unit {
+    Unit {
         after: vec![super::BALANCER],
         environment: Vec::from_iter((*addon == optional::INGRESS).then(super::no_huge_pages)),
         // Killed after ordinary pods, but before the components that the node needs.
         oom_score: -500,
-        sandbox: (!layout.is_local()).then_some(sandbox),
+        sandbox: (!settings.layout.is_local()).then_some(sandbox),
         ..super::unit(settings, addon.unit, addon.description, flags)
-    };
-    super::with_fatal_file(settings, unit)
+    }
 }
 
 /// Backups hold the CA keys. A directory that also holds the add-on's own files cannot be hidden from it.
@@ -137,11 +207,16 @@ fn load_balancer(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
     ]
 }
 
-fn ingress(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
+fn ingress(settings: &Settings, sandbox: &mut Sandbox, has_controller_unit: bool) -> Vec<String> {
     sandbox.capabilities = vec!["CAP_NET_BIND_SERVICE"];
     let second = settings.node.second_address.map(|second| format!(",{second}"));
     let mut flags = vec![node_ip(settings) + &second.unwrap_or_default()];
-    flags.extend(controller(settings));
+    match has_controller_unit {
+        true => sandbox
+            .hides
+            .push(text(&settings.layout.conf(optional::INGRESS.unit))),
+        false => flags.extend(controller(settings)),
+    }
     flags
 }
 
@@ -208,6 +283,26 @@ mod tests {
         assert!(serves(true, false) && !serves(false, false) && !serves(true, true));
         crate::io::files::write_public(&certificate, "").unwrap();
         assert!(serves(true, true));
+    }
+
+    #[test]
+    fn ingress_stays_one_unit_with_an_external_ca_until_the_proxy_has_a_kubeconfig() {
+        let (dir, mut settings) = (
+            tempfile::tempdir().unwrap(),
+            crate::model::settings::tests::sample(),
+        );
+        settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
+        settings.node.external_ca = true;
+        let shape = || {
+            let all = units(&settings, &optional::INGRESS);
+            (
+                all.len(),
+                all[0].command.iter().any(|word| word == "--controller"),
+            )
+        };
+        assert_eq!(shape(), (1, true));
+        crate::io::files::write_public(&settings.layout.conf(INGRESS_PROXY.conf), "").unwrap();
+        assert_eq!(shape(), (2, false));
     }
 
     #[test]

@@ -5,10 +5,14 @@ use std::path::Path;
 use keelson_base::fatal;
 
 use super::{Sandbox, Unit, access};
+use crate::model::addons::optional::{INGRESS, INGRESS_CONTROLLER};
 use crate::model::store;
 
 /// The start of every unit file.
 pub const HEADER: &str = "# Written by kubeadm and replaced on upgrade.";
+
+/// Marks a unit that passes its listening sockets to its next process.
+pub(crate) const RESTART_SIGNAL: &str = "RestartKillSignal=SIGHUP";
 
 /// Restrictions shared by every sandboxed unit.
 const CONFINED: &str = "NoNewPrivileges=yes
@@ -48,6 +52,7 @@ pub fn render(unit: &Unit) -> String {
     lines.push("Restart=always\nRestartSec=200ms\nTimeoutStartSec=infinity\nTimeoutStopSec=30s".to_owned());
     lines.push(format!("LimitNOFILE=1048576\nOOMScoreAdjust={}", unit.oom_score));
     lines.extend(fatal_directory(unit));
+    lines.extend(ingress_settings(unit));
     if unit.watchdog {
         // Long enough for a starved host, where a restart only adds load. Failover does not wait for it.
         // SIGABRT, the default, does not end a stopped process and would dump keys to disk.
@@ -98,6 +103,19 @@ pub(crate) fn render_trial(unit: &Unit, commands: &[Vec<String>], log: &Path) ->
         log.display(),
         lines.join("\n"),
     )
+}
+
+fn ingress_settings(unit: &Unit) -> Option<String> {
+    if unit.name == INGRESS.unit {
+        return Some(format!("{RESTART_SIGNAL}\nFileDescriptorStoreMax=16384"));
+    }
+    // Release 0.3 does not remove this unit, which would take the kubeconfig from that release's ingress.
+    (unit.name == INGRESS_CONTROLLER && unit.sandbox.is_some()).then(|| {
+        format!(
+            "ExecCondition=+sh -c '! grep -qse --controller %E/systemd/system/{}.service'",
+            INGRESS.unit
+        )
+    })
 }
 
 /// The directory of the fatal error lasts through restarts, and goes when the unit is stopped.
