@@ -4,7 +4,7 @@
 #     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --out DIR         output directory (default: target/dist)
-#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, rollouts, offsite, adopt, or none
+#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, rollouts, offsite, adopt, edge, or none
 # SHA256SUMS is written last, and only if all tests have passed.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
@@ -13,7 +13,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
-all_tests=(swaps upgrade restore stock-host first-steps rollouts offsite adopt)
+all_tests=(swaps upgrade restore stock-host first-steps rollouts offsite adopt edge)
 tests=("${all_tests[@]}") previous='' bin=() out=$target/dist
 while [ $# -gt 0 ]; do
     case $1 in
@@ -62,7 +62,7 @@ build_previous_release() {
 run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/differential/swaps.sh ;;
-        upgrade | rollouts) { [ -n "$previous" ] || build_previous_release; } && "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
+        upgrade | rollouts | edge) { [ -n "$previous" ] || build_previous_release; } && "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
         offsite | adopt) "tests/system/machines/$1.sh" "$shipped" ;;
         restore) tests/system/machines/ha.sh "$shipped" ;;
         stock-host) tests/system/vm/run.sh "$shipped" ;;

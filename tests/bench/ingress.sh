@@ -42,8 +42,7 @@ start_nginx nginx taskset -c 1 <<< "$(nginx_proxy "\$server_port")"
 start_keelson taskset -c 1
 start_traefik taskset -c 1
 for name in "${proxies[@]/%/-http}" "${proxies[@]/%/-https}"; do
-    [ "$(curl --noproxy '*' -sf --retry 30 --retry-delay 1 --retry-all-errors --cacert $dir/tls.crt \
-        "${name#*-}://$host:${port[$name]}/" | wc -c)" = 1024 ] || { echo "$name does not answer" >&2; exit 1; }
+    [ "$(await_answer "${name#*-}://$host:${port[$name]}/" | wc -c)" = 1024 ] || { echo "$name does not answer" >&2; exit 1; }
 done
 # Traefik's choice of a TLS 1.3 cipher cannot be set, so wrk offers only one.
 cat > $dir/openssl.cnf << CONF

@@ -42,7 +42,7 @@ run_suite() {
         scenarios) tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6 ;;
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
         dashboard) addons/dashboard/tests/browser.sh ;;
-        gateway | nginx) "$edge/$1.sh" ;;
+        gateway | nginx | streams) "$edge/$1.sh" ;;
         two-machines) tests/system/machines/two.sh "$bin" ;;
         first-steps) tests/system/machines/first-steps.sh "$bin" ;;
         down) isolated tests/system/down.sh ;;
@@ -73,7 +73,7 @@ run_suite() {
         node-vm) tests/system/node/vm.sh "$optimized" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
-        swaps | upgrade | rollouts | restore | stock-host) deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1" ;;
+        swaps | upgrade | rollouts | edge | restore | stock-host) deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1" ;;
         *) "tests/system/machines/$1.sh" "$optimized" ;;
     esac
 }

@@ -3,7 +3,7 @@
 
 dir=/run/proxies host=198.51.100.2
 export KUBECONFIG=$dir/admin.conf
-declare -A pid port=([backend]=8000 [keelson-http]=8080 [keelson-https]=8443 [nginx-http]=9080 [nginx-https]=9443)
+declare -A pid port=([backend]=8000 [h2c]=8001 [keelson-http]=8080 [keelson-https]=8443 [nginx-http]=9080 [nginx-https]=9443)
 
 start_api_server() {
     "$repo/tests/bench/api.sh" start $dir > /dev/null
@@ -22,17 +22,26 @@ route_to_backend() {
         -keyout $dir/tls.key -out $dir/tls.crt 2> /dev/null
     kubectl create configmap keelson-ingress --namespace kube-system --from-literal default-ssl-certificate=default/web
     kubectl create secret tls web --cert $dir/tls.crt --key $dir/tls.key
-    kubectl create service clusterip web --tcp "${port[backend]}"
-    kubectl create ingress web --class keelson --rule "/*=web:${port[backend]}"
+    add_rule web / "${port[backend]}"
+} > /dev/null
+
+# add_rule NAME PREFIX PORT [ANNOTATION...]: an Ingress and a Service that lead to a port of this host.
+add_rule() {
+    local annotations=("${@:4}")
+    kubectl create service clusterip "$1" --tcp "$3"
+    kubectl create ingress "$1" --class keelson --rule "$2*=$1:$3" "${annotations[@]/#/--annotation=ingress.keelson.io/}"
     kubectl create -f - << YAML
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
-metadata: {name: web, labels: {kubernetes.io/service-name: web}}
+metadata: {name: $1, labels: {kubernetes.io/service-name: $1}}
 addressType: IPv4
-ports: [{name: "${port[backend]}", port: ${port[backend]}}]
+ports: [{name: "$3", port: $3}]
 endpoints: [{addresses: [$host]}]
 YAML
 } > /dev/null
+
+# await_answer URL
+await_answer() { curl --noproxy '*' -sf --retry 90 --retry-delay 1 --retry-all-errors --cacert $dir/tls.crt "$1"; }
 
 # start_keelson [LAUNCHER...]: it has one worker for each CPU that it may use, up to four.
 start_keelson() {
@@ -44,7 +53,7 @@ start_keelson() {
 # start_nginx NAME [LAUNCHER...]: reads the contents of the http block from standard input.
 start_nginx() {
     cat > "$dir/$1.conf" << CONF
-daemon off; master_process off; pid $dir/$1.pid; error_log stderr crit;
+daemon off; master_process ${nginx_master:-off}; user root; pid $dir/$1.pid; error_log stderr crit;
 events { worker_connections 4096; }
 http {
     $(for kind in client_body proxy fastcgi uwsgi scgi; do echo "${kind}_temp_path $dir/$1-$kind;"; done)
@@ -59,9 +68,11 @@ CONF
 nginx_proxy() {
     cat << CONF
 upstream backend { server $host:${port[backend]}; keepalive 256; keepalive_requests 100000000; }
+upstream h2c { server $host:${port[h2c]}; keepalive 256; keepalive_requests 100000000; }
 server {
     listen ${port[nginx-http]}; listen ${port[nginx-https]} ssl;
     ssl_certificate $dir/tls.crt; ssl_certificate_key $dir/tls.key; ssl_protocols TLSv1.3;
+    location /h2c/ { grpc_pass grpc://h2c; }
     location / {
         proxy_pass http://backend; proxy_http_version 1.1;
         proxy_set_header Connection ""; proxy_set_header Host \$http_host;

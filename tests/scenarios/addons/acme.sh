@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the ingress's ACME client against pebble: issuance, renewal under load, a failing CA, a leader change,
-# external account binding, profiles and renewal information.
+# external account binding, profiles, renewal information and Gateways.
 #   tests/scenarios/addons/acme.sh
 # Needs root, a build, and Debian's wrk and jq. It runs an API server, two controllers and a worker in private namespaces.
 # KEELSON_BIN names the directory of the programs, INGRESS another keelson-ingress, and KUBECTL another kubectl.
@@ -14,6 +14,7 @@ if [ "${1:-}" != --inside ]; then
 fi
 repo=$PWD bin=$(realpath "${KEELSON_BIN:-target/debug}")
 KUBECTL=$(realpath "$KUBECTL") ingress=$(realpath "${INGRESS:-$bin/keelson-ingress}")
+crds=$(realpath -e "${KEELSON_SPEC:-../shared/spec}/gateway-api")
 dir=$(mktemp -d)
 cd "$dir"
 unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
@@ -297,4 +298,29 @@ start_node second $net.12 control --controller
 is_renewed() { [ "$(leaf)" != "$old" ]; }
 await is_renewed
 await grep 'marked as replaced' pebble.log
+step 'A Gateway gets a certificate, but not for a name that leads elsewhere'
+kubectl create --validate=false -f "$crds"/*_gatewayclasses.yaml -f "$crds"/*_gateways.yaml > /dev/null
+await api /apis/gateway.networking.k8s.io/v1/namespaces/other/gateways
+kubectl create --validate=false -f - > /dev/null << END
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: door, namespace: other}
+spec:
+  gatewayClassName: keelson
+  listeners:
+    - {name: http, port: 80, protocol: HTTP}
+    - {name: own, port: 443, protocol: HTTPS, hostname: door.test, tls: {certificateRefs: [{name: door}]}}
+    - {name: foreign, port: 443, protocol: HTTPS, hostname: bound.test, tls: {certificateRefs: [{name: foreign}]}}
+END
+await api /api/v1/namespaces/other/services/door-keelson
+# These rules take the place of the load balancer.
+ip address add $net.40/32 dev lo
+rules=$(api /api/v1/namespaces/other/services/door-keelson |
+    jq -r --arg from $net.40 --arg to $worker '.spec.ports[] | "ip daddr \($from) tcp dport \(.port) dnat to \($to):\(.targetPort);"')
+nft "table ip door { chain out { type nat hook output priority -100; $rules }; }"
+curl -sf -d '{"host": "door.test", "addresses": ["'$net.40'"]}' http://127.0.0.1:8055/add-a
+kubectl annotate gateway -n other door ingress.keelson.io/acme=true > /dev/null
+await curl -sS --cacert root.pem --resolve "door.test:443:$net.40" https://door.test/
+await has_event 'door Warning AcmeFailed .*could not validate bound.test'
+absent secret other foreign || fail "a Gateway got the certificate of an Ingress's host"
 step 'Passed'
