@@ -16,8 +16,8 @@ replace_manifests_directory() {
     install -d -m 700 "$work/$1/$manifests"
 }
 
-# tighten_modes NAME OWNER
-tighten_modes() { machine "$1" sh -c "chown -R $2 /$conf && chmod -R go= /$conf"; }
+# tighten_modes NAME OWNER. Manifests stay root's, because the agent refuses those of another user.
+tighten_modes() { machine "$1" sh -c "find /$conf -path /$manifests -prune -o -exec chown $2 {} + && chmod -R go= /$conf"; }
 
 delete_document() {
     local map=kubeadm-config
