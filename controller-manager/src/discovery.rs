@@ -87,12 +87,6 @@ impl Resource {
     }
 }
 
-/// Escapes a segment of a URL's path. RBAC names and references to objects may contain any character.
-pub(crate) fn segment(name: &str) -> String {
-    let escaped: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-    escaped.replace('+', "%20")
-}
-
 /// The result of discovery.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
@@ -291,10 +285,5 @@ mod tests {
         );
         assert!(deployments.can(&["list", "delete"]) && !deployments.can(&["watch"]));
         assert_eq!(found.failed, ["apps/v1beta1"]);
-    }
-
-    #[test]
-    fn name_stays_one_path_segment() {
-        assert_eq!(segment("a/status?b #"), "a%2Fstatus%3Fb%20%23");
     }
 }

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_client::{Event, Informer, Key};
+use keelson_client::{Event, Informer, Key, path_segment};
 use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::api::PostParams;
@@ -246,11 +246,8 @@ impl Worker {
             let collection = resource.path(Some(namespace));
             if !resource.can(&["deletecollection"]) || !self.delete(&collection).await? {
                 for object in undeleted {
-                    self.delete(&format!(
-                        "{collection}/{}",
-                        discovery::segment(&object.metadata.name)
-                    ))
-                    .await?;
+                    self.delete(&format!("{collection}/{}", path_segment(&object.metadata.name)))
+                        .await?;
                 }
             }
             self.list(resource, namespace).await

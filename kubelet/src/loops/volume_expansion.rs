@@ -3,11 +3,11 @@
 //! Kubelets may not watch claims, so the claims of mounted volumes are read every `syncFrequency`.
 
 use crate::pods::RefreshVolumes;
-use crate::resources::objects::path_segment;
 use crate::resources::volumes::claims;
 use crate::resources::volumes::csi::Csi;
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use keelson_client::path_segment;
 use kube::Api;
 use std::sync::Arc;
 use std::time::Duration;

@@ -160,11 +160,6 @@ fn name_selector(name: &str) -> String {
     format!("metadata.name={escaped}")
 }
 
-/// Escapes a reference for a URL's path, which the client does not do. `db?` would read the object `db`.
-pub(crate) fn path_segment(name: &str) -> String {
-    String::from_iter(url::form_urlencoded::byte_serialize(name.as_bytes())).replace('+', "%20")
-}
-
 async fn feed<K>(
     api: Api<K>,
     key: (String, String),
@@ -227,11 +222,5 @@ mod tests {
             let selector = keelson_machinery::fields::Selector::parse(&name_selector(name)).unwrap();
             assert_eq!(selector.requires_exact_match("metadata.name"), Some(name));
         }
-    }
-
-    #[test]
-    fn reference_stays_one_segment_of_the_path() {
-        assert_eq!(path_segment("db-1.a"), "db-1.a");
-        assert_eq!(path_segment("db/status?a #%"), "db%2Fstatus%3Fa%20%23%25");
     }
 }

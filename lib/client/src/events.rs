@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::correlator::{Correlator, Verdict};
 use crate::limits::{EVENT_ATTEMPTS_MAX, EVENT_RETRY_STEP, EVENTS_QUEUED_MAX};
+use crate::path::path_segment;
 
 /// How serious an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +153,8 @@ async fn write_all(client: Client, mut waiting: mpsc::Receiver<Event>) {
             Verdict::Create(event) => create(&api, &event).await,
             Verdict::Patch { name, patch, instead } => {
                 let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
-                match retrying(|| api.patch(&name, &params, &patch)).await {
+                let escaped = path_segment(&name);
+                match retrying(|| api.patch(&escaped, &params, &patch)).await {
                     Err(kube::Error::Api(status)) if status.code == 404 => {
                         correlator.written(&renamed(&instead, &name), &name_of(&instead));
                         create(&api, &instead).await

@@ -19,6 +19,7 @@ pub mod informer;
 mod limits;
 mod managed_fields;
 pub mod metrics;
+mod path;
 pub mod projection;
 mod selection;
 pub mod store;
@@ -33,6 +34,7 @@ pub use connection::{ConnectError, Connection, Token, connect, connect_config, l
 pub use events::{EventType, Recorder};
 pub use informer::{Cache, Informer, Informers, Object, Progress, informer};
 pub use managed_fields::without_managed_fields;
+pub use path::path_segment;
 pub use store::{Event, Key};
 pub use subscription::Subscription;
 pub use watch_failures::WatchFailures;

@@ -6,17 +6,9 @@
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
-use keelson_client::{EventType, Key};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use keelson_client::{EventType, Key, path_segment};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-/// What is escaped in a path segment. Names of roles may hold `?` and `#`, and references may hold anything.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b':');
 
 /// Any built-in kind.
 pub trait Kind: Resource + Metadata<Ty = ObjectMeta> + Serialize {}
@@ -78,7 +70,7 @@ impl Target {
         let mut path = String::new();
         for segment in segments {
             path.push('/');
-            path.extend(utf8_percent_encode(segment, ESCAPED));
+            path.push_str(&path_segment(segment));
         }
         path
     }

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use keelson_client::{Event, Informer, Key};
+use keelson_client::{Event, Informer, Key, path_segment};
 use keelson_controller::{Action, Note, Plan, Queue};
 use keelson_rules::selector;
 
@@ -164,7 +164,7 @@ impl Budgets {
         else {
             return Ok(None);
         };
-        let name = discovery::segment(&owner.name);
+        let name = path_segment(&owner.name);
         let request =
             http::Request::get(format!("{}/{name}/scale", resource.path(Some(namespace)))).body(Vec::new());
         let scale: Scale = self

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use keelson_client::{EventType, Recorder};
+use keelson_client::{EventType, Recorder, path_segment};
 use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::Client;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::graph::{FOREGROUND, Graph, ORPHAN, Place, Uid, Work};
 use self::verdict::{Fate, OwnerState};
 use crate::context::Context;
-use crate::discovery::{Resource, segment};
+use crate::discovery::Resource;
 
 const NAME: &str = "garbage-collector-controller";
 
@@ -411,7 +411,7 @@ fn path(resources: &[Arc<Resource>], place: &Place) -> Option<String> {
     Some(format!(
         "{}/{}",
         resource.path(Some(&place.namespace)),
-        segment(&place.name)
+        path_segment(&place.name)
     ))
 }
 

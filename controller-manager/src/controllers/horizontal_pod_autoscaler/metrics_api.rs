@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroup, LabelSelector, ObjectMeta};
+use keelson_client::path_segment;
 use keelson_machinery::labels::Selector;
 use keelson_machinery::quantity::Quantity;
 use kube::Client;
@@ -14,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::api_message;
 use super::usage::{Sample, Subject};
-use crate::discovery::{self, segment};
+use crate::discovery;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
@@ -146,7 +147,7 @@ pub async fn object(
         format!("namespaces/{namespace}/metrics")
     } else {
         let resource = resource(client, group, &object.kind).await?;
-        format!("namespaces/{namespace}/{resource}/{}", segment(&object.name))
+        format!("namespaces/{namespace}/{resource}/{}", path_segment(&object.name))
     };
     let items = custom(client, &place, None, metric).await?;
     match items.as_slice() {
@@ -161,7 +162,7 @@ pub async fn object(
 
 /// The sum of an external metric's values, in thousandths.
 pub async fn external(client: &Client, namespace: &str, metric: &MetricIdentifier) -> Result<i64, String> {
-    let path = format!("{EXTERNAL}/namespaces/{namespace}/{}", segment(&metric.name));
+    let path = format!("{EXTERNAL}/namespaces/{namespace}/{}", path_segment(&metric.name));
     let selector = selector_text(metric.selector.as_ref())?;
     let items: Vec<ExternalValue> = list(client, &path, &[("labelSelector", &selector)])
         .await
@@ -184,7 +185,7 @@ async fn custom(
     query.extend(selector.map(|selector| ("labelSelector", selector)));
     let request = async {
         let version = custom_version(client).await?;
-        let path = format!("/apis/{CUSTOM}/{version}/{place}/{}", segment(&metric.name));
+        let path = format!("/apis/{CUSTOM}/{version}/{place}/{}", path_segment(&metric.name));
         list(client, &path, &query).await
     };
     request

@@ -20,7 +20,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, HorizontalPodAutoscaler};
-use keelson_client::{Event, Informer, Key};
+use keelson_client::{Event, Informer, Key, path_segment};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Executor, Note, Plan, Queue};
 use keelson_machinery::labels::Selector;
@@ -124,7 +124,7 @@ impl Autoscaler {
         namespace: &str,
     ) -> Result<(Scale, String), String> {
         let collection = self.collection(target, namespace).await?;
-        let path = format!("{collection}/{}/scale", discovery::segment(&target.name));
+        let path = format!("{collection}/{}/scale", path_segment(&target.name));
         let request = http::Request::get(&path).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
         let scale: Result<Scale, kube::Error> = self.client.request(request).await;
@@ -144,7 +144,7 @@ impl Autoscaler {
             .find(|(g, kind, _)| *g == group && *kind == target.kind)
         {
             let root = if group.is_empty() { "/api" } else { "/apis" };
-            let version = Vec::from_iter(version.splitn(2, '/').map(discovery::segment)).join("/");
+            let version = Vec::from_iter(version.splitn(2, '/').map(path_segment)).join("/");
             return Ok(format!("{root}/{version}/namespaces/{namespace}/{plural}"));
         }
         let is_target = |resource: &discovery::Resource| {

@@ -4,7 +4,7 @@ pub mod cleaner;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
-use keelson_client::{Event, Informer, Key};
+use keelson_client::{Event, Informer, Key, path_segment};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
 use keelson_identity::jws;
@@ -15,7 +15,7 @@ use kube::runtime::watcher;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::{discovery, triggers};
+use crate::triggers;
 
 const NAME: &str = "serviceaccount-token-controller";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
@@ -57,7 +57,7 @@ pub fn start(context: &Context) {
             };
             // Read live: the account is usually created together with the Secret.
             let api: Api<ServiceAccount> = Api::namespaced(client, &key.namespace);
-            let name = discovery::segment(annotation(&secret, ACCOUNT_NAME));
+            let name = path_segment(annotation(&secret, ACCOUNT_NAME));
             let account = api.get_opt(&name).await?;
             let plan = reconcile(
                 &secret,

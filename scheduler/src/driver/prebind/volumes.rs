@@ -1,6 +1,7 @@
 //! Starts the binding or provisioning of a pod's claims, and waits for the volume controller to complete it.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use keelson_client::path_segment;
 use keelson_rules::volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
@@ -29,7 +30,8 @@ pub(super) async fn bind(
     }
     let all_bound = async {
         for choice in &reservation.volumes {
-            let volume = volumes.get(&bound_volume(&claims, choice, waiter).await?).await?;
+            let name = bound_volume(&claims, choice, waiter).await?;
+            let volume = volumes.get(&path_segment(&name)).await?;
             if !BoundVolume::new(&volume).is_reachable(&reservation.node, &reservation.node_labels) {
                 return Err(PrebindError::Unreachable(choice.claim.name_any()));
             }
@@ -88,7 +90,5 @@ async fn bound_volume(
     let claim = waiter.settled_claim(api, &name, is_settled).await?;
     claim
         .and_then(|claim| Claim::new(&claim).volume_name)
-        // The claim's author can write any text here, and it becomes part of a URL.
-        .filter(|volume| !volume.contains(['/', '%', '?', '#']))
         .ok_or(PrebindError::ProvisioningFailed(name))
 }

@@ -8,7 +8,6 @@ use super::held::{Held, Id};
 use super::saved::{self, Saved};
 use super::source::Source;
 use super::{Drivers, names};
-use crate::resources::objects::path_segment;
 use crate::resources::volumes::tokens::Tokens;
 use crate::resources::volumes::{MountError, mount, ownership, pod_dir};
 use crate::rules::pod;
@@ -16,7 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use keelson_client::{Informer, Recorder};
+use keelson_client::{Informer, Recorder, path_segment};
 use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
