@@ -36,7 +36,7 @@ pub struct Relay {
     is_timed_upload: bool,
     /// hyper discards its unsent output at an error, so it first gets a turn to flush.
     failure: Option<hyper::Error>,
-    connection: Option<Lease>,
+    _connection: Option<Lease>,
 }
 
 impl Drop for Relay {
@@ -80,7 +80,7 @@ impl Body {
             upload: None,
             is_timed_upload: false,
             failure: None,
-            connection,
+            _connection: connection,
         }))
     }
 }
@@ -89,9 +89,6 @@ impl Relay {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         if let Some(error) = self.failure.take() {
             return Poll::Ready(Some(Err(error.into())));
-        }
-        if let Some(connection) = &self.connection {
-            connection.catch_up();
         }
         match Pin::new(&mut self.source).poll_frame(context) {
             Poll::Ready(Some(Err(error))) if self.upload.is_some() => {

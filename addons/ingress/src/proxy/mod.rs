@@ -11,7 +11,6 @@ mod buffering;
 mod client_certificate;
 mod connection;
 mod datagrams;
-mod driver;
 mod escape;
 mod frontend;
 mod gzip;
@@ -33,7 +32,6 @@ mod reserve;
 mod retry;
 mod server;
 pub mod sockets;
-mod spare;
 mod syntax;
 mod upstream;
 

@@ -4,14 +4,11 @@
 //! its flow-control windows, one of which the backend chooses, so a client that stops reading would hold up others.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::FutureExt;
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -26,8 +23,6 @@ use tokio_rustls::TlsConnector;
 
 use super::Error;
 use super::body::Body;
-use super::driver::Driver;
-use super::spare::Spare;
 use super::upstream::Upstream;
 use crate::limits::{
     ATTEMPTS_MAX, BACKEND_WINDOW_BYTES, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX,
@@ -50,7 +45,6 @@ struct Target {
 struct Http1 {
     target: Target,
     sender: http1::SendRequest<Body>,
-    driver: Arc<Driver>,
 }
 
 struct Http2 {
@@ -112,15 +106,6 @@ pub struct Lease {
     connection: Option<Sender>,
 }
 
-impl Lease {
-    /// Lets the connection read on, so that pieces of a body that arrived together also leave together.
-    pub fn catch_up(&self) {
-        if let Some(Sender::Http1(connection)) = &self.connection {
-            connection.driver.catch_up();
-        }
-    }
-}
-
 impl Drop for Lease {
     fn drop(&mut self) {
         let Some(sender) = self.connection.take() else {
@@ -128,14 +113,7 @@ impl Drop for Lease {
         };
         let (target, is_closed) = match &sender {
             Sender::Http2(connection) => (connection.target, connection.sender.is_closed()),
-            Sender::Http1(connection) => {
-                if connection.sender.is_ready() {
-                    // Taking the body has woken it. That is cheapest to settle now.
-                    connection.driver.catch_up();
-                }
-                connection.driver.release();
-                (connection.target, connection.sender.is_closed())
-            }
+            Sender::Http1(connection) => (connection.target, connection.sender.is_closed()),
         };
         if !is_closed {
             self.pool.put(target, sender);
@@ -196,7 +174,9 @@ impl Pool {
                     }
                 },
             };
-            let spare = (repeatable && upstream.may_repeat).then(|| Spare::of(&request));
+            let (head, body) = request.into_parts();
+            let spare = (repeatable && upstream.may_repeat).then(|| head.clone());
+            request = Request::from_parts(head, body);
             let mut lease = Lease {
                 pool: self.clone(),
                 connection: None,
@@ -206,25 +186,15 @@ impl Pool {
                     let request = request.map(|body| connection.track(body));
                     Box::pin(connection.sender.try_send_request(request)).await
                 }
-                Sender::Http1(connection) => {
-                    let Http1 { sender, driver, .. } = &mut **connection;
-                    driver.claim();
-                    let sent = {
-                        let mut response = pin!(sender.try_send_request(request));
-                        poll_fn(|context| driver.poll_response(response.as_mut(), context)).await
-                    };
-                    // A connection that is ready again has read the whole response.
-                    if !sender.is_ready() {
-                        driver.release();
-                    }
-                    sent
-                }
+                Sender::Http1(connection) => connection.sender.try_send_request(request).await,
             };
             let mut error = match sent {
                 Ok(response) => return Ok((response, Some(lease))),
                 Err(error) => error,
             };
-            let again = error.take_message().or_else(|| spare?.into_request());
+            let again = error
+                .take_message()
+                .or_else(|| Some(Request::from_parts(spare?, Body::Empty)));
             failure = error.into_error().into();
             if is_unacknowledged(&failure) {
                 self.penalize(target.address, &failure);
@@ -366,12 +336,8 @@ impl Pool {
             .writev(!target.fail_fast)
             .handshake(stream)
             .await?;
-        let driver = Driver::spawn(connection.with_upgrades().map(drop).boxed());
-        Ok(Sender::Http1(Box::new(Http1 {
-            target,
-            sender,
-            driver,
-        })))
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(Box::new(Http1 { target, sender })))
     }
 }
 
