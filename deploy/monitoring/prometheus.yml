@@ -81,6 +81,8 @@ scrape_configs:
   - job_name: keelson-ingress-controller
     kubernetes_sd_configs: *nodes
     relabel_configs: [*node, *control, {<<: *port, replacement: "$1:10270"}]
+    # The proxy serves these too.
+    metric_relabel_configs: [{source_labels: [__name__], regex: workqueue_.*, action: drop}]
   - job_name: cloud-controller-manager
     <<: *https
     relabel_configs: [*node, *control, {<<: *port, replacement: "$1:10258"}]

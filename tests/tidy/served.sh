@@ -28,7 +28,6 @@ served() {
 cloud-controller-manager https://127.0.0.1:10258
 cluster-dns http://$node:9153
 keelson-ingress http://$node:10254
-keelson-ingress http://$node:10270
 keelson-local-storage http://$node:10263
 keelson-logs http://$node:10264
 keelson-metrics https://127.0.0.1:10262

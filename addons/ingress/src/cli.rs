@@ -1,5 +1,6 @@
 //! The command line: the proxy's flags, or a subcommand.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -19,6 +20,9 @@ struct Arguments {
     flags: Flags,
     #[command(flatten)]
     webhook: Webhook,
+    /// Metrics address of a separate controller, whose work queue series are then served at --metrics-port too.
+    #[arg(long)]
+    work_queue_metrics_from: Option<SocketAddr>,
 }
 
 #[derive(Subcommand)]
@@ -43,7 +47,12 @@ pub fn run_command_line() -> ExitCode {
         None => {
             keelson_base::logging::init(&arguments.flags.logging);
             runtime::main(crate::program::COMPONENT, runtime::WORKERS_FEW, |shutdown| {
-                crate::run::run_with(arguments.flags, Some(arguments.webhook), shutdown)
+                crate::run::run_with(
+                    arguments.flags,
+                    Some(arguments.webhook),
+                    arguments.work_queue_metrics_from,
+                    shutdown,
+                )
             })
         }
     }

@@ -12,6 +12,7 @@ mod cli;
 
 mod run;
 
+mod health;
 mod webhook;
 
 mod check;

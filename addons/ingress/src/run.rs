@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
-use keelson_base::health::{self, Checks, Condition};
+use keelson_base::health::{Checks, Condition};
 use keelson_base::metrics::Registry;
 use keelson_base::{Shutdown, runtime};
 use tokio::net::TcpListener;
@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::controller;
 use crate::flags::{ControllerFlags, Flags};
+use crate::health::Health;
 use crate::limits::gateway::START_TIMEOUT;
 use crate::limits::{INHERITANCE_TIMEOUT, RETRY_INTERVAL, WITHDRAWAL_DELAY};
 use crate::program::COMPONENT;
@@ -33,7 +34,7 @@ pub fn main(flags: Flags) -> ExitCode {
 
 /// Runs until shutdown, then lets open requests finish.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
-    run_with(flags, None, shutdown).await
+    run_with(flags, None, None, shutdown).await
 }
 
 pub(crate) async fn run_controller(flags: ControllerFlags, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -41,7 +42,13 @@ pub(crate) async fn run_controller(flags: ControllerFlags, shutdown: Shutdown) -
     let (registry, synced) = (Registry::default(), Condition::default());
     synced.fail("waiting for the API server");
     let checks = Checks::default().ready("synced", synced.check());
-    serve_health(flags.node_ip, flags.metrics_port, checks, &registry, &shutdown).await?;
+    serve_health(
+        flags.node_ip,
+        flags.metrics_port,
+        Health::new(checks, &registry, None),
+        &shutdown,
+    )
+    .await?;
     keelson_base::notify::ready();
     let started = async {
         let watches = Arc::new(Watches::start(&client, Arc::default()).await);
@@ -83,6 +90,7 @@ fn prepare_restart(server: &Arc<Server>) -> anyhow::Result<Shutdown> {
 pub(crate) async fn run_with(
     flags: Flags,
     webhook: Option<Webhook>,
+    controller_metrics: Option<SocketAddr>,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), USER_AGENT).await?;
@@ -97,8 +105,14 @@ pub(crate) async fn run_with(
         .started("listening", listening.check())
         .ready("gateway-ports", gateway_ports.check())
         .ready("serving", serving.check());
-    let node_ip = flags.node_ip.first().copied();
-    serve_health(node_ip, flags.metrics_port, checks, &registry, &shutdown).await?;
+    let health = Health::new(checks, &registry, controller_metrics);
+    serve_health(
+        flags.node_ip.first().copied(),
+        flags.metrics_port,
+        health,
+        &shutdown,
+    )
+    .await?;
     keelson_base::notify::ready();
 
     let started = async {
@@ -188,8 +202,7 @@ async fn serve(
 async fn serve_health(
     ip: Option<IpAddr>,
     port: u16,
-    checks: Checks,
-    registry: &Registry,
+    health: Health,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     if port != 0 {
@@ -197,12 +210,7 @@ async fn serve_health(
         let listener = TcpListener::bind((ip, port))
             .await
             .context("cannot listen on --metrics-port")?;
-        tokio::spawn(health::serve(
-            listener,
-            checks,
-            registry.clone(),
-            shutdown.clone(),
-        ));
+        tokio::spawn(health.serve(listener, shutdown.clone()));
     }
     Ok(())
 }

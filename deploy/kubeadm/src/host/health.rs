@@ -108,7 +108,7 @@ impl Endpoint {
             _ if unit == addons::NETWORK.unit => ((None, port("health-port", 10265)), false, "/readyz"),
             _ if unit == addons::DNS.unit => addon(9153),
             _ if unit == optional::INGRESS.unit => addon(10254),
-            optional::INGRESS_CONTROLLER => addon(10270),
+            optional::INGRESS_CONTROLLER => addon(optional::INGRESS_CONTROLLER_PORT),
             _ if unit == optional::LOCAL_STORAGE.unit => addon(10263),
             _ if unit == optional::LOGS.unit => addon(10264),
             _ if unit == optional::METRICS.unit => secure(10262, "/readyz"),

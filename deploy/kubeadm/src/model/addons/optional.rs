@@ -13,6 +13,8 @@ pub(crate) const INGRESS_WEBHOOK_IP: &str = "127.0.0.80";
 
 /// The ingress's second unit on control nodes. It has the add-on's kubeconfig, which one process had up to release 0.3.
 pub(crate) const INGRESS_CONTROLLER: &str = "keelson-ingress-controller";
+/// Its port for health and metrics.
+pub(crate) const INGRESS_CONTROLLER_PORT: u16 = 10270;
 /// The identity of the proxy beside it, which has only the rights of a worker's.
 pub(crate) const INGRESS_PROXY: Addon = Addon {
     unit: INGRESS.unit,

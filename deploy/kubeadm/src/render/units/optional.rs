@@ -211,11 +211,14 @@ fn ingress(settings: &Settings, sandbox: &mut Sandbox, has_controller_unit: bool
     sandbox.capabilities = vec!["CAP_NET_BIND_SERVICE"];
     let second = settings.node.second_address.map(|second| format!(",{second}"));
     let mut flags = vec![node_ip(settings) + &second.unwrap_or_default()];
-    match has_controller_unit {
-        true => sandbox
+    if has_controller_unit {
+        sandbox
             .hides
-            .push(text(&settings.layout.conf(optional::INGRESS.unit))),
-        false => flags.extend(controller(settings)),
+            .push(text(&settings.layout.conf(optional::INGRESS.unit)));
+        let address = SocketAddr::new(settings.node.address, optional::INGRESS_CONTROLLER_PORT);
+        flags.push(format!("--work-queue-metrics-from={address}"));
+    } else {
+        flags.extend(controller(settings));
     }
     flags
 }
