@@ -16,9 +16,10 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::certificates::chain;
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
+use crate::host::services;
 use crate::io::files::{read, write_public};
 use crate::io::output::{short_duration, table};
-use crate::model::addons::optional::{DASHBOARD, INGRESS_PROXY_FILE, Optional};
+use crate::model::addons::optional::{DASHBOARD, INGRESS, INGRESS_CONTROLLER, INGRESS_PROXY_FILE, Optional};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 
@@ -135,15 +136,16 @@ const KUBELET: Entry = embedded("kubelet.conf", "the kubelet's client certificat
 fn entries(layout: &Layout) -> Vec<Entry> {
     let mut entries = ENTRIES.to_vec();
     for addon in crate::model::addons::optional::ALL {
-        if !crate::host::services::present(layout, &[addon.unit]).is_empty() {
+        if !services::present(layout, &[addon.unit]).is_empty() {
             entries.extend(addon.identity.map(|_| embedded(addon.conf_file, addon.conf_file)));
-            let unit = read(&crate::host::services::unit_file(layout, addon.unit)).unwrap_or_default();
+            let is_ingress = addon == INGRESS;
+            let is_split = is_ingress && !services::present(layout, &[INGRESS_CONTROLLER]).is_empty();
+            entries.extend(is_split.then(|| embedded(INGRESS_PROXY_FILE, INGRESS_PROXY_FILE)));
+            // With an external CA, the webhook is optional.
+            let has_webhook = is_ingress && layout.pki_file(&format!("{}.crt", addon.unit)).exists()
+                || is_split && layout.pki_file("ca.key").exists();
             entries.extend(
-                unit.contains(INGRESS_PROXY_FILE)
-                    .then(|| embedded(INGRESS_PROXY_FILE, INGRESS_PROXY_FILE)),
-            );
-            entries.extend(
-                (addon.serves_tls || unit.contains("--webhook-cert-file="))
+                (addon.serves_tls || has_webhook)
                     .then(|| leaf(addon.unit, addon.unit, serving_ca(layout, &addon), addon.unit)),
             );
         }
