@@ -64,18 +64,16 @@ pub async fn discover(run: &mut Run) -> anyhow::Result<()> {
         "Reading configuration from the \"kubeadm-config\" ConfigMap in namespace \"kube-system\"...",
     );
     let mut cluster = Cluster::fetch(&client).await?;
-    // A cluster without agents does not let joining nodes read the list.
-    cluster.require_all_documents(matches!(cluster::listed(&client).await, Ok(Some(_))))?;
+    let control_nodes = match cluster.agentless {
+        true => control_nodes_if_permitted(&client).await?,
+        false => cluster::control_nodes(&client).await?,
+    };
+    cluster.require_all_documents(!control_nodes.is_empty())?;
     let endpoint = target.server.trim_start_matches("https://").trim_end_matches('/');
     cluster
         .config
         .control_plane_endpoint
         .get_or_insert_with(|| endpoint.to_owned());
-    let control_nodes = if cluster.agentless {
-        ControlNodes::new()
-    } else {
-        cluster::control_nodes(&client).await?
-    };
     run.settings.cluster = cluster;
     let mut found = Found {
         target,
@@ -100,6 +98,16 @@ pub async fn discover(run: &mut Run) -> anyhow::Result<()> {
     }
     run.found = Some(found);
     Ok(())
+}
+
+/// A cluster without agents does not let joining nodes read the list.
+async fn control_nodes_if_permitted(client: &kube::Client) -> anyhow::Result<ControlNodes> {
+    match cluster::listed(client).await {
+        Err(error) if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403) => {
+            Ok(ControlNodes::new())
+        }
+        listed => Ok(listed?.unwrap_or_default()),
+    }
 }
 
 async fn refuse_taken_name(found: &Found, own: &crate::model::settings::Node) -> anyhow::Result<()> {
