@@ -22,15 +22,15 @@ fn documents(settings: &Settings) -> Value {
     let (mut config, mut node) = (json!(cluster.config), json!(settings.node));
     overlay(&mut config, &cluster.resolved(&settings.endpoint()));
     node["patches"] = patches::by_target(&settings.node.patches);
+    let mut proxy = cluster.proxy.clone();
+    proxy.iter_mut().for_each(drop_unset);
     json!({
-           "ClusterConfiguration": config,
-           "KeelsonConfiguration": cluster.keelson,
-           "KubeletConfiguration": objects::kubelet_configuration(settings).ok(),
-           "KubeProxyConfiguration": cluster.proxy.clone().map(|mut proxy| {
-    drop_unset(&mut proxy);
-    proxy }),
-           "node": node,
-       })
+        "ClusterConfiguration": config,
+        "KeelsonConfiguration": cluster.keelson,
+        "KubeletConfiguration": objects::kubelet_configuration(settings).ok(),
+        "KubeProxyConfiguration": proxy,
+        "node": node,
+    })
 }
 
 #[cfg(test)]
