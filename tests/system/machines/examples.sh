@@ -1,0 +1,88 @@
+#!/usr/bin/env bash
+# Applies each of the manual's examples for kubeadm to a cluster with other settings. Only what it names may change.
+#   examples.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite=examples bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+shared=/usr/local/bin
+
+as_json() { outside kubectl patch --local -f - --type merge -p '{}' -o json | jq '{(.kind): .}'; }
+
+# The cluster's documents by kind, and this node's own settings.
+settings() {
+    {
+        k get configmaps -n kube-system kubeadm-config kubelet-config -o json | jq -r '.items[].data[] | "---\n" + .' | as_json
+        machine one kubeadm registry show | as_json
+        machine one kubeadm backup-target show | as_json
+        jq '{node}' "$work/one/etc/kubernetes/keelson-node.json"
+    } | jq -s add
+}
+
+# Writes each example to PAGE-LINE.yaml, and the files that they name.
+extract_examples() {
+    local recipient
+    recipient=$(grep -om1 'age1\w*' "$repo/deploy/kubeadm/testdata/age-key.txt")
+    mkdir -p "$programs/examples"
+    # shellcheck disable=SC2016
+    find "$repo"/{docs,README.md} -name '*.md' -exec awk -v out="$programs/examples" -v recipient="$recipient" '
+        /^```/ { file = "" }
+        /^apiVersion: kube(adm|let|proxy)\./ && !file { file = FILENAME "-" FNR ".yaml"; sub(".*/", "", file) }
+        file { sub(/age1\.\.\./, recipient); print > (out "/" file) }' {} +
+    cp "$repo/deploy/monitoring/kubeadm.yaml" "$programs/examples/monitoring.yaml"
+    cp "$repo/deploy/hardened/audit-policy.yaml" "$work/one/etc/kubernetes/"
+    cp "$work/one/etc/kubernetes/pki/ca.crt" "$programs/examples/mirror-ca.crt"
+    echo password > "$programs/examples/mirror-password"
+    sed "s/@RECIPIENT@/$recipient/" "$here/examples/target.yaml" > "$programs/target.yaml"
+}
+
+start_cluster() {
+    prepare_machines
+    mkdir -p "$programs"
+    cp -a "$bin"/{kube*,keelson-*,cluster-dns,cloud-controller-manager} "$here"/examples/*.yaml "$programs/"
+    new_machine one 1
+    import_image one pause
+    quietly machine one kubeadm init --config $shared/cluster.yaml
+    use_admin_of one
+    extract_examples
+    quietly machine one kubeadm registry apply --no-check $shared/registries.yaml
+    quietly machine one kubeadm backup-target set --no-check $shared/target.yaml
+    deploy_application
+}
+
+# apply FILE. The servers that the examples name do not exist.
+apply() {
+    local file=$shared/examples/${1##*/}
+    case $(< "$1") in
+        *'kind: RegistryConfiguration'*) quietly machine one kubeadm registry apply --no-check "$file" ;;
+        *'kind: BackupTarget'*) quietly machine one kubeadm backup-target set --no-check "$file" ;;
+        *' external:'*) fails_with 'etcd cannot change' machine one kubeadm upgrade apply --yes --config "$file" ;;
+        *) quietly machine one kubeadm upgrade apply --yes --config "$file" ;;
+    esac
+}
+
+examples_change_only_what_they_name() {
+    local file examples=("$programs"/examples/*.yaml)
+    [ ${#examples[@]} -ge 11 ]
+    for file in "${examples[@]}"; do
+        settings > "$work/before"
+        apply "$file"
+        settings > "$work/after"
+        as_json < "$file" | jq -s add | jq -sf "$here/examples/changes.jq" "$work"/{before,after} - > "$work/changes"
+        say "${file##*/} changed: $(jq -r '.all | join(" ")' "$work/changes")"
+        equals '[]' jq -c .unnamed "$work/changes"
+        grep -q ' external:' "$file" || quietly jq -e '.all != []' "$work/changes"
+    done
+}
+
+cluster_still_works() {
+    quietly machine one kubeadm backup-target clear
+    shows --max-requests-inflight=321 cat "$work/one/etc/systemd/system/kube-apiserver.service"
+    equals 77 k --server https://10.98.7.100:6443 get node one -o jsonpath='{.status.capacity.pods}'
+    healthy one
+    new_pod_works
+}
+
+run_steps start_cluster examples_change_only_what_they_name cluster_still_works

@@ -1,0 +1,10 @@
+# Input: the settings before and after an example, and the example. Output: the paths that changed, and those of them that it does not name.
+def leaves($at):
+    if type == "object" then to_entries[] | .key as $key | .value | leaves($at + $key + "/")
+    elif type == "array" and (.[0] | type) == "object" then .[] | {($at + .name + "/"): .}
+    else {($at): .} end;
+
+map([leaves("")] | add) as [$before, $after, $example]
+| [$before + $after | keys[] | select($before[.] != $after[.])]
+# caFile and passwordFile set ca and password.
+| {all: ., unnamed: map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}

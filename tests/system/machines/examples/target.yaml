@@ -1,0 +1,9 @@
+apiVersion: kubeadm.keelson.io/v1alpha1
+kind: BackupTarget
+recipients: ["@RECIPIENT@"]
+endpoint: https://10.98.7.254:1
+bucket: own
+region: own
+keep: 90
+accessKeyID: own
+secretAccessKey: own
