@@ -91,7 +91,7 @@ impl Bucket {
                 action.with_continuation_token(token);
             }
             let text = read_text(self.send(action, None).await.context("list the bucket")?).await?;
-            let page = ListObjectsV2::parse_response(&text)
+            let page = ListObjectsV2::parse_response(&in_amazon_namespace(&text))
                 .ok()
                 .context("the endpoint did not return an S3 list")?;
             objects.extend(page.contents.iter().filter_map(|object| {
@@ -192,4 +192,14 @@ async fn read_text(body: Incoming) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     stream::receive(body, RESPONSE_BYTES_MAX, &mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The parser accepts no other XML namespace. Google has its own, and some servers name none.
+fn in_amazon_namespace(list: &str) -> String {
+    let root = list
+        .split_once("<ListBucketResult")
+        .and_then(|(_, rest)| rest.split_once('>'));
+    root.map_or(String::new(), |(_, content)| {
+        format!(r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{content}"#)
+    })
 }

@@ -25,6 +25,8 @@ enum Fault {
 struct Mock {
     objects: BTreeMap<String, Bytes>,
     fault: Option<Fault>,
+    /// The attributes of a list's root element.
+    namespace: &'static str,
 }
 
 impl Mock {
@@ -36,13 +38,14 @@ impl Mock {
         let index: usize = token.map_or(0, |token| token.parse().unwrap());
         let key = self.objects.keys().nth(index);
         let mut page = key
-            .map(|key| format!("<Contents><Key>{key}</Key></Contents>"))
+            .map(|key| format!("<Contents><Key>{key}</Key><Generation>1</Generation></Contents>"))
             .unwrap_or_default();
         if key.is_some() || self.fault == Some(Fault::EndlessList) {
             page += &format!("<NextContinuationToken>{}</NextContinuationToken>", index + 1);
         }
         format!(
-            r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{page}</ListBucketResult>"#
+            "<?xml version='1.0'?><ListBucketResult{}>{page}</ListBucketResult>",
+            self.namespace
         )
     }
 
@@ -207,4 +210,20 @@ async fn failed_uploads_are_reported_and_displace_nothing() {
     std::fs::write(fixture.take(2003, "scheduled"), "damaged").unwrap();
     assert!(upload_if_due(&fixture.settings).await.is_err());
     assert_eq!(fixture.years().await, [2001, 2002]);
+}
+
+#[tokio::test]
+async fn reads_lists_in_any_xml_namespace() {
+    let fixture = Fixture::new().await;
+    upload(&fixture.settings, &fixture.take(2000, "manual"))
+        .await
+        .unwrap();
+    for namespace in [
+        r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#,
+        " xmlns='http://doc.s3.amazonaws.com/2006-03-01'",
+        "",
+    ] {
+        fixture.mock.lock().unwrap().namespace = namespace;
+        assert_eq!(fixture.years().await, [2000]);
+    }
 }
