@@ -1,22 +1,75 @@
-//! HTTP clients for servers outside the cluster. Connections are direct, and redirects are not followed.
+//! HTTP clients for servers outside the cluster. Redirects are not followed.
 
 use anyhow::ensure;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderValue, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::{self, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use percent_encoding::percent_decode_str;
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt};
+use url::Url;
 
 use super::stream::Body;
 
-pub(crate) type Client = legacy::Client<HttpsConnector<HttpConnector>, Body>;
+type Connector = BoxCloneSyncService<Uri, TokioIo<tokio::net::TcpStream>, BoxError>;
+pub(crate) type Client = legacy::Client<HttpsConnector<Connector>, Body>;
+
+/// An HTTP proxy that takes `CONNECT` requests.
+pub(crate) struct Proxy {
+    pub address: Uri,
+    authorization: Option<HeaderValue>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("proxy must be http://[USER:PASSWORD@]HOST[:PORT]")]
+pub(crate) struct InvalidProxy;
+
+impl std::str::FromStr for Proxy {
+    type Err = InvalidProxy;
+
+    fn from_str(text: &str) -> Result<Self, InvalidProxy> {
+        let is_supported = |url: &Url| url.scheme() == "http" && &url[url::Position::BeforePath..] == "/";
+        let url = Url::parse(text).ok().filter(is_supported).ok_or(InvalidProxy)?;
+        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let basic = format!(
+            "Basic {}",
+            STANDARD.encode(Vec::from_iter(percent_decode_str(&login)))
+        );
+        Ok(Self {
+            address: url.origin().ascii_serialization().parse().or(Err(InvalidProxy))?,
+            authorization: basic.parse().ok().filter(|_| login != ":"),
+        })
+    }
+}
 
 /// A client that opens a connection for each request.
-pub(crate) fn client(mut tls: rustls::ClientConfig) -> Client {
+pub(crate) fn client(tls: rustls::ClientConfig) -> Client {
+    client_through(None, tls)
+}
+
+pub(crate) fn client_through(proxy: Option<Proxy>, mut tls: rustls::ClientConfig) -> Client {
     tls.alpn_protocols.clear();
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    let plain = match proxy {
+        None => Connector::new(tcp.map_err(BoxError::from)),
+        Some(proxy) => {
+            let mut tunnel = Tunnel::new(proxy.address, tcp);
+            if let Some(authorization) = proxy.authorization {
+                tunnel = tunnel.with_auth(authorization);
+            }
+            Connector::new(tunnel.map_err(BoxError::from))
+        }
+    };
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_or_http()
         .enable_http1()
-        .build();
+        .wrap_connector(plain);
     legacy::Client::builder(TokioExecutor::new())
         .pool_max_idle_per_host(0)
         .build(connector)

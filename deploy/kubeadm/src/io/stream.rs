@@ -63,6 +63,12 @@ where
     Ok(hash.finish())
 }
 
+pub(crate) async fn read_text(body: hyper::body::Incoming, bytes_max: u64) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    receive(body, bytes_max, &mut bytes).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// The SHA-256 of a stream, in hex.
 pub(crate) fn sha256(mut input: impl std::io::Read) -> std::io::Result<String> {
     let mut hash = Hash::new();

@@ -19,7 +19,17 @@ const BYTES_MAX: u64 = 64 << 10;
 const RECIPIENTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 255;
 const KEEP_DEFAULT: usize = 28;
+const METADATA_ENDPOINT: &str = "http://169.254.169.254";
+/// Their endpoints are `s3.REGION.DOMAIN`.
+const REGIONAL_DOMAINS: [&str; 5] = [
+    ".amazonaws.com",
+    ".amazonaws.com.cn",
+    ".backblazeb2.com",
+    ".scw.cloud",
+    ".wasabisys.com",
+];
 
+/// Unset fields are not stored, so that earlier releases can read a target that does not use them.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Target {
@@ -42,6 +52,16 @@ pub(crate) struct Target {
         deserialize_with = "super::configuration::count"
     )]
     keep: Option<NonZeroUsize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prune: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instance_role: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata_endpoint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<String>,
 }
 
 impl Target {
@@ -62,13 +82,25 @@ impl Target {
             "it must begin with 'apiVersion: {API_VERSION}' and 'kind: {KIND}'"
         );
         let mut document = serde_json::json!(stored);
+        // A region that was derived from the endpoint follows it.
+        if stored.is_some_and(|stored| stored.region == stored.default_region())
+            && given.get("endpoint").is_some()
+        {
+            document["region"] = "".into();
+        }
         super::merge::apply(&mut document, &given);
         // The decoder's messages would quote these values.
         ensure!(
             document.get("recipients").is_none_or(Value::is_array),
             "recipients must be a list"
         );
-        for field in ["endpoint", "bucket", "accessKeyID", "secretAccessKey"] {
+        let keys = ["accessKeyID", "secretAccessKey"]
+            .into_iter()
+            .filter(|_| document["instanceRole"] != true);
+        let optional = ["sessionToken", "proxy"]
+            .into_iter()
+            .filter(|field| !document[field].is_null());
+        for field in ["endpoint", "bucket"].into_iter().chain(keys).chain(optional) {
             let text = document[field].as_str().unwrap_or_default();
             ensure!(
                 !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()),
@@ -83,14 +115,35 @@ impl Target {
             .flat_map(|part| [part, "/"])
             .collect();
         if target.region.is_empty() {
-            target.region = "us-east-1".to_owned();
+            target.region = target.default_region();
         }
         target.validate()?;
         Ok(target)
     }
 
     fn validate(&self) -> anyhow::Result<()> {
-        self.url()?;
+        let url = self.url()?;
+        ensure!(
+            self.proxy()?.is_none() || url.scheme() == "https" || url.port().is_some(),
+            "proxy needs an HTTPS endpoint"
+        );
+        if self.metadata_url()?.is_some() {
+            ensure!(
+                self.access_key_id.is_empty()
+                    && self.secret_access_key.is_empty()
+                    && self.session_token.is_none(),
+                "instanceRole replaces accessKeyID, secretAccessKey and sessionToken: set them to null"
+            );
+        } else {
+            ensure!(
+                self.metadata_endpoint.is_none(),
+                "metadataEndpoint has no effect without instanceRole"
+            );
+        }
+        ensure!(
+            self.prunes() || self.keep.is_none(),
+            "keep has no effect with 'prune: false': set it to null"
+        );
         https::certificates(self.ca.as_deref())?;
         ensure!(
             self.recipients.len() <= RECIPIENTS_MAX,
@@ -111,11 +164,38 @@ impl Target {
     }
 
     pub(crate) fn url(&self) -> anyhow::Result<Url> {
-        let url = Url::parse(&self.endpoint)
-            .ok()
-            .filter(|url| ["http", "https"].contains(&url.scheme()));
-        url.filter(|_| !self.endpoint.contains(['@', '?', '#']))
+        plain_url(&self.endpoint)
             .context("endpoint must be a URL such as https://s3.example.com, without a login or query")
+    }
+
+    /// Where the instance role's credentials come from, if it is used.
+    pub(crate) fn metadata_url(&self) -> anyhow::Result<Option<Url>> {
+        let url = plain_url(self.metadata_endpoint.as_deref().unwrap_or(METADATA_ENDPOINT))
+            .context("metadataEndpoint must be a URL without a login or query")?;
+        Ok((self.instance_role == Some(true)).then_some(url))
+    }
+
+    pub(crate) fn proxy(&self) -> Result<Option<https::Proxy>, https::InvalidProxy> {
+        self.proxy.as_deref().map(str::parse).transpose()
+    }
+
+    fn default_region(&self) -> String {
+        let url = self.url().ok();
+        let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
+        let service = REGIONAL_DOMAINS
+            .iter()
+            .find_map(|domain| host.strip_suffix(domain));
+        let region = service.and_then(|service| service.trim_end_matches(".vpce").rsplit_once('.'));
+        region
+            .map(|(_, region)| region)
+            .filter(|region| region.contains('-'))
+            .unwrap_or("us-east-1")
+            .to_owned()
+    }
+
+    /// Whether anything in the bucket may be deleted.
+    pub(crate) fn prunes(&self) -> bool {
+        self.prune != Some(false)
     }
 
     /// How many scheduled backups of each control node stay in the bucket.
@@ -123,13 +203,25 @@ impl Target {
         self.keep.map_or(KEEP_DEFAULT, usize::from)
     }
 
-    /// The setting without its secret.
+    /// The setting without its secrets.
     pub(crate) fn render_public(&self) -> String {
         yaml::render(&Self {
-            secret_access_key: "HIDDEN".to_owned(),
+            secret_access_key: if self.secret_access_key.is_empty() {
+                ""
+            } else {
+                "HIDDEN"
+            }
+            .to_owned(),
+            session_token: self.session_token.as_ref().map(|_| "HIDDEN".to_owned()),
+            proxy: self.proxy().ok().flatten().map(|proxy| proxy.address.to_string()),
             ..self.clone()
         })
     }
+}
+
+fn plain_url(text: &str) -> Option<Url> {
+    let url = Url::parse(text).ok()?;
+    (["http", "https"].contains(&url.scheme()) && !text.contains(['@', '?', '#'])).then_some(url)
 }
 
 /// Whether a name is safe in a URL's path and on a terminal.
@@ -146,6 +238,7 @@ pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::model::changes;
 
     pub(crate) fn target_with(fields: &Value) -> anyhow::Result<Target> {
         let mut document = json!({
@@ -171,6 +264,14 @@ pub(crate) mod tests {
             (json!({"prefix": "a/../b"}), "prefix"),
             (json!({"keep": 0}), "at least 1"),
             (json!({"ca": "text"}), "PEM"),
+            (
+                json!({"proxy": "socks5://a:s3cret@proxy.example"}),
+                "proxy must be",
+            ),
+            (json!({"sessionToken": ["s3cret"]}), "sessionToken must be"),
+            (json!({"instanceRole": true}), "set them to null"),
+            (json!({"metadataEndpoint": "http://a"}), "no effect"),
+            (json!({"prune": false, "keep": 3}), "no effect"),
             (json!({"buckt": "b"}), "buckt"),
         ] {
             let error = format!("{:#}", target_with(&fields).err().unwrap());
@@ -179,8 +280,32 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn region_follows_the_endpoint_unless_it_was_chosen() {
+        let [derived, chosen] =
+            [json!({}), json!({"region": "own"})].map(|fields| target_with(&fields).unwrap());
+        for (host, expected) in [
+            ("s3.eu-west-2.amazonaws.com", "eu-west-2"),
+            ("s3.dualstack.eu-west-2.amazonaws.com", "eu-west-2"),
+            ("s3.us-west-004.backblazeb2.com", "us-west-004"),
+            ("s3.amazonaws.com", "us-east-1"),
+            ("s3.my-site.example.com", "us-east-1"),
+        ] {
+            let file =
+                json!({"apiVersion": API_VERSION, "kind": KIND, "endpoint": format!("https://{host}")});
+            let region = |stored| {
+                Target::parse(file.to_string().as_bytes(), Some(stored))
+                    .unwrap()
+                    .region
+            };
+            assert_eq!([region(&derived), region(&chosen)], [expected, "own"]);
+        }
+    }
+
+    #[test]
     fn normalizes_the_prefix_and_hides_the_secret() {
-        let target = target_with(&json!({"prefix": "/a//b"})).unwrap();
+        let fields = json!({"prefix": "/a//b", "sessionToken": "s3cret", "proxy": "http://a:s3cret@p"});
+        let target = target_with(&fields).unwrap();
+        assert!(!changes::describe(&changes::between(&Value::Null, &json!(target))).contains("s3cret"));
         assert_eq!(target.prefix, "a/b/");
         assert!(!target.render_public().contains("s3cret"));
     }

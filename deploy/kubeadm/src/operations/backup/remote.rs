@@ -203,4 +203,6 @@ fn latest(mut entries: Vec<Entry>) -> anyhow::Result<String> {
 }
 
 #[cfg(test)]
+mod mock;
+#[cfg(test)]
 mod tests;

@@ -1,71 +1,14 @@
 //! Uploads against a mock S3 server that can fail.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt, Full};
 use serde_json::json;
 
+use super::mock::{Fault, Mock};
 use super::*;
 use crate::io::age::Identity;
 use crate::model::backup_target::{FILE, tests::target_with};
 use crate::operations::backup::{self, Manifest};
-
-#[derive(Clone, Copy, PartialEq)]
-enum Fault {
-    WrongKey,
-    CutConnection,
-    StoreHalf,
-    EndlessList,
-}
-
-#[derive(Default)]
-struct Mock {
-    objects: BTreeMap<String, Bytes>,
-    fault: Option<Fault>,
-    /// The attributes of a list's root element.
-    namespace: &'static str,
-}
-
-impl Mock {
-    /// One object per page. It ignores the requested prefix, which the client must not rely on.
-    fn page(&self, query: &str) -> String {
-        let token = query
-            .split('&')
-            .find_map(|pair| pair.strip_prefix("continuation-token="));
-        let index: usize = token.map_or(0, |token| token.parse().unwrap());
-        let key = self.objects.keys().nth(index);
-        let mut page = key
-            .map(|key| format!("<Contents><Key>{key}</Key><Generation>1</Generation></Contents>"))
-            .unwrap_or_default();
-        if key.is_some() || self.fault == Some(Fault::EndlessList) {
-            page += &format!("<NextContinuationToken>{}</NextContinuationToken>", index + 1);
-        }
-        format!(
-            "<?xml version='1.0'?><ListBucketResult{}>{page}</ListBucketResult>",
-            self.namespace
-        )
-    }
-
-    fn respond(&mut self, head: &http::request::Parts, body: Bytes) -> anyhow::Result<Response<Full<Bytes>>> {
-        let key = head.uri.path().strip_prefix("/b/").unwrap().to_owned();
-        match (&head.method, self.fault) {
-            (_, Some(Fault::WrongKey)) => {
-                let error = format!("<Error><Code>SignatureDoesNotMatch</Code>{}</Error>", head.uri);
-                return Ok(Response::builder().status(403).body(error.into())?);
-            }
-            (&Method::PUT, Some(Fault::CutConnection)) => anyhow::bail!("cut"),
-            (&Method::PUT, Some(Fault::StoreHalf)) => self.objects.insert(key, body.slice(..body.len() / 2)),
-            (&Method::PUT, _) => self.objects.insert(key, body),
-            (&Method::DELETE, _) => self.objects.remove(&key),
-            _ if key.is_empty() => return Ok(Response::new(self.page(head.uri.query().unwrap()).into())),
-            _ => return Ok(Response::new(self.objects[&key].clone().into())),
-        };
-        Ok(Response::default())
-    }
-}
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -77,25 +20,7 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let mock = Arc::<Mutex<Mock>>::default();
-        let shared = mock.clone();
-        let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
-            let (mock, (head, body)) = (shared.clone(), request.into_parts());
-            async move {
-                let body = body.collect().await?.to_bytes();
-                mock.lock().unwrap().respond(&head, body)
-            }
-        });
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let io = hyper_util::rt::TokioIo::new(stream);
-                tokio::spawn(
-                    hyper::server::conn::http1::Builder::new().serve_connection(io, service.clone()),
-                );
-            }
-        });
+        let (mock, endpoint) = Mock::start().await;
         let ((dir, settings), identity) = (crate::host::sealed::tests::control_node(), Identity::generate());
         let fields =
             json!({"endpoint": endpoint, "prefix": "p", "keep": 2, "recipients": [identity.recipient()]});
@@ -174,7 +99,7 @@ async fn prunes_only_own_scheduled_backups_and_restores_the_latest() {
         .lock()
         .unwrap()
         .objects
-        .insert(foreign.into(), Bytes::new());
+        .insert(foreign.into(), Vec::new());
     let error = download(&fixture.target, "latest", dir.path()).await.unwrap_err();
     assert!(error.to_string().contains("several clusters"));
 }
@@ -225,5 +150,48 @@ async fn reads_lists_in_any_xml_namespace() {
     ] {
         fixture.mock.lock().unwrap().namespace = namespace;
         assert_eq!(fixture.years().await, [2000]);
+    }
+}
+
+#[tokio::test]
+async fn retries_and_resumes_a_download_of_the_same_object() {
+    let (fixture, dir) = (Fixture::new().await, tempfile::tempdir().unwrap());
+    let name = upload(&fixture.settings, &fixture.take(2000, "manual"))
+        .await
+        .unwrap();
+    fixture.mock.lock().unwrap().fault = Some(Fault::Unreliable);
+    let path = download(&fixture.target, &name, dir.path()).await.unwrap();
+    assert_eq!(
+        std::fs::read(path).unwrap(),
+        fixture.mock.lock().unwrap().objects[&format!("p/{name}")]
+    );
+    fixture.mock.lock().unwrap().fault = Some(Fault::Replaced);
+    let error = download(&fixture.target, &name, dir.path()).await.unwrap_err();
+    assert!(describe(&error).contains("does not resume"), "{error:#}");
+}
+
+#[tokio::test]
+async fn accepts_a_key_that_may_not_delete_when_pruning_is_off() {
+    let (mock, endpoint) = Mock::start().await;
+    mock.lock().unwrap().fault = Some(Fault::NoDeletion);
+    let target = |prune| target_with(&json!({"endpoint": endpoint, "prune": prune})).unwrap();
+    assert!(describe(&check(&target(true)).await.unwrap_err()).contains("prune: false"));
+    check(&target(false)).await.unwrap();
+}
+
+#[tokio::test]
+async fn uses_a_session_token_an_instance_role_or_a_proxy() {
+    let (mock, url) = Mock::start().await;
+    let role =
+        json!({"instanceRole": true, "metadataEndpoint": url, "accessKeyID": "", "secretAccessKey": ""});
+    for (mut fields, expected) in [
+        (json!({"sessionToken": "given"}), "X-Amz-Security-Token=given"),
+        (role, "X-Amz-Security-Token=issued"),
+        (json!({"proxy": url.replace("//", "//a:%40@")}), "Basic YTpA"),
+    ] {
+        fields["endpoint"] = json!(url);
+        check(&target_with(&fields).unwrap()).await.unwrap();
+        let requests = std::mem::take(&mut mock.lock().unwrap().requests).concat();
+        assert_eq!(requests.matches(expected).count(), 4, "{requests}");
     }
 }
