@@ -10,19 +10,23 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::Timestamp;
 use keelson_base::tls::{TlsError, client_config_trusting};
 use parking_lot::Mutex;
 use rustls::RootCertStore;
+use tower::ServiceExt;
+use tower::util::BoxCloneSyncService;
 
 use super::limits::{CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::routing::settings::acme::Issuer;
 
+type Connector = BoxCloneSyncService<http::Uri, TokioIo<tokio::net::TcpStream>, BoxError>;
 type Body = BodyWrapper<Bytes>;
-pub type ToDirectory = Transport<HttpsConnector<HttpConnector>>;
+pub type ToDirectory = Transport<HttpsConnector<Connector>>;
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
 #[derive(Clone)]
@@ -83,6 +87,10 @@ pub fn to_directory(issuer: &Issuer) -> Result<ToDirectory, TlsError> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    let tcp = match issuer.proxy() {
+        Some(proxy) => Connector::new(Tunnel::new(proxy, tcp).map_err(BoxError::from)),
+        None => Connector::new(tcp.map_err(BoxError::from)),
+    };
     let tls = HttpsConnectorBuilder::new().with_tls_config(client_config_trusting(roots, None)?);
     Ok(Transport::new(
         tls.https_only().enable_http1().wrap_connector(tcp),
@@ -101,5 +109,36 @@ impl HttpClient for ToDirectory {
             let body = Box::new(body);
             Ok(BytesResponse { parts, body })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reaches_the_directory_through_the_proxy() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let issuer = |login| {
+            Issuer::parse(&format!(
+                "directory: https://{address}\nproxy: http://{login}{address}"
+            ))
+        };
+        assert!(issuer("a:b@").is_err());
+        let transport = to_directory(&issuer("").unwrap()).unwrap();
+        let request = Request::get(format!("https://{address}"))
+            .body(Body::default())
+            .unwrap();
+        let first_line = async {
+            BufReader::new(listener.accept().await?.0)
+                .lines()
+                .next_line()
+                .await
+        };
+        let (_, line) = tokio::join!(transport.send(request, 1), first_line);
+        assert_eq!(line.unwrap(), Some(format!("CONNECT {address} HTTP/1.1")));
     }
 }

@@ -33,13 +33,14 @@ pub struct Issuer {
     pub profile: Option<String>,
     /// The Secret in `kube-system` that has the credentials for external account binding.
     pub external_account_secret: Option<String>,
+    proxy: Option<String>,
 }
 
 impl Issuer {
     pub fn parse(value: &str) -> Result<Self, OptionError> {
         let mut issuer: Self = serde_yaml::from_str(value).map_err(|_| {
             OptionError::Invalid(
-                "YAML with directory, and optionally email, ca-bundle, profile and external-account-secret",
+                "YAML with directory, and optionally email, ca-bundle, profile, proxy and external-account-secret",
             )
         })?;
         let url = Url::parse(&issuer.directory).ok().filter(|url| {
@@ -68,7 +69,21 @@ impl Issuer {
                 "given a Secret's name as external-account-secret",
             ));
         }
+        if issuer.proxy.is_some() && issuer.proxy().is_none() {
+            return Err(OptionError::Invalid("given http://HOST[:PORT] as proxy"));
+        }
         Ok(issuer)
+    }
+
+    /// It has no login, because every node can read the settings.
+    pub fn proxy(&self) -> Option<http::Uri> {
+        let uri: http::Uri = self
+            .proxy
+            .as_ref()
+            .filter(|text| !text.contains(['@', '?', '#']))?
+            .parse()
+            .ok()?;
+        (uri.scheme_str() == Some("http") && uri.path() == "/").then_some(uri)
     }
 
     /// `None` stands for the host's roots.
