@@ -3,6 +3,7 @@
 //! Until `finish`, etcd and upstream's ConfigMaps stay as they are, so that any node can return to upstream's components.
 
 pub(crate) mod apply;
+mod comparison;
 mod components;
 mod executor;
 mod findings;
@@ -11,6 +12,7 @@ mod installation;
 mod inventory;
 pub(crate) mod plan;
 pub(crate) mod procedure;
+mod replica;
 pub(crate) mod rollback;
 mod shared;
 pub(crate) mod step;

@@ -67,25 +67,73 @@ async fn for_each(
     selection: ListParams,
     mut visit: impl FnMut(&str, &Value),
 ) -> anyhow::Result<()> {
-    let (mut page, resource) = (selection.limit(PAGE_ITEMS), path.rsplit('/').next());
-    loop {
-        let list: Value = client
-            .request(Request::new(path).list(&page)?)
-            .await
-            .with_context(|| format!("list {path}"))?;
-        for item in items(&list["items"]) {
+    let mut pages = Pages::new(client, path, selection);
+    while let Some(page) = pages.next().await? {
+        page.iter().for_each(|(name, object)| visit(name, object));
+    }
+    Ok(())
+}
+
+pub(super) struct Pages<'a> {
+    client: &'a Client,
+    path: &'a str,
+    next: Option<ListParams>,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(client: &'a Client, path: &'a str, selection: ListParams) -> Self {
+        Self {
+            client,
+            path,
+            next: Some(selection.limit(PAGE_ITEMS)),
+        }
+    }
+
+    /// The name and content of each object on the next page.
+    pub(super) async fn next(&mut self) -> anyhow::Result<Option<Vec<(String, Value)>>> {
+        let Some(page) = self.next.take() else {
+            return Ok(None);
+        };
+        let listed = self.client.request(Request::new(self.path).list(&page)?).await;
+        let list: Value = listed.with_context(|| format!("list {}", self.path))?;
+        let token = list["metadata"]["continue"]
+            .as_str()
+            .filter(|token| !token.is_empty());
+        self.next = token.map(|token| page.continue_token(token));
+        let named = |item: &Value| {
             let parts = [
-                resource,
+                self.path.rsplit('/').next(),
                 item["metadata"]["namespace"].as_str(),
                 item["metadata"]["name"].as_str(),
             ];
-            visit(&Vec::from_iter(parts.into_iter().flatten()).join("/"), item);
-        }
-        match list["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(()),
-            Some(token) => page = page.continue_token(token),
-        }
+            (
+                Vec::from_iter(parts.into_iter().flatten()).join("/"),
+                item.clone(),
+            )
+        };
+        Ok(Some(items(&list["items"]).map(named).collect()))
     }
+}
+
+/// The stable built-in collections, and each custom one in one version: if it is served, the stored one.
+pub(super) async fn stored_collections(client: &Client) -> anyhow::Result<Vec<String>> {
+    let built_in = built_in_collections(client).await?.into_iter();
+    let mut paths = Vec::from_iter(built_in.filter_map(|(path, is_stable)| is_stable.then_some(path)));
+    let custom = |spec: &Value| {
+        let served = items(&spec["versions"]).filter(|version| version["served"] == true);
+        let version = served.max_by_key(|version| version["storage"] == true)?["name"].as_str()?;
+        Some(format!(
+            "/apis/{}/{version}/{}",
+            spec["group"].as_str()?,
+            spec["names"]["plural"].as_str()?
+        ))
+    };
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    for_each(client, definitions, ListParams::default(), |_, one| {
+        paths.extend(custom(&one["spec"]))
+    })
+    .await?;
+    Ok(paths)
 }
 
 /// The path of each collection that is built into the server, and whether its version is stable.

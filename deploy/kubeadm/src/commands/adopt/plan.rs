@@ -13,11 +13,11 @@ use x509_parser::pem::parse_x509_pem;
 
 use super::findings::Findings;
 use super::installation::Installation;
-use super::{CONTROL_PLANE, ETCD, PHASE, components, inventory, shared, translate};
+use super::{CONTROL_PLANE, ETCD, PHASE, comparison, components, inventory, shared, translate};
 use crate::host::{certs, proxy_rules, release, services};
 use crate::io::files;
 use crate::io::output::say;
-use crate::model::adoption::{Adoption, Shared, Stage};
+use crate::model::adoption::{Adoption, LABEL, Shared, Stage};
 use crate::model::configuration::{Configuration, validate};
 use crate::model::layout::Layout;
 use crate::model::patches::Patch;
@@ -71,6 +71,9 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
     if is_control {
         check_control_node(&settings, &mut findings);
         inventory::check_cluster(&client, &mut findings).await?;
+        if shared::nodes(&client, LABEL).await?.is_empty() {
+            comparison::check(&client, &settings, &mut findings).await;
+        }
     } else {
         let adopted = cluster::listed(&client).await?.unwrap_or_default();
         for other in shared
