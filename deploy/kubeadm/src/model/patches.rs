@@ -119,6 +119,16 @@ pub(crate) fn by_target(patches: &[Patch]) -> Value {
     Value::from_iter(TARGETS.map(|target| (target, Value::from_iter(of(target)))))
 }
 
+/// The value that patches in the form of [`Patch::adding_arguments`] give a flag.
+pub(crate) fn flag<'a>(patches: &'a [Patch], target: &str, name: &str) -> Option<&'a str> {
+    let own = patches.iter().filter(|patch| patch.target == target);
+    let mut arguments = own
+        .filter_map(|patch| patch.body[0]["value"].as_array())
+        .flatten()
+        .rev();
+    arguments.find_map(|argument| argument.as_str()?.strip_prefix(&format!("--{name}=")))
+}
+
 /// Applies the patches for one target.
 pub fn apply(patches: &[Patch], target: &str, mut object: Value) -> anyhow::Result<Value> {
     for Patch { kind, body, .. } in patches.iter().filter(|patch| patch.target == target) {

@@ -4,10 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::model::layout::Layout;
+use crate::model::patches;
 use crate::model::settings::Settings;
 
 /// The environment variable that names [`id_file`] to the store and the API server.
 pub(crate) const ID_FILE_VARIABLE: &str = "KEELSON_STORE_ID_FILE";
+
+/// The API server's flags for [`Store::tls`].
+pub(crate) const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 
 /// What to do about a store without quorum.
 pub(crate) const QUORUM_ADVICE: &str =
@@ -60,10 +64,19 @@ impl Store {
     /// The store as this node's API server reaches it.
     pub fn of(settings: &Settings) -> Self {
         match settings.cluster.config.etcd.external.clone() {
-            Some(etcd) => Self {
-                endpoints: etcd.endpoints,
-                tls: [etcd.ca_file, etcd.cert_file, etcd.key_file],
-            },
+            Some(etcd) => {
+                let mut tls = [etcd.ca_file, etcd.cert_file, etcd.key_file];
+                // Each node may have a certificate of its own.
+                for (file, flag) in tls.iter_mut().zip(TLS_FLAGS) {
+                    if let Some(own) = patches::flag(&settings.node.patches, "kube-apiserver", flag) {
+                        *file = own.into();
+                    }
+                }
+                Self {
+                    endpoints: etcd.endpoints,
+                    tls,
+                }
+            }
             None => Self {
                 endpoints: vec!["https://127.0.0.1:2379".to_owned()],
                 tls: [

@@ -16,6 +16,7 @@ use super::installation::{Installation, container_flags, flag, parse_flags};
 use crate::model::configuration::{Arg, ClusterConfiguration, Component, Volume, with_extra_args};
 use crate::model::patches::Patch;
 use crate::model::settings::{Node, Settings};
+use crate::model::store;
 use crate::render::{objects, units};
 
 /// Upstream mounts these host paths, which a unit sees anyway.
@@ -163,6 +164,7 @@ pub(super) fn control_plane(
         let address = settings.node.address.to_string();
         let is_local = |arg: &mut Arg| {
             (arg.name == "bind-address" || arg.name.ends_with("-urls")) && arg.value.contains(&address)
+                || store::TLS_FLAGS.contains(&&*arg.name)
         };
         let local = Vec::from_iter(own.extra_args.extract_if(.., is_local));
         settings.node.patches.extend(
