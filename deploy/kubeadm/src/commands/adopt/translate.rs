@@ -288,10 +288,18 @@ fn additions(spec: &PodSpec, container: &Container, generated: &[Arg], findings:
             }),
         }
     }
+    // A standard mount is needed if another directory is mounted over its parent.
+    let is_visible = |inner: &Volume| {
+        volumes(spec, container)
+            .filter_map(|(_, volume)| volume)
+            .all(|outer| {
+                outer.host_path == outer.mount_path
+                    || !Path::new(&inner.mount_path).starts_with(&outer.mount_path)
+            })
+    };
     for (volume_name, volume) in volumes(spec, container) {
         match volume {
-            Some(volume)
-                if STANDARD_VOLUMES.contains(&volume_name) && volume.host_path == volume.mount_path => {}
+            Some(volume) if STANDARD_VOLUMES.contains(&volume_name) && is_visible(&volume) => {}
             Some(volume) => own.extra_volumes.push(volume),
             None => refuse(format!("the volume {volume_name}")),
         }
