@@ -54,23 +54,25 @@ impl Installation {
         let config = flag(&kubelet_flags, "config").context("the kubelet has no --config")?;
         let mut kubelet_config = read_yaml::<serde_json::Map<_, _>>(config.as_ref())?;
         kubelet_config.retain(|key, _| key != "apiVersion" && key != "kind");
-        let drop_ins = process::output(Command::new("systemctl").args([
-            "show",
-            "--value",
-            "--property=DropInPaths",
-            "kubelet",
-        ]))?;
+        let mut drop_ins = unit_files("DropInPaths")?;
+        drop_ins.retain(|file| preflight::replaces_command(file));
         Ok(Self {
             default_file_flags: default_file_flags(*pid)?,
             kubelet_flags,
             kubelet_config: kubelet_config.into(),
-            drop_ins: drop_ins
-                .split_whitespace()
-                .map(PathBuf::from)
-                .filter(|file| preflight::replaces_command(file))
-                .collect(),
+            drop_ins,
             static_pods: static_pods(layout)?,
         })
+    }
+
+    /// The settings of the kubelet's unit that would be lost, by file.
+    pub fn extra_unit_settings(&self) -> anyhow::Result<Vec<(PathBuf, String)>> {
+        let mut found = Vec::new();
+        for file in [unit_files("FragmentPath")?, self.drop_ins.clone()].concat() {
+            let keys = extra_service_keys(&files::read(&file)?).join(", ");
+            found.extend((!keys.is_empty()).then_some((file, keys)));
+        }
+        Ok(found)
     }
 
     pub fn pod(&self, name: &str) -> Option<&Pod> {
@@ -83,6 +85,48 @@ impl Installation {
             .or(self.kubelet_config[field].as_str())
             .filter(|value| !value.is_empty())
     }
+}
+
+/// The files that a property of the kubelet's unit names.
+fn unit_files(property: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let shown = process::output(Command::new("systemctl").args([
+        "show",
+        "--value",
+        "--property",
+        property,
+        "kubelet",
+    ]))?;
+    Ok(shown.split_whitespace().map(PathBuf::from).collect())
+}
+
+/// The keys of a `[Service]` section that do more than build the command and restart it. Values may be secret.
+fn extra_service_keys(unit: &str) -> Vec<String> {
+    const USUAL: [&str; 5] = [
+        "CPUAccounting",
+        "EnvironmentFile",
+        "ExecStart",
+        "MemoryAccounting",
+        "Type",
+    ];
+    let unit = unit.replace("\\\n", " ");
+    let section = unit
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| *line != "[Service]")
+        .skip(1)
+        .take_while(|line| !line.starts_with('['));
+    let is_usual = |key: &str, value: &str| {
+        USUAL.contains(&key)
+            || ["#", ";", "Restart", "StartLimit"]
+                .iter()
+                .any(|start| key.starts_with(start))
+            || key == "Environment" && value.trim_start_matches([' ', '"']).starts_with("KUBELET_")
+    };
+    let settings = section.filter_map(|line| line.split_once('='));
+    settings
+        .filter(|(key, value)| !is_usual(key.trim(), value))
+        .map(|(key, _)| key.trim().to_owned())
+        .collect()
 }
 
 fn default_file_flags(kubelet: u32) -> anyhow::Result<Vec<Arg>> {
@@ -179,6 +223,13 @@ mod tests {
             crate::model::configuration::with_extra_args(Vec::new(), &flags),
             expected
         );
+    }
+
+    #[test]
+    fn finds_unit_settings_beyond_the_command() {
+        let unit = "[Unit]\nAfter=a\n[Service]\nEnvironment=\"KUBELET_A=--a\"\nExecStart=kubelet \\\n --v=2\n\
+            # A=b\nRestartSec=1\nIPAddressDeny = any\nEnvironment=HTTP_PROXY=a\n[Install]\nWantedBy=a\n";
+        assert_eq!(extra_service_keys(unit), ["IPAddressDeny", "Environment"]);
     }
 
     #[test]

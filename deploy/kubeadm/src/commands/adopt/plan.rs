@@ -31,6 +31,8 @@ use crate::render::units;
 
 /// Before 1.31, kubelets hashed containers differently, so that all would restart.
 const MINOR_VERSIONS: RangeInclusive<u32> = 31..=36;
+/// Where Kubespray installs it.
+const SHADOWING_KUBEADM: &str = "/usr/local/bin/kubeadm";
 const CONNECT_LIMIT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Request {
@@ -63,6 +65,7 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
     );
 
     check_node(&found, &node, &settings, &mut findings);
+    check_installation(&found, &layout, &mut findings)?;
     check_proxy(&settings, &mut findings);
     components::check(&settings, units::ALL, &found.default_file_flags, &mut findings)?;
     let has_exclusive_cpus =
@@ -210,6 +213,23 @@ fn check_node(found: &Installation, node: &Node, settings: &Settings, findings: 
             file.display()
         ));
     }
+}
+
+fn check_installation(found: &Installation, layout: &Layout, findings: &mut Findings) -> anyhow::Result<()> {
+    let drop_in = layout.kubelet_drop_ins().join("local.conf");
+    for (file, keys) in found.extra_unit_settings()? {
+        let (file, drop_in) = (file.display(), drop_in.display());
+        findings.block(
+            "KubeletUnit",
+            format!("{file} sets {keys}, which would be lost: move that to {drop_in}"),
+        );
+    }
+    if Path::new(SHADOWING_KUBEADM).exists() {
+        findings.change(format!(
+            "{SHADOWING_KUBEADM} will hide the package's kubeadm: remove it after 'finish'"
+        ));
+    }
+    Ok(())
 }
 
 fn check_proxy(settings: &Settings, findings: &mut Findings) {
