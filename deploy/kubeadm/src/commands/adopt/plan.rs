@@ -72,6 +72,15 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
         found.kubelet_setting("cpu-manager-policy", "cpuManagerPolicy") == Some("static");
     inventory::check_node(&client, &name, has_exclusive_cpus, &mut findings).await?;
     if is_control {
+        let local = api::admin_at(&settings, settings.api_address())
+            .await?
+            .apiserver_version()
+            .await;
+        check_version(
+            "API server",
+            &local.context("ask this node's API server")?.git_version,
+            &mut findings,
+        );
         check_control_node(&settings, &mut findings);
         inventory::check_cluster(&client, &mut findings).await?;
         if shared::nodes(&client, LABEL).await?.is_empty() {
@@ -168,6 +177,17 @@ async fn derive_settings(
     Ok((settings, shared))
 }
 
+fn check_version(component: &str, version: &str, findings: &mut Findings) {
+    let minor = version.split('.').nth(1).and_then(|minor| minor.parse().ok());
+    if !minor.is_some_and(|minor| MINOR_VERSIONS.contains(&minor)) {
+        let (first, last) = MINOR_VERSIONS.into_inner();
+        findings.block(
+            "KubernetesVersion",
+            format!("the {component} is {version}, but only 1.{first} to 1.{last} can be adopted"),
+        );
+    }
+}
+
 fn check_node(found: &Installation, node: &Node, settings: &Settings, findings: &mut Findings) {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let version = info.map_or("", |info| &info.kubelet_version);
@@ -175,21 +195,7 @@ fn check_node(found: &Installation, node: &Node, settings: &Settings, findings: 
         "Kubernetes {version} becomes {}",
         keelson_base::version::FULL
     ));
-    if !version
-        .split('.')
-        .nth(1)
-        .and_then(|minor| minor.parse().ok())
-        .is_some_and(|minor| MINOR_VERSIONS.contains(&minor))
-    {
-        findings.block(
-            "KubernetesVersion",
-            format!(
-                "only 1.{} to 1.{} can be adopted",
-                MINOR_VERSIONS.start(),
-                MINOR_VERSIONS.end()
-            ),
-        );
-    }
+    check_version("kubelet", version, findings);
     if !api::is_ready(node) {
         findings.block("NodeReady", "the node is not Ready");
     }
