@@ -10,6 +10,8 @@ use super::findings::Findings;
 use crate::operations::api;
 
 const PAGE_ITEMS: u32 = 250;
+const CALICO_NOTICE: &str = "Calico: kube-proxy will use nftables. With nftablesMode Auto, Felix restarts and follows it; \
+    with an older Calico, check your network policies after the first node";
 /// The sources of volumes and of projections that the kubelet does not implement.
 const UNSUPPORTED_SOURCES: [&str; 20] = [
     "awsElasticBlockStore",
@@ -291,6 +293,9 @@ pub(super) async fn check_node(
     })
     .await?;
     for (name, pod) in &pods {
+        if pod["metadata"]["labels"]["k8s-app"] == "calico-node" {
+            findings.change(CALICO_NOTICE);
+        }
         let mut held = held_resources(pod, has_exclusive_cpus);
         for volume in items(&pod["spec"]["volumes"]) {
             if volume["iscsi"].is_object()
