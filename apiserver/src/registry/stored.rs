@@ -3,6 +3,7 @@
 //! Keelson's own JSON starts with its kind's head and has no trailing newline. It needs only defaulting, and not even that
 //! if it has this build's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and normalized too.
 
+mod retired;
 mod stamp;
 
 use bytes::Bytes;
@@ -82,7 +83,7 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     Ok(json::to_vec(&value, &hub.def).into())
 }
 
-/// The object in the version it was stored in. A version without a definition has the cached one's fields.
+/// The object in the version it was stored in. A version without a definition becomes the cached one.
 fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     let shape = |why: String| CodecError::Shape(why);
     if !protobuf::is_framed(stored) {
@@ -91,7 +92,9 @@ fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     match protobuf::decode(stored) {
         Err(protobuf::Error::UnknownKind { .. }) => {
             let (_, raw) = protobuf::unframe(stored).map_err(|error| shape(error.to_string()))?;
-            protobuf::decode_as(raw, &hub.def).map_err(|error| shape(error.to_string()))
+            let mut value = protobuf::decode_as(raw, &hub.def).map_err(|error| shape(error.to_string()))?;
+            retired::convert(&hub.gvk.kind, raw, &mut value).map_err(|error| shape(error.to_string()))?;
+            Ok(value)
         }
         decoded => decoded.map_err(|error| shape(error.to_string())),
     }
@@ -106,6 +109,38 @@ mod tests {
 
     /// Lacks the default of `type`, which shows whether it was decoded.
     const SECRET: &str = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"a"}}"#;
+
+    /// `adopt-external.sh` compares the same objects with upstream's answers.
+    #[tokio::test]
+    async fn converts_retired_versions() {
+        use base64::Engine;
+        use serde_json::json;
+        let registry = Registry::new(&Progress::start(Etcd::nowhere(), "/progress"));
+        let spec = |group, resource, prefix: &str| {
+            let mut rows = include_str!("../../../tests/system/machines/adopt/v1beta1.txt").lines();
+            let stored = base64::prelude::BASE64_STANDARD
+                .decode(rows.find_map(|row| row.strip_prefix(prefix)).unwrap());
+            let served = registry
+                .find(group, "v1", resource)
+                .unwrap()
+                .hub
+                .serve(&stored.unwrap(), 7)
+                .unwrap();
+            serde_json::from_slice::<Value>(&served.json).unwrap()["spec"].take()
+        };
+        let ingress = spec("networking.k8s.io", "ingresses", "ingress ");
+        assert_eq!(
+            ingress["defaultBackend"],
+            json!({"service": {"name": "a", "port": {"number": 80}}})
+        );
+        let backend = json!({"service": {"name": "b", "port": {"name": "http"}}});
+        assert_eq!(
+            ingress["rules"][0]["http"]["paths"],
+            json!([{"path": "/", "pathType": "ImplementationSpecific", "backend": backend}])
+        );
+        let budget = spec("policy", "poddisruptionbudgets", "poddisruptionbudgets ");
+        assert_eq!(budget["selector"]["matchExpressions"][0]["operator"], "Exists");
+    }
 
     #[tokio::test]
     async fn only_a_matching_stamp_skips_defaulting() {
