@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Adopts an old cluster in Kubespray's style: external etcd with a certificate for each node, a directory mounted over
+# /etc/kubernetes, additions to the kubelet's unit, and objects that are stored as v1beta1.
+#   adopt-external.sh [BIN_DIR]      default target/release
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite="adopt-external"
+bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+# shellcheck source=tests/system/machines/upstream.sh
+. "$here/upstream.sh"
+ours=/usr/local/bin/ours/kubeadm etcd=https://10.98.7.8:2379 ssl=/usr/local/bin/ssl
+
+adopt() { machine "$1" $ours adopt "${@:2}"; }
+etcdctl() { machine etcd etcdctl --endpoints $etcd --cacert $ssl/ca.pem --cert $ssl/node.pem --key $ssl/node-key.pem "$@"; }
+old_objects() { k get ingress/old pdb/old -o json | jq -S '.items[].spec'; }
+web_containers() { k get pods -o jsonpath='{..containerID}'; }
+
+# certificate NAME [OPENSSL OPTION...]
+certificate() {
+    quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
+        -keyout "$programs/ssl/$1-key.pem" -out "$programs/ssl/$1.pem" "${@:2}"
+}
+
+start_etcd() {
+    prepare_machines
+    mkdir -p "$programs"/{ours,ssl}
+    cp -a "$bin"/{kube*,keelson-*,cluster-dns} "$programs/ours/"
+    cp "$("$repo/tests/harness/reference/fetch.sh" etcd)"/etcd{,ctl} "$programs/"
+    certificate ca
+    certificate node -CA "$programs/ssl/ca.pem" -CAkey "$programs/ssl/ca-key.pem" \
+        -addext subjectAltName=IP:10.98.7.8 -addext basicConstraints=CA:FALSE
+    new_machine etcd 8
+    quietly machine etcd systemd-run etcd --data-dir /root/data --listen-client-urls $etcd --advertise-client-urls $etcd \
+        --client-cert-auth --trusted-ca-file $ssl/ca.pem --cert-file $ssl/node.pem --key-file $ssl/node-key.pem
+    until_true 60 "etcd runs" etcdctl endpoint health
+}
+
+store_old_objects() {
+    local resource value
+    while read -r resource value; do
+        base64 -d <<< "$value" | quietly etcdctl put "/registry/$resource/default/old"
+    done < "$here/adopt/v1beta1.txt"
+}
+
+make_upstream_cluster() {
+    local name dir=/etc/ssl/etcd
+    build_upstream_images
+    build_upstream_package
+    for name in c1 c2; do
+        upstream_machine $name "${name#c}"
+        bridge_network $name "${name#c}"
+        machine $name sh -ec "mkdir -p /etc/kubernetes/admission $dir; cd $ssl; cp ca.pem $dir
+            cp node.pem $dir/node-$name.pem; cp node-key.pem $dir/node-$name-key.pem"
+    done
+    sed "s|^etcd: .*|etcd: {external: {endpoints: ['$etcd'], caFile: $dir/ca.pem, certFile: $dir/node-c1.pem, keyFile: $dir/node-c1-key.pem}}|
+        s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/cgroupfs/; s/@VERSION@/$("$reference/kubeadm" version -o short)/
+        /^apiServer:/,/extraVolumes/c apiServer: {extraVolumes: [{name: admission, hostPath: /etc/kubernetes/admission, mountPath: /etc/kubernetes}]}" \
+        "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
+    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --upload-certs
+    use_admin_of c1
+    quietly k scale -n kube-system deployment/coredns --replicas 0
+    quietly join_control c2 10.98.7.1 --skip-phases preflight
+    machine c2 sh -ec "cd /etc/kubernetes; sed s/node-c1/node-c2/ manifests/kube-apiserver.yaml > edited
+        mv edited manifests/kube-apiserver.yaml; rm $dir/node-c1*"
+    until_true 180 "c2 uses its own certificate" machine c2 pgrep -f node-c2.pem
+    until_true 120 "its API server is ready" k --server https://10.98.7.2:6443 get --raw /readyz
+    deploy_application
+    store_old_objects
+    old_objects > "$work/objects"
+    web_containers > "$work/containers"
+}
+
+plan_names_what_would_be_lost() {
+    local units=$work/c1/usr/lib/systemd/system
+    sed -i '/^Restart=/a TasksMax=4321' "$units/kubelet.service"
+    if adopt c1 plan > "$work/plan" 2>&1; then return 1; fi
+    cat "$work/plan"
+    shows 'kubelet.service sets TasksMax' cat "$work/plan"
+    shows 'endpointslices/default/old would differ in .endpoints[].zone' cat "$work/plan"
+    equals 2 grep -c ERROR "$work/plan"
+    sed -i /TasksMax/d "$units/kubelet.service"
+    printf '[Service]\nTasksMax=4321\n' | install -D -m 644 /dev/stdin "$work/c1/etc/systemd/system/kubelet.service.d/local.conf"
+    k get endpointslice old -o json | quietly k replace -f -
+}
+
+adopt_roll_back_and_finish() {
+    timed "adopting c1" adopt c1 apply --yes
+    timed "adopting c2" adopt c2 apply --yes
+    timed "rolling c2 back" adopt c2 rollback --yes
+    until_true 120 "c2 can be adopted again" adopt c2 plan
+    timed "adopting c2" adopt c2 apply --yes
+    timed finishing adopt c1 finish --yes
+    same "the old objects are as upstream served them" "$work/objects" <(old_objects)
+    same "no container restarted" "$work/containers" <(web_containers)
+    equals 4321 machine c1 systemctl show --value -p TasksMax kubelet
+    quietly machine c2 $ours backup
+}
+
+run_steps start_etcd make_upstream_cluster plan_names_what_would_be_lost adopt_roll_back_and_finish
