@@ -97,7 +97,7 @@ if [ ${#tests[@]} != 0 ]; then
 fi
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
 run_group swaps stock-host first-steps &
-run_group rollouts adopt offsite restore
+run_group rollouts adopt offsite restore edge
 wait
 # This one checks latencies, so it needs the machine to itself.
 run_group upgrade
