@@ -39,7 +39,7 @@ run_suite() {
         campaign) "$bin/keelson-campaign" --seed 48 --faults 10 --bin-dir "$bin" ;;
         kubelet) "$bin/keelson-node-differential" run --lives 16 ;;
         controllers) isolated "$bin/keelson-controller-differential" ;;
-        scenarios) tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6 ;;
+        scenarios | faults) tests/cluster.sh "${nextest[@]}" "binary(scenarios) & test(/^$1::/)" -j 6 ;;
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
         dashboard) addons/dashboard/tests/browser.sh ;;
         gateway | nginx | streams) "$edge/$1.sh" ;;
