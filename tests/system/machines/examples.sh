@@ -49,6 +49,7 @@ start_cluster() {
     extract_examples
     quietly machine one kubeadm registry apply --no-check $shared/registries.yaml
     quietly machine one kubeadm backup-target set --no-check $shared/target.yaml
+    quietly k taint node one node-role.kubernetes.io/control-plane-
     deploy_application
 }
 

@@ -5,6 +5,7 @@ def leaves($at):
     else {($at): .} end;
 
 map([leaves("")] | add) as [$before, $after, $example]
-| [$before + $after | keys[] | select($before[.] != $after[.])]
+# A new add-on entry is stored with an empty list of flags.
+| [$before + $after | keys[] | select($before[.] != $after[.] and [$before[.], $after[.]] != [null, []])]
 # caFile and passwordFile set ca and password.
 | {all: ., unnamed: map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}
