@@ -133,10 +133,13 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         tasks.push(owned::run(settings, findings).boxed_local());
         tasks.push(manifests_task(client, settings, findings).boxed_local());
     }
+    // The other tasks share this thread and may block it for longer than the address's lease lasts.
+    let own = settings.clone();
+    let holder = tokio::spawn(async move { virtual_ip::run(&own, shutdown).await });
     keelson_base::notify::ready();
     let ended = tokio::select! {
         _ = futures::future::join_all(tasks) => Ok(()),
-        ended = virtual_ip::run(settings, shutdown) => ended,
+        ended = holder => ended?,
     };
     if let Err(error) = withdraw_report(client, settings).await {
         tracing::info!(
