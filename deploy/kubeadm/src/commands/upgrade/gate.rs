@@ -17,6 +17,7 @@ use crate::model::settings::{Settings, require_address};
 use crate::model::store::Store;
 use crate::operations::api;
 use crate::operations::status::checks::Checker;
+use crate::render::units;
 
 /// How long the units must run without a crash after the last restart.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -72,6 +73,13 @@ impl<'a> Gate<'a> {
             }
             tokio::time::sleep(RECHECK).await;
         }
+    }
+
+    fn had_virtual_ip(&self) -> bool {
+        let endpoint = self.before.get(checks::ENDPOINT);
+        self.settings.node.control_plane
+            && self.settings.cluster.keelson.virtual_ip.is_some()
+            && endpoint.is_some_and(|check| check.state == State::Passed)
     }
 
     fn pid(&self, unit: &str) -> anyhow::Result<Option<u32>> {
@@ -140,6 +148,13 @@ impl<'a> Gate<'a> {
                     }
                     None => Ok(()),
                 }
+            }
+            // It holds the virtual IP.
+            units::AGENT if self.had_virtual_ip() => {
+                let client = api::connect(&self.settings.layout.conf("admin"), None).await?;
+                api::probe(&client)
+                    .await
+                    .context("the virtual IP does not answer")
             }
             _ if unit == addons::DNS.unit => {
                 match Endpoint::of(unit, &health::command_line(pid), &serde_json::Value::Null) {
