@@ -96,6 +96,9 @@ restore() {
     expect_outage
     cp "$work/objects.saved" "$work/objects"
     run_to_end "$1" "$3" restore /usr/local/bin/backup.tar
+    # The backup also brings back the Nodes of machines that were lost earlier.
+    until_true 120 "the API answers" api get nodes
+    mapfile -t lost < <(api get nodes -o name | cut -d/ -f2 | grep -vxFf <(nodes))
     needs_operator=yes
 }
 
