@@ -54,12 +54,28 @@ pub fn configured_ranges(dir: &Path) -> Vec<IpNet> {
         .collect()
 }
 
+/// The MTU of new pods in our file.
+pub fn configured_mtu(dir: &Path) -> Option<u32> {
+    let conf = read_conf(dir);
+    let bridge = items(&conf["plugins"])
+        .iter()
+        .find(|plugin| plugin["type"] == "bridge")?;
+    bridge["mtu"].as_u64()?.try_into().ok()
+}
+
+/// What the runtime has cached about each sandbox of this network. A partly written file is skipped.
+pub fn cached_results(state_dir: &Path) -> impl Iterator<Item = Value> {
+    let dir = state_dir.join("results");
+    let ours = file_names(&dir)
+        .into_iter()
+        .filter(|file| file.starts_with(NETWORK));
+    ours.filter_map(move |file| serde_json::from_slice(&std::fs::read(dir.join(file)).ok()?).ok())
+}
+
 /// The host's interfaces in the runtime's cached results for this network, with their MAC addresses.
 pub fn host_interfaces(state_dir: &Path) -> BTreeMap<String, Vec<u8>> {
-    let (dir, mut found) = (state_dir.join("results"), BTreeMap::new());
-    for file in file_names(&dir).iter().filter(|file| file.starts_with(NETWORK)) {
-        let bytes = std::fs::read(dir.join(file)).unwrap_or_default();
-        let cached: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let mut found = BTreeMap::new();
+    for cached in cached_results(state_dir) {
         for interface in items(&cached["result"]["interfaces"]) {
             if let (Some(name), None) = (interface["name"].as_str(), interface.get("sandbox")) {
                 let octets = interface["mac"].as_str().unwrap_or_default().split(':');

@@ -1,12 +1,14 @@
 //! The pod network: CNI configuration, routes to other nodes' pods, masquerading and NetworkPolicy, for IPv4 and IPv6.
 //!
 //! `members` checks the Nodes against each other and the `host`. `plan` and `render` compute the desired state from them,
-//! and `routing` applies it through `netlink`, `table` and `cni`. `policy` and `forwarding` run beside it. Each restores
-//! what another program removes. Modules are listed from the highest layer to the lowest.
+//! `prober` measures the `paths`, and `routing` applies the result through `netlink`, `table` and `cni`. `policy`,
+//! `forwarding` and `portmap` run beside it. Each restores what another program removes.
+//! Modules are listed from the highest layer to the lowest.
 
 pub mod run;
 
 pub mod cleanup;
+mod portmap;
 mod routing;
 mod takeover;
 
@@ -19,6 +21,9 @@ mod sysctl;
 
 mod netlink;
 mod peers;
+mod prober;
+
+mod paths;
 
 mod cni;
 mod directory_watch;

@@ -1,11 +1,11 @@
 //! Reads and writes routes, the VXLAN device and the bridge's address through rtnetlink.
 //!
-//! Routes are only ever added exclusively, so the kernel refuses to replace another program's.
+//! New routes are added exclusively, so the kernel refuses to replace another program's. Ours are replaced in one step.
 //! Only differences are written, because every write causes a notification and with it another pass.
 
 pub mod bridge;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
@@ -16,15 +16,16 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::NeighbourFlags;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
+use rtnetlink::packet_route::route::{
+    RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
+};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use crate::host::Host;
+use crate::paths::Path;
 use crate::plan::{Desired, Link, Tunnel, Via};
-use crate::render::{BRIDGE, PROTOCOL, VXLAN};
+use crate::render::{BRIDGE, PROTOCOL, VXLAN, VXLAN_PORT};
 
-/// Linux's default port, which Flannel also uses. IANA's 4789 stays free for other tunnels.
-const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 75;
 /// Loopback reports an MTU that a veth device does not accept.
 const MTU_MAX: u32 = 65_000;
@@ -159,33 +160,55 @@ impl Netlink {
         }
     }
 
+    /// The paths that our routes take.
+    pub async fn installed_paths(&self) -> Result<BTreeMap<IpNet, Path>> {
+        let ours = routes::with_protocol(&self.0, PROTOCOL).await?;
+        let paths = ours
+            .iter()
+            .filter(|route| !is_fallback(route))
+            .filter_map(|route| {
+                let is_tunnelled = route.header.flags.contains(RouteFlags::Onlink);
+                Some((
+                    routes::destination(route)?,
+                    Path {
+                        is_tunnelled,
+                        mtu: route_mtu(route),
+                    },
+                ))
+            });
+        Ok(paths.collect())
+    }
+
     /// Brings the routes to `desired`, and returns the first error. `applied` is the argument of the last call.
     pub async fn apply_routes(
         &self,
         desired: &Desired,
+        paths: &BTreeMap<IpNet, Path>,
         applied: Option<&Desired>,
         device: u32,
     ) -> Result<()> {
-        let changed = applied.iter().flat_map(|applied| &applied.routes);
-        let changed = changed.filter(|(net, via)| desired.routes.get(net) != Some(via));
-        let mut outdated = BTreeSet::new();
-        for (net, via) in changed {
-            self.forget_peer(via, desired, device).await;
-            outdated.insert(*net);
-        }
-        let wanted = |net, gateway| {
-            desired.routes.get(&net).map(Via::gateway) == Some(gateway) && !outdated.contains(&net)
-        };
+        let wanted = |net, gateway| desired.routes.contains_key(&net) && !hides_own_network(net, gateway);
         let present = self.retain_routes(wanted).await?;
         let mut outcome = Ok(());
         for (net, via) in &desired.routes {
+            let mtu = paths.get(net).and_then(|path| path.mtu);
+            let found = present
+                .get(net)
+                .map(|route| (routes::gateway(route), route_mtu(route)));
             // One bad Node must not cut off the others.
-            let added = match (present.contains(net), applied) {
-                (false, _) => self.add_route(*net, via, device).await,
-                (true, None) => self.set_peer(via, device).await,
-                (true, Some(_)) => Ok(()),
+            let set = if found != Some((Some(via.gateway()), mtu)) {
+                self.set_route(*net, via, mtu, device, found.is_some()).await
+            } else if applied.and_then(|applied| applied.routes.get(net)) != Some(via) {
+                self.set_peer(via, device).await
+            } else {
+                Ok(())
             };
-            outcome = outcome.and(added.with_context(|| format!("cannot add the route to {net}")));
+            outcome = outcome.and(set.with_context(|| format!("cannot add the route to {net}")));
+        }
+        for (net, via) in applied.iter().flat_map(|applied| &applied.routes) {
+            if desired.routes.get(net) != Some(via) {
+                self.forget_peer(via, desired, device).await;
+            }
         }
         outcome
     }
@@ -232,7 +255,14 @@ impl Netlink {
         Ok(index)
     }
 
-    async fn add_route(&self, net: IpNet, via: &Via, device: u32) -> Result<()> {
+    async fn set_route(
+        &self,
+        net: IpNet,
+        via: &Via,
+        mtu: Option<u32>,
+        device: u32,
+        replaces: bool,
+    ) -> Result<()> {
         let mut route = RouteMessageBuilder::<IpAddr>::new()
             .destination_prefix(net.addr(), net.prefix_len())?
             .gateway(via.gateway())?
@@ -241,7 +271,10 @@ impl Netlink {
             self.set_peer(via, device).await?;
             route = route.output_interface(device).onlink();
         }
-        Ok(self.0.route().add(route.build()).execute().await?)
+        let request = self.0.route().add(with_mtu(route.build(), mtu));
+        Ok(if replaces { request.replace() } else { request }
+            .execute()
+            .await?)
     }
 
     /// Sets the tunnel's neighbour and forwarding entries for a node.
@@ -301,8 +334,11 @@ impl Netlink {
     }
 
     /// Deletes our routes to nodes unless `keep` accepts their destination and gateway. Returns those that remain.
-    pub async fn retain_routes(&self, keep: impl Fn(IpNet, IpAddr) -> bool) -> Result<BTreeSet<IpNet>> {
-        let mut kept = BTreeSet::new();
+    pub async fn retain_routes(
+        &self,
+        keep: impl Fn(IpNet, IpAddr) -> bool,
+    ) -> Result<BTreeMap<IpNet, RouteMessage>> {
+        let mut kept = BTreeMap::new();
         let ours = routes::with_protocol(&self.0, PROTOCOL).await?;
         for route in ours.into_iter().filter(|route| !is_fallback(route)) {
             let (destination, gateway) = (routes::destination(&route), routes::gateway(&route));
@@ -310,15 +346,13 @@ impl Netlink {
                 .zip(gateway)
                 .is_some_and(|(net, gateway)| keep(net, gateway))
             {
-                kept.extend(destination);
+                kept.extend(destination.zip(Some(route)));
                 continue;
             }
             let deleted = self.0.route().del(route).execute().await;
             deleted.context("cannot delete a route")?;
-            // Only a route that replaced its own network's has its gateway inside its destination.
             if let Some((net, gateway)) = destination.zip(gateway)
-                && net.contains(&gateway)
-                && gateway != net.network()
+                && hides_own_network(net, gateway)
             {
                 self.restore_connected_route(net).await?;
             }
@@ -350,6 +384,30 @@ impl Netlink {
             outcome => outcome.with_context(|| format!("cannot restore the route to {network}")),
         }
     }
+}
+
+/// Only a route that replaced its own network's has its gateway inside its destination.
+fn hides_own_network(net: IpNet, gateway: IpAddr) -> bool {
+    net.contains(&gateway) && gateway != net.network()
+}
+
+/// Older kernels apply a route's MTU to forwarded packets only if it is locked.
+fn with_mtu(mut route: RouteMessage, mtu: Option<u32>) -> RouteMessage {
+    const RTAX_MTU: u32 = 2;
+    let metrics = mtu.map(|mtu| vec![RouteMetric::Lock(1 << RTAX_MTU), RouteMetric::Mtu(mtu)]);
+    route.attributes.extend(metrics.map(RouteAttribute::Metrics));
+    route
+}
+
+fn route_mtu(route: &RouteMessage) -> Option<u32> {
+    let mut metrics = route.attributes.iter().flat_map(|attribute| match attribute {
+        RouteAttribute::Metrics(metrics) => &metrics[..],
+        _ => &[],
+    });
+    metrics.find_map(|metric| match metric {
+        RouteMetric::Mtu(mtu) => Some(*mtu),
+        _ => None,
+    })
 }
 
 fn is_fallback(route: &RouteMessage) -> bool {

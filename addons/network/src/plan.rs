@@ -16,9 +16,9 @@ const VXLAN_OVERHEAD_IPV6: u32 = 70;
 /// How pods on other nodes are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Backend {
-    /// Direct routes to nodes in the same subnet, VXLAN to the others.
+    /// Direct routes to nodes in the same subnet if packets with pod addresses arrive, otherwise VXLAN.
     Auto,
-    /// VXLAN to every node, for networks that drop packets with pod source addresses.
+    /// VXLAN to every node.
     Vxlan,
 }
 

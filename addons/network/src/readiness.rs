@@ -19,19 +19,22 @@ pub struct Readiness {
     pub routing: Condition,
     pub policy: Condition,
     pub sysctls: Condition,
+    pub host_ports: Condition,
     pub peers: watch::Sender<Peers>,
 }
 
 impl Readiness {
     /// Serves the checks on loopback. The pod network does not depend on the port, so a failure is only logged.
     pub async fn serve(port: u16, shutdown: &Shutdown) -> Self {
-        let [precedence, routing, policy, sysctls] = std::array::from_fn(|_| Condition::default());
+        let [precedence, routing, policy, sysctls, host_ports] =
+            std::array::from_fn(|_| Condition::default());
         let peers = watch::Sender::new(None);
         routing.fail("waiting for the API server to list Nodes and NetworkPolicies");
         let (has_precedence, is_routed) = (precedence.check(), routing.check());
         let checks = Checks::default()
             .ready("pod-network", move || has_precedence().and_then(|()| is_routed()))
             .ready("sysctls", sysctls.check())
+            .ready("host-ports", host_ports.check())
             .ready("network-policy", policy.check());
         if port != 0 {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -47,6 +50,7 @@ impl Readiness {
             routing,
             policy,
             sysctls,
+            host_ports,
             peers,
         }
     }

@@ -19,6 +19,10 @@ pub const VXLAN: &str = "keelson.vxlan";
 pub const TABLE: &str = "keelson-network";
 /// The protocol number that marks our routes (`/etc/iproute2/rt_protos` leaves this free).
 pub const PROTOCOL: u8 = 75;
+/// Linux's default port, which Flannel also uses. IANA's 4789 stays free for other tunnels.
+pub(crate) const VXLAN_PORT: u16 = 8472;
+/// The start of a path probe's payload. It is not a valid VXLAN header.
+pub(crate) const PROBE_MAGIC: u32 = u32::from_be_bytes(*b"PATH");
 
 /// The CNI network list: bridge with hairpin, host-local addresses from the node's CIDR, host ports.
 pub fn cni_conf(desired: &Desired) -> String {
@@ -76,6 +80,37 @@ pub fn masquerade(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
          \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
          \t\t{ip} saddr {pod_cidr} {outside} {ip} daddr != {multicast} masquerade\n\
          \t}}\n}}\n"
+    )
+}
+
+/// Chains to append to [`masquerade`]. They fit TCP segments to the routes between nodes, which needs no ICMP. They also
+/// drop the probes that pods send, and those that the prober has already seen.
+pub(crate) fn path_rules(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
+    let ip = keyword(pod_cidr.addr());
+    let cluster = cluster_cidrs.iter().filter(|cidr| keyword(cidr.addr()) == ip);
+    let cluster = Vec::from_iter(cluster.map(|cidr| cidr.trunc().to_string())).join(", ");
+    let probe = format!("udp dport {VXLAN_PORT} @th,64,32 {PROBE_MAGIC:#x}");
+    let [to_others, from_others] = ["daddr", "saddr"].map(|side| {
+        format!("{ip} {side} {{ {cluster} }} {ip} {side} != {pod_cidr} tcp option maxseg size set rt mtu")
+    });
+    format!(
+        r#"table {ip} {TABLE} {{
+  chain segment-size {{
+    type filter hook forward priority mangle; policy accept;
+    tcp flags & syn == syn {to_others}
+    tcp flags & syn == syn {from_others}
+  }}
+  chain probes-in {{
+    type filter hook prerouting priority raw; policy accept;
+    {probe} iifname "{BRIDGE}" drop
+    {probe} fib daddr type local drop
+  }}
+  chain probes-out {{
+    type filter hook output priority raw; policy accept;
+    {probe} notrack
+  }}
+}}
+"#
     )
 }
 

@@ -16,7 +16,9 @@ use crate::host::{Host, bridge_address};
 use crate::members::{Checker, Members};
 use crate::netlink::Netlink;
 use crate::netlink::bridge::LastSeen;
-use crate::plan::{self, Desired, Member};
+use crate::paths::targets::{Candidates, PodMtu};
+use crate::plan::{Backend, Desired, Member};
+use crate::prober::Prober;
 use crate::problem::{Fault, Problem};
 use crate::readiness::Readiness;
 use crate::table::Table;
@@ -31,6 +33,7 @@ pub struct Router<'a> {
     flags: &'a Flags,
     name: &'a str,
     nodes: &'a Informer<Node>,
+    prober: &'a Prober,
     recorder: Recorder,
     netlink: Netlink,
     /// Indexed by whether the family is IPv6.
@@ -38,6 +41,7 @@ pub struct Router<'a> {
     bridge: LastSeen,
     members: Members,
     applied: Option<Desired>,
+    has_fallen_back: bool,
     reported: BTreeSet<Problem>,
 }
 
@@ -46,12 +50,14 @@ impl<'a> Router<'a> {
         flags: &'a Flags,
         name: &'a str,
         nodes: &'a Informer<Node>,
+        prober: &'a Prober,
         recorder: Recorder,
     ) -> Result<Self> {
         Ok(Self {
             flags,
             name,
             nodes,
+            prober,
             recorder,
             netlink: Netlink::connect()?,
             masquerade: [Family::Ip, Family::Ip6]
@@ -59,6 +65,7 @@ impl<'a> Router<'a> {
             bridge: LastSeen::default(),
             members: Members::default(),
             applied: None,
+            has_fallen_back: false,
             reported: BTreeSet::new(),
         })
     }
@@ -130,40 +137,61 @@ impl<'a> Router<'a> {
         let ranges = host.pod_only_ranges(&own, &self.flags.cluster_cidr);
         let closed = self.netlink.apply_fallbacks(ranges).await;
         self.renumber_bridge(&own, &host).await?;
+        self.connect(&own, &host, is_refused).await.and(closed)
+    }
+
+    /// Sets the rules and the routes, and unless one of this node's ranges `is_refused`, lets pods start.
+    async fn connect(&mut self, own: &Member, host: &Host, is_refused: bool) -> Result<()> {
         let links = self.netlink.links_of(&own.addresses).await?;
-        let mut desired =
-            plan::plan(&own, &self.members.all, &links, self.flags.backend).with_context(|| {
-                format!(
-                    "no interface has the node's address {:?}; restore it, or run `kubeadm repair address`",
-                    own.addresses
-                )
-            })?;
-        self.yield_to_foreign_routes(&mut desired, &host);
-        for cidr in &desired.pod_cidrs {
-            let table = &mut self.masquerade[usize::from(cidr.addr().is_ipv6())];
-            table
-                .ensure(&render::masquerade(*cidr, &self.flags.cluster_cidr))
+        let candidates = Candidates::new(own, &self.members.all, &links, self.flags.backend);
+        let mut candidates = candidates.with_context(|| {
+            format!(
+                "no interface has the node's address {:?}; restore it, or run `kubeadm repair address`",
+                own.addresses
+            )
+        })?;
+        for cidr in &own.pod_cidrs {
+            let rules =
+                [render::masquerade, render::path_rules].map(|part| part(*cidr, &self.flags.cluster_cidr));
+            self.masquerade[usize::from(cidr.addr().is_ipv6())]
+                .ensure(&rules.concat())
                 .await?;
         }
+        let (targets, link_mtu) = (candidates.targets(), candidates.link_mtu);
+        let installed = self.netlink.installed_paths().await?;
+        let paths = self
+            .prober
+            .retarget(&targets, &installed, links.iter().map(|link| link.index));
+        self.yield_to_foreign_routes(&mut candidates.preferred, host);
+        let mut desired = candidates.choose(&paths, &mut self.has_fallen_back);
         let device = self.netlink.apply_tunnel(&desired).await?;
-        let routed = self
+        let mut outcome = self
             .netlink
-            .apply_routes(&desired, self.applied.as_ref(), device)
+            .apply_routes(&desired, &paths, self.applied.as_ref(), device)
             .await;
-        let bridged = if is_refused {
-            Ok(())
-        } else {
-            self.restore_bridge(&desired).await
-        };
-        // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
         if !is_refused {
+            outcome = outcome.and(self.restore_bridge(&desired).await);
+            desired.mtu = self.pod_mtu(desired.mtu, link_mtu);
+            // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
             cni::update_conf(&self.flags.cni_conf_dir, &render::cni_conf(&desired))?;
-        }
-        if self.applied.as_ref() != Some(&desired) && !is_refused {
-            tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
+            if self.applied.as_ref() != Some(&desired) {
+                tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
+            }
         }
         self.applied = Some(desired);
-        routed.and(bridged).and(closed)
+        outcome
+    }
+
+    fn pod_mtu(&self, wanted: u32, link: u32) -> u32 {
+        let mtu = PodMtu {
+            wanted,
+            configured: cni::configured_mtu(&self.flags.cni_conf_dir)
+                .filter(|_| self.flags.backend == Backend::Auto),
+            link,
+            has_pods: self.bridge.has_pods(),
+            is_settled: self.prober.is_settled(),
+        };
+        mtu.choose()
     }
 
     async fn restore_bridge(&mut self, desired: &Desired) -> Result<()> {

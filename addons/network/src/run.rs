@@ -15,9 +15,10 @@ use tokio::sync::Notify;
 use crate::flags::{CommandLine, Flags, HEALTH_PORT};
 use crate::netlink::Netlink;
 use crate::policy::Enforcer;
+use crate::prober::Prober;
 use crate::readiness::Readiness;
 use crate::routing::Router;
-use crate::{cleanup, cni, forwarding, peers, plan, sysctl, takeover};
+use crate::{cleanup, cni, forwarding, peers, plan, portmap, sysctl, takeover};
 
 /// [`run_command`] with the default health port.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
@@ -73,7 +74,8 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
     let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));
-    let router = Router::new(flags, &name, &nodes, recorder)?;
+    let prober = Prober::default();
+    let router = Router::new(flags, &name, &nodes, &prober, recorder)?;
     keelson_base::notify::ready();
     let pods_may_start = Notify::new();
     let routing = async {
@@ -82,7 +84,17 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
     };
     let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
     let sysctls = sysctl::keep(&flags.cluster_cidr, &ready.sysctls);
-    tokio::try_join!(policy, routing, sysctls, forwarding::run(&flags.cluster_cidr)).map(drop)
+    let host_ports = portmap::keep(&flags.cni_state_dir, &ready.host_ports);
+    let forwarding = forwarding::run(&flags.cluster_cidr);
+    tokio::try_join!(
+        policy,
+        routing,
+        prober.run(changed),
+        sysctls,
+        host_ports,
+        forwarding
+    )
+    .map(drop)
 }
 
 /// Only what `Member` and `peers` read stays in memory.

@@ -36,7 +36,7 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
         let mut problem = None;
         if let Some(name) = first {
             let conf = serde_json::from_str(&read(&name)).unwrap_or_default();
-            let dirs = plugin_dirs(&std::fs::read_to_string(CONTAINERD_CONFIG).unwrap_or_default());
+            let dirs = runtime_plugin_dirs();
             let Some(plugin) =
                 missing_plugin(&conf, &dirs).filter(|_| !has_pods(&conf, &flags.cni_state_dir))
             else {
@@ -71,6 +71,11 @@ fn supersedes(name: &str, text: &str) -> bool {
         .any(|suffix| name.ends_with(suffix));
     let is_other = serde_json::from_str::<Value>(text).is_ok_and(|conf| conf["name"] != NETWORK);
     is_conf && name < CONF_FILE && is_other && !text.contains("\"multus")
+}
+
+/// Where the runtime looks for CNI plugins.
+pub fn runtime_plugin_dirs() -> Vec<PathBuf> {
+    plugin_dirs(&std::fs::read_to_string(CONTAINERD_CONFIG).unwrap_or_default())
 }
 
 /// The directories that `bin_dir` or `bin_dirs` name in containerd's configuration, or else the usual ones.

@@ -167,16 +167,20 @@ fn advertisement(flags: u8, from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Vec<u
     )
 }
 
+/// The Internet checksum of RFC 1071.
+pub fn checksum(bytes: &[u8]) -> u16 {
+    !bytes.chunks(2).fold(0u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([word[0], *word.get(1).unwrap_or(&0)]));
+        sum + u16::from(carry)
+    })
+}
+
 /// Adds the checksum and the IPv6 and Ethernet headers to a message of even length below 256.
 fn icmpv6(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr), mut message: Vec<u8>) -> Vec<u8> {
     let addresses = [from.1.octets(), to.1.octets()].concat();
     let length = message.len() as u8;
     let checked = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
-    let sum = checked.chunks(2).fold(0u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([word[0], word[1]]));
-        sum + u16::from(carry)
-    });
-    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+    message[2..4].copy_from_slice(&checksum(&checked).to_be_bytes());
     let header = [0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT];
     [
         &to.0[..],

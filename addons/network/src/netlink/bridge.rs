@@ -22,6 +22,12 @@ pub struct LastSeen {
     ports: BTreeSet<String>,
 }
 
+impl LastSeen {
+    pub fn has_pods(&self) -> bool {
+        self.ports.iter().any(|name| !is_probe(name))
+    }
+}
+
 impl Netlink {
     /// Creates or repairs the bridge.
     pub async fn apply_bridge(&self, desired: &Desired, state_dir: &Path, seen: &mut LastSeen) -> Result<()> {

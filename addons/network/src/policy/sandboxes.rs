@@ -9,7 +9,7 @@ use std::path::Path;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::cni::file_names;
+use crate::cni::cached_results;
 use crate::render::NETWORK;
 
 /// A pod sandbox on this node.
@@ -23,14 +23,12 @@ pub struct Sandbox {
 
 /// Reads all results. A partly written one is skipped; closing it triggers another read.
 pub fn read(state_dir: &Path) -> Vec<Sandbox> {
-    let names = file_names(&state_dir.join("results"));
-    let ours = names.iter().filter(|name| name.starts_with(NETWORK));
-    ours.filter_map(|name| read_one(state_dir, name)).collect()
+    cached_results(state_dir)
+        .filter_map(|cached| read_one(state_dir, &cached))
+        .collect()
 }
 
-fn read_one(state_dir: &Path, name: &str) -> Option<Sandbox> {
-    let cached: Value =
-        serde_json::from_slice(&std::fs::read(state_dir.join("results").join(name)).ok()?).ok()?;
+fn read_one(state_dir: &Path, cached: &Value) -> Option<Sandbox> {
     let argument = |key: &str| {
         let pair = cached["cniArgs"].as_array()?.iter().find(|pair| pair[0] == key)?;
         pair[1].as_str().map(str::to_owned)

@@ -120,6 +120,25 @@ impl Bed {
         Self { api, outside, nodes }
     }
 
+    /// Replaces the rules for packets that cross the switch.
+    pub fn filter(&self, rules: &str) {
+        self.outside.sh(&format!(
+            "echo 1 | tee /proc/sys/net/bridge/bridge-nf-call-ip*tables
+             nft 'table inet switch; delete table inet switch
+             table inet switch {{ chain forward {{ type filter hook forward priority 0; {rules}; }}; }}'"
+        ));
+    }
+
+    /// Turns on strict reverse path filtering, and has the nodes send packets of the size that a wire would carry.
+    pub fn strict() -> Self {
+        let bed = Self::new();
+        for node in &bed.nodes {
+            node.netns
+                .sh("echo 1 | tee /proc/sys/net/ipv4/conf/*/rp_filter; ip link set eth0 gso_max_segs 1");
+        }
+        bed
+    }
+
     /// Starts keelson-network on both nodes.
     pub fn networks(&self, flags: &[&str]) -> [Process; 2] {
         self.nodes.each_ref().map(|node| node.network(flags))

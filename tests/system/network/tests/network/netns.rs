@@ -13,6 +13,8 @@ use socket2::{Domain, Socket, Type};
 
 /// How long a probe waits. The kernel completes a TCP handshake over veth without scheduling any process.
 const PROBE_WAIT: Duration = Duration::from_millis(40);
+const TRANSFER_WAIT: Duration = Duration::from_secs(3);
+pub const PAYLOAD: &[u8] = b"pod payload ";
 /// Numbers the UDP source ports, so that a probe does not inherit an earlier conntrack entry.
 static PROBES: AtomicU32 = AtomicU32::new(0);
 
@@ -99,6 +101,18 @@ impl Netns {
         sockets.into_iter().map(responded).collect()
     }
 
+    /// Both ends of a TCP connection to an address of `server`.
+    pub fn connection(&self, server: &Self, ip: IpAddr) -> Option<[TcpStream; 2]> {
+        let listener = server.enter(|| TcpListener::bind((ip, 0))).unwrap();
+        let client = self.enter(|| TcpStream::connect_timeout(&listener.local_addr()?, TRANSFER_WAIT));
+        Some([client.ok()?, listener.accept().unwrap().0])
+    }
+
+    /// Whether a new connection [`carries`] data.
+    pub fn transfers(&self, server: &Self, ip: IpAddr) -> bool {
+        self.connection(server, ip).is_some_and(|ends| carries(&ends))
+    }
+
     /// Whether a TCP connection succeeds, for each address.
     pub fn reaches(&self, ips: &[IpAddr], port: u16) -> Vec<bool> {
         self.probe(
@@ -107,6 +121,19 @@ impl Netns {
                 .collect::<Vec<_>>(),
         )
     }
+}
+
+/// Whether several full segments of [`PAYLOAD`] arrive in each direction.
+pub fn carries([client, server]: &[TcpStream; 2]) -> bool {
+    [(client, server), (server, client)]
+        .into_iter()
+        .all(|(mut from, mut to)| {
+            let mut data = PAYLOAD.repeat(600);
+            to.set_read_timeout(Some(TRANSFER_WAIT)).unwrap();
+            from.write_all(&data)
+                .and_then(|()| to.read_exact(&mut data))
+                .is_ok()
+        })
 }
 
 fn connect(to: SocketAddr, protocol: &str) -> Socket {
