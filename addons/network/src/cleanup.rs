@@ -6,8 +6,9 @@ use anyhow::{Context, Result};
 use keelson_hostnet::{command, loopback, nft};
 
 use crate::cni::{self, file_names};
+use crate::file::remove;
 use crate::netlink::Netlink;
-use crate::{forwarding, host_ports, policy, render};
+use crate::{encryption, forwarding, host_ports, policy, render};
 
 /// Removes everything, including the bridge and the allocated addresses. Continues after errors and returns the first.
 pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
@@ -22,6 +23,7 @@ pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
         .and(remove_host_ports("ip").await)
         .and(remove_host_ports("ip6").await)
         .and(loopback::remove().await.map_err(Into::into))
+        .and(encryption::Files::new(cni_conf_dir, cni_state_dir).remove())
         .and(remove_state(cni_state_dir))
 }
 
@@ -34,6 +36,7 @@ pub(crate) async fn withdraw(cni_conf_dir: &Path) -> Result<()> {
         .and(netlink.apply_fallbacks([].into()).await)
         .and(netlink.delete_link(render::VXLAN).await)
         .and(nft::apply(&render::nft_delete()).await.map_err(Into::into))
+        .and(encryption::remove(&netlink).await)
         .and(policy::remove(cni_conf_dir).await)
 }
 
@@ -67,20 +70,6 @@ fn remove_state(state: &Path) -> Result<()> {
         _ = std::fs::remove_dir(dir);
     }
     Ok(())
-}
-
-fn remove(path: &Path) -> Result<()> {
-    let removed = if path.is_dir() {
-        std::fs::remove_dir_all(path)
-    } else {
-        std::fs::remove_file(path)
-    };
-    match removed {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(anyhow::Error::from(error).context(format!("cannot remove {}", path.display())))
-        }
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

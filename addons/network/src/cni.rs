@@ -1,14 +1,14 @@
 //! Our file in the CNI configuration directory. Service meshes append their plugins to it.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::render::{CONF_FILE, NETWORK};
+use crate::file;
+use crate::render::{CONF_FILE, NETWORK, WIREGUARD};
 
 /// Sets our own fields and plugins, and keeps the others. The runtime never sees half of the file.
 pub fn update_conf(dir: &Path, text: &str) -> Result<()> {
@@ -22,14 +22,28 @@ pub fn update_conf(dir: &Path, text: &str) -> Result<()> {
     if merged == present {
         return Ok(());
     }
-    let write = || {
-        let temporary = dir.join(".10-keelson.tmp");
-        let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(format!("{merged:#}\n").as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, &path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    file::write(&path, format!("{merged:#}\n").as_bytes(), 0o644)
+}
+
+/// Makes the configuration `text` start pods only while the WireGuard device exists.
+///
+/// The file outlives a reboot, but the rules that block plain text do not. host-local fails if it cannot open its
+/// `resolvConf`, and finds no DNS setting in this one.
+pub fn require_encryption(text: &str) -> Result<String> {
+    let mut conf: Value = serde_json::from_str(text)?;
+    conf["plugins"][0]["ipam"]["resolvConf"] = device_file().into();
+    Ok(conf.to_string())
+}
+
+/// Whether our file was written with [`require_encryption`].
+pub fn requires_encryption(dir: &Path) -> bool {
+    items(&read_conf(dir)["plugins"])
+        .iter()
+        .any(|plugin| plugin["ipam"]["resolvConf"] == device_file())
+}
+
+fn device_file() -> String {
+    format!("/proc/sys/net/ipv4/conf/{WIREGUARD}/forwarding")
 }
 
 /// Removes our file, unless it configures another network.
@@ -37,11 +51,7 @@ pub fn remove_conf(dir: &Path) -> Result<()> {
     if is_other_network(&read_conf(dir)) {
         return Ok(());
     }
-    let path = dir.join(CONF_FILE);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        outcome => outcome.with_context(|| format!("cannot remove {}", path.display())),
-    }
+    file::remove(&dir.join(CONF_FILE))
 }
 
 /// The pod ranges in our file.

@@ -20,6 +20,22 @@ pub struct CommandLine {
     /// Port for health checks on 127.0.0.1. 0 disables it.
     #[arg(long, default_value_t = HEALTH_PORT)]
     pub health_port: u16,
+    /// Encryption of pod traffic between nodes. Without this flag, a node that has encrypted keeps doing so.
+    #[arg(long, value_enum)]
+    pub(crate) encryption: Option<EncryptionMode>,
+    /// Path to a kubeconfig file that may patch this node's Node, to publish its public key. Defaults to --kubeconfig.
+    #[arg(long)]
+    pub(crate) node_kubeconfig: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum EncryptionMode {
+    /// WireGuard on UDP port 8473, with no fallback to plain text.
+    Wireguard,
+    /// WireGuard where both nodes have it, otherwise plain text. The step before turning it off.
+    Permissive,
+    /// Plain text. Deletes the node's key.
+    Off,
 }
 
 /// Connects pods across nodes and enforces NetworkPolicy.

@@ -1,8 +1,8 @@
 //! The pod network: CNI configuration, routes to other nodes' pods, masquerading and NetworkPolicy, for IPv4 and IPv6.
 //!
 //! `members` checks the Nodes against each other and the `host`. `plan` and `render` compute the desired state from them,
-//! `prober` measures the `paths`, and `routing` applies the result through `netlink`, `table` and `cni`. `policy`,
-//! `forwarding` and `portmap` run beside it. Each restores what another program removes.
+//! `prober` measures the `paths`, and `routing` applies the result through `netlink`, `encryption`, `table` and `cni`.
+//! `policy`, `forwarding` and `portmap` run beside it. Each restores what another program removes.
 //! Modules are listed from the highest layer to the lowest.
 
 pub mod run;
@@ -14,6 +14,7 @@ mod takeover;
 
 mod readiness;
 
+mod encryption;
 mod forwarding;
 pub mod host_ports;
 mod policy;
@@ -27,6 +28,7 @@ mod paths;
 
 mod cni;
 mod directory_watch;
+mod file;
 pub mod flags;
 mod members;
 mod table;

@@ -4,6 +4,7 @@
 //! Only differences are written, because every write causes a notification and with it another pass.
 
 pub mod bridge;
+pub mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,7 +25,7 @@ use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 use crate::host::Host;
 use crate::paths::Path;
 use crate::plan::{Desired, Link, Tunnel, Via};
-use crate::render::{BRIDGE, PROTOCOL, VXLAN, VXLAN_PORT};
+use crate::render::{BRIDGE, PROTOCOL, VXLAN, VXLAN_PORT, WIREGUARD};
 
 const VXLAN_ID: u32 = 75;
 /// Loopback reports an MTU that a veth device does not accept.
@@ -42,12 +43,13 @@ impl Netlink {
 
     /// The addresses and routes of the host, without the ranges of the CNI configuration.
     pub async fn host(&self) -> Result<Host> {
-        let (bridge, tunnel) = (self.index(BRIDGE).await?, self.index(VXLAN).await?);
+        let bridge = self.index(BRIDGE).await?;
+        let tunnels = [self.index(VXLAN).await?, self.index(WIREGUARD).await?];
         let mut host = Host::default();
         for (net, index) in interfaces::addresses(&self.0).await? {
             if Some(index) == bridge {
                 host.bridge.push(net);
-            } else if Some(index) != tunnel {
+            } else if !tunnels.contains(&Some(index)) {
                 host.addresses.push(net);
             }
         }
@@ -231,19 +233,20 @@ impl Netlink {
             let device = device.learning(false).address(tunnel.mac.to_vec());
             self.0.link().add(device.build()).execute().await?;
         }
-        let link = self.link(VXLAN).await?.context("the device was deleted")?;
+        self.bring_up(VXLAN, &desired.pod_cidrs, desired.mtu).await
+    }
+
+    /// Sets a tunnel's MTU and addresses, and returns its index.
+    async fn bring_up(&self, name: &str, pod_cidrs: &[IpNet], wanted_mtu: u32) -> Result<u32> {
+        let link = self.link(name).await?.context("the device was deleted")?;
         let index = link.header.index;
-        if mtu(&link) != Some(desired.mtu) || !link.header.flags.contains(LinkFlags::Up) {
-            let change = LinkUnspec::new_with_index(index).mtu(desired.mtu).up();
+        if mtu(&link) != Some(wanted_mtu) || !link.header.flags.contains(LinkFlags::Up) {
+            let change = LinkUnspec::new_with_index(index).mtu(wanted_mtu).up();
             self.0.link().set(change.build()).execute().await?;
         }
         // The host's own packets get this source address, so that replies return through the tunnel.
         let present = interfaces::addresses(&self.0).await?;
-        let own: Vec<IpNet> = desired
-            .pod_cidrs
-            .iter()
-            .map(|cidr| cidr.network().into())
-            .collect();
+        let own: Vec<IpNet> = pod_cidrs.iter().map(|cidr| cidr.network().into()).collect();
         for net in own.iter().filter(|net| !present.contains(&(**net, index))) {
             self.set_address(index, *net).await?;
         }

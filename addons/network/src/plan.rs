@@ -57,7 +57,7 @@ impl Member {
         })
     }
 
-    fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
         self.addresses.iter().copied().find(|ip| same_family(*ip, other))
     }
 }

@@ -45,6 +45,16 @@ pub enum Fault {
     ForeignRoute(IpNet),
     #[error("{BRIDGE} has another network's address {0}; remove it with `ip address del {0} dev {BRIDGE}`")]
     ForeignBridgeAddress(IpNet),
+    #[error("its WireGuard key is ignored because it is not signed for this Node's name")]
+    UnprovenKey,
+    #[error(
+        "its WireGuard key is ignored because the older node {0} has it; reset this node and join it again"
+    )]
+    SharedKey(String),
+    #[error("keelson.io/wireguard-endpoint is ignored because it is not the IP address and port of a host")]
+    InvalidEndpoint,
+    #[error("its kubelet behind NAT is not reachable because another Node also has the InternalIP {0}")]
+    SharedAddress(IpAddr),
 }
 
 impl Fault {
@@ -52,7 +62,12 @@ impl Fault {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::OutsideCluster(_) | Self::Overlap { .. } => "InvalidPodCIDR",
-            Self::NotAHost(_) | Self::PodAddress { .. } | Self::MacCollision { .. } => "InvalidNodeAddress",
+            Self::NotAHost(_)
+            | Self::PodAddress { .. }
+            | Self::MacCollision { .. }
+            | Self::InvalidEndpoint
+            | Self::SharedAddress(_) => "InvalidNodeAddress",
+            Self::UnprovenKey | Self::SharedKey(_) => "InvalidNodeKey",
             Self::HostNetwork { .. }
             | Self::HidesHostNetwork { .. }
             | Self::ForeignRoute(_)

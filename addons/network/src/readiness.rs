@@ -20,22 +20,28 @@ pub struct Readiness {
     pub policy: Condition,
     pub sysctls: Condition,
     pub host_ports: Condition,
+    /// Whether the Node has this node's public key.
+    pub key: Condition,
+    pub encryption: Condition,
     pub peers: watch::Sender<Peers>,
 }
 
 impl Readiness {
     /// Serves the checks on loopback. The pod network does not depend on the port, so a failure is only logged.
     pub async fn serve(port: u16, shutdown: &Shutdown) -> Self {
-        let [precedence, routing, policy, sysctls, host_ports] =
+        let [precedence, routing, policy, sysctls, host_ports, key, encryption] =
             std::array::from_fn(|_| Condition::default());
         let peers = watch::Sender::new(None);
         routing.fail("waiting for the API server to list Nodes and NetworkPolicies");
         let (has_precedence, is_routed) = (precedence.check(), routing.check());
+        let (has_key, is_encrypted) = (key.check(), encryption.check());
         let checks = Checks::default()
             .ready("pod-network", move || has_precedence().and_then(|()| is_routed()))
             .ready("sysctls", sysctls.check())
             .ready("host-ports", host_ports.check())
-            .ready("network-policy", policy.check());
+            .ready("network-policy", policy.check())
+            // Last, so that a notice never comes before a failure.
+            .ready("encryption", move || has_key().and_then(|()| is_encrypted()));
         if port != 0 {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             match TcpListener::bind(address).await {
@@ -51,6 +57,8 @@ impl Readiness {
             policy,
             sysctls,
             host_ports,
+            key,
+            encryption,
             peers,
         }
     }

@@ -21,6 +21,10 @@ pub const TABLE: &str = "keelson-network";
 pub const PROTOCOL: u8 = 75;
 /// Linux's default port, which Flannel also uses. IANA's 4789 stays free for other tunnels.
 pub(crate) const VXLAN_PORT: u16 = 8472;
+pub(crate) const WIREGUARD: &str = "keelson.wg";
+/// WireGuard's usual port stays free for the host's own VPN.
+pub(crate) const WIREGUARD_PORT: u16 = 8473;
+pub(crate) const KUBELET_PORT: u16 = 10250;
 /// The start of a path probe's payload. It is not a valid VXLAN header.
 pub(crate) const PROBE_MAGIC: u32 = u32::from_be_bytes(*b"PATH");
 

@@ -1,23 +1,26 @@
 //! Keeps routes, masquerading, the bridge and the CNI configuration in line with the Nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{EventType, Informer, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::Family;
 use tokio::sync::Notify;
 
+use crate::encryption::Encryption;
 use crate::flags::Flags;
 use crate::host::{Host, bridge_address};
 use crate::members::{Checker, Members};
 use crate::netlink::Netlink;
 use crate::netlink::bridge::LastSeen;
+use crate::paths::Path;
 use crate::paths::targets::{Candidates, PodMtu};
-use crate::plan::{Backend, Desired, Member};
+use crate::plan::{Backend, Desired, Link, Member};
 use crate::prober::Prober;
 use crate::problem::{Fault, Problem};
 use crate::readiness::Readiness;
@@ -34,6 +37,7 @@ pub struct Router<'a> {
     name: &'a str,
     nodes: &'a Informer<Node>,
     prober: &'a Prober,
+    encryption: Option<Encryption<'a>>,
     recorder: Recorder,
     netlink: Netlink,
     /// Indexed by whether the family is IPv6.
@@ -51,6 +55,7 @@ impl<'a> Router<'a> {
         name: &'a str,
         nodes: &'a Informer<Node>,
         prober: &'a Prober,
+        encryption: Option<Encryption<'a>>,
         recorder: Recorder,
     ) -> Result<Self> {
         Ok(Self {
@@ -58,6 +63,7 @@ impl<'a> Router<'a> {
             name,
             nodes,
             prober,
+            encryption,
             recorder,
             netlink: Netlink::connect()?,
             masquerade: [Family::Ip, Family::Ip6]
@@ -71,13 +77,21 @@ impl<'a> Router<'a> {
     }
 
     /// Reconciles after every change of the Nodes or the kernel's state, and whenever `changed` is notified.
-    pub async fn run(mut self, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
+    pub async fn run(
+        mut self,
+        pods_may_start: &Notify,
+        changed: &Arc<Notify>,
+        ready: &Readiness,
+    ) -> Result<()> {
         let (rules, routes) = (Monitor::nftables()?, Monitor::routes()?);
         wake::on_change(self.nodes, changed);
-        self.nodes.synced().await;
+        self.wait_for_api(pods_may_start, [&rules, &routes]).await;
         let mut last_error = None;
         loop {
             let error = self.reconcile().await.err().map(|error| format!("{error:#}"));
+            if error.is_some() {
+                self.protect().await;
+            }
             self.report();
             let reported = |name: &str| {
                 self.nodes
@@ -98,7 +112,15 @@ impl<'a> Router<'a> {
                 Some(reason) => ready.routing.fail(reason),
                 None => ready.routing.pass(),
             }
+            match self.encryption.as_ref().and_then(Encryption::complaint) {
+                Some(reason) => ready.encryption.fail(reason),
+                None => ready.encryption.pass(),
+            }
             last_error = error;
+            let interval = last_error
+                .as_ref()
+                .map(|_| RETRY)
+                .or(self.encryption.as_ref().map(Encryption::interval));
             if self.applied.is_some() || last_error.is_none() {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -106,8 +128,30 @@ impl<'a> Router<'a> {
                 () = changed.notified() => {}
                 () = rules.changed(), if last_error.is_none() => {}
                 () = routes.changed(), if last_error.is_none() => {}
-                () = tokio::time::sleep(RETRY), if last_error.is_some() => {}
+                () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
             }
+        }
+    }
+
+    async fn wait_for_api(&mut self, pods_may_start: &Notify, [rules, routes]: [&Monitor; 2]) {
+        let nodes = self.nodes;
+        let mut listed = std::pin::pin!(async { tokio::join!(pods_may_start.notified(), nodes.synced()) });
+        loop {
+            self.protect().await;
+            tokio::select! {
+                _ = &mut listed => return,
+                () = rules.changed() => {}
+                () = routes.changed() => {}
+            }
+        }
+    }
+
+    /// Keeps plain text blocked while the network cannot be set up.
+    async fn protect(&mut self) {
+        if let Some(encryption) = &mut self.encryption
+            && let Err(error) = encryption.protect().await
+        {
+            tracing::warn!("{error:#}");
         }
     }
 
@@ -143,8 +187,7 @@ impl<'a> Router<'a> {
     /// Sets the rules and the routes, and unless one of this node's ranges `is_refused`, lets pods start.
     async fn connect(&mut self, own: &Member, host: &Host, is_refused: bool) -> Result<()> {
         let links = self.netlink.links_of(&own.addresses).await?;
-        let candidates = Candidates::new(own, &self.members.all, &links, self.flags.backend);
-        let mut candidates = candidates.with_context(|| {
+        let mut candidates = self.plain_candidates(own, &links).await.with_context(|| {
             format!(
                 "no interface has the node's address {:?}; restore it, or run `kubeadm repair address`",
                 own.addresses
@@ -157,11 +200,11 @@ impl<'a> Router<'a> {
                 .ensure(&rules.concat())
                 .await?;
         }
-        let (targets, link_mtu) = (candidates.targets(), candidates.link_mtu);
-        let installed = self.netlink.installed_paths().await?;
-        let paths = self
-            .prober
-            .retarget(&targets, &installed, links.iter().map(|link| link.index));
+        let (paths, link_mtu) = (self.paths(&candidates, &links).await?, candidates.link_mtu);
+        let encrypted = match &mut self.encryption {
+            Some(encryption) => encryption.apply(&paths).await,
+            None => Ok(()),
+        };
         self.yield_to_foreign_routes(&mut candidates.preferred, host);
         let mut desired = candidates.choose(&paths, &mut self.has_fallen_back);
         let device = self.netlink.apply_tunnel(&desired).await?;
@@ -171,27 +214,64 @@ impl<'a> Router<'a> {
             .await;
         if !is_refused {
             outcome = outcome.and(self.restore_bridge(&desired).await);
-            desired.mtu = self.pod_mtu(desired.mtu, link_mtu);
             // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
-            cni::update_conf(&self.flags.cni_conf_dir, &render::cni_conf(&desired))?;
+            self.write_conf(&mut desired, link_mtu)?;
             if self.applied.as_ref() != Some(&desired) {
                 tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
             }
         }
         self.applied = Some(desired);
-        outcome
+        encrypted.and(outcome)
     }
 
-    fn pod_mtu(&self, wanted: u32, link: u32) -> u32 {
+    /// The routes to the nodes that WireGuard does not serve. `None` if there is no link.
+    async fn plain_candidates(&mut self, own: &Member, links: &[Link]) -> Option<Candidates> {
+        let Some(encryption) = &mut self.encryption else {
+            return Candidates::new(own, &self.members.all, links, self.flags.backend);
+        };
+        let link_mtu = links.iter().map(|link| link.mtu).min()?;
+        let plain = encryption
+            .prepare(own, &mut self.members, self.nodes, link_mtu)
+            .await;
+        // An unused VXLAN device would still accept packets from anyone.
+        let backend = if plain.is_empty() {
+            Backend::Auto
+        } else {
+            self.flags.backend
+        };
+        Candidates::new(own, &plain, links, backend)
+    }
+
+    /// Tells the prober what to measure, and returns what it knows.
+    async fn paths(&self, candidates: &Candidates, links: &[Link]) -> Result<BTreeMap<IpNet, Path>> {
+        let (mut targets, mut installed) = (candidates.targets(), self.netlink.installed_paths().await?);
+        let mut links = Vec::from_iter(links.iter().map(|link| link.index));
+        if let Some(encryption) = &self.encryption {
+            targets.extend(encryption.targets());
+            installed.extend(self.netlink.encrypted_paths().await?);
+            links.extend(encryption.link);
+        }
+        Ok(self.prober.retarget(&targets, &installed, links.into_iter()))
+    }
+
+    /// Also sets the MTU of new pods in `desired`.
+    fn write_conf(&self, desired: &mut Desired, link: u32) -> Result<()> {
+        let encryption = self.encryption.as_ref().filter(|encryption| encryption.is_on());
         let mtu = PodMtu {
-            wanted,
+            wanted: encryption.map_or(desired.mtu, |encryption| encryption.mtu),
             configured: cni::configured_mtu(&self.flags.cni_conf_dir)
-                .filter(|_| self.flags.backend == Backend::Auto),
+                .filter(|_| self.flags.backend == Backend::Auto || encryption.is_some()),
             link,
             has_pods: self.bridge.has_pods(),
             is_settled: self.prober.is_settled(),
         };
-        mtu.choose()
+        desired.mtu = mtu.choose();
+        let conf = match encryption.map(|encryption| encryption.link) {
+            None => render::cni_conf(desired),
+            Some(Some(_)) => cni::require_encryption(&render::cni_conf(desired))?,
+            Some(None) => bail!("waiting for WireGuard"),
+        };
+        cni::update_conf(&self.flags.cni_conf_dir, &conf)
     }
 
     async fn restore_bridge(&mut self, desired: &Desired) -> Result<()> {

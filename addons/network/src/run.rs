@@ -10,8 +10,9 @@ use keelson_client::informer::informer_trimmed;
 use keelson_hostnet::loopback;
 use kube::Api;
 use kube::runtime::watcher;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use crate::encryption::{Encryption, annotations};
 use crate::flags::{CommandLine, Flags, HEALTH_PORT};
 use crate::netlink::Netlink;
 use crate::policy::Enforcer;
@@ -22,8 +23,13 @@ use crate::{cleanup, cni, forwarding, peers, plan, portmap, sysctl, takeover};
 
 /// [`run_command`] with the default health port.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
-    let health_port = HEALTH_PORT;
-    run_command(CommandLine { flags, health_port }, shutdown).await
+    let command = CommandLine {
+        flags,
+        health_port: HEALTH_PORT,
+        encryption: None,
+        node_kubeconfig: None,
+    };
+    run_command(command, shutdown).await
 }
 
 /// Runs until shutdown; with `--cleanup`, once.
@@ -40,14 +46,16 @@ pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()>
         biased;
         () = shutdown.wait() => return Ok(()),
         file = takeover::superseded(flags, &changed, &ready.precedence) => file?,
-        outcome = serve(flags, &changed, &ready) => return outcome,
+        outcome = serve(&command, &changed, &ready) => return outcome,
     };
     tracing::warn!(
         file,
         "another CNI configuration takes precedence: removing this network's routes and rules, including \
          NetworkPolicy enforcement. Recreate this node's pods to move them to the new network"
     );
-    ready.policy.pass();
+    for check in [&ready.policy, &ready.host_ports, &ready.key, &ready.encryption] {
+        check.pass();
+    }
     ready.precedence.fail(format!(
         "withdrawn: the CNI configuration {file} takes precedence; to return, remove it and restart keelson-network"
     ));
@@ -62,12 +70,15 @@ pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()>
     Ok(())
 }
 
-async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
+async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
+    let flags = &command.flags;
     let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").map(|h| h.trim().to_lowercase());
     let name = match flags.node_name.clone() {
         Some(name) => name,
         None => host().context("cannot read the hostname")?,
     };
+    let publication = watch::Sender::default();
+    let encryption = Encryption::new(flags, command.encryption, publication.clone()).await?;
     sysctl::prepare(&flags.cluster_cidr).await?;
     let enforcer = Enforcer::new(flags, &name).await?;
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
@@ -75,13 +86,12 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
     let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));
     let prober = Prober::default();
-    let router = Router::new(flags, &name, &nodes, &prober, recorder)?;
+    let router = Router::new(flags, &name, &nodes, &prober, encryption, recorder)?;
     keelson_base::notify::ready();
     let pods_may_start = Notify::new();
-    let routing = async {
-        pods_may_start.notified().await;
-        router.run(changed, ready).await
-    };
+    let routing = router.run(&pods_may_start, changed, ready);
+    let as_node = command.node_kubeconfig.as_deref().or(flags.kubeconfig.as_deref());
+    let key = annotations::publish(as_node, &name, &nodes, publication.subscribe(), &ready.key);
     let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
     let sysctls = sysctl::keep(&flags.cluster_cidr, &ready.sysctls);
     let host_ports = portmap::keep(&flags.cni_state_dir, &ready.host_ports);
@@ -90,6 +100,7 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
         policy,
         routing,
         prober.run(changed),
+        key,
         sysctls,
         host_ports,
         forwarding
@@ -97,9 +108,10 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
     .map(drop)
 }
 
-/// Only what `Member` and `peers` read stays in memory.
+/// Only what `Member`, `peers` and `annotations` read stays in memory.
 fn trim(node: &mut Node) {
-    node.metadata.annotations = peers::trimmed_annotations(node);
+    let probe = peers::trimmed_annotations(node).into_iter().flatten();
+    node.metadata.annotations = Some(probe.chain(annotations::trimmed(node)).collect());
     node.metadata.labels = None;
     node.metadata.finalizers = None;
     let spec = node.spec.take().unwrap_or_default();

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use keelson_base::health::Condition;
 use keelson_hostnet::command;
 
-use crate::render::{BRIDGE, VXLAN};
+use crate::render::{BRIDGE, VXLAN, WIREGUARD};
 
 const ROOT: &str = "/proc/sys/net";
 const FILTER_IPV6: &str = "bridge/bridge-nf-call-ip6tables";
@@ -21,6 +21,11 @@ pub async fn prepare(cluster_cidrs: &[IpNet]) -> Result<()> {
         tracing::warn!("NetworkPolicy will not cover IPv6 link-local traffic: {error:#}");
     }
     Ok(())
+}
+
+/// WireGuard checks sources itself. A strict reverse path filter would drop the replies of a kubelet behind NAT.
+pub fn prepare_wireguard() -> Result<()> {
+    set(&format!("ipv4/conf/{WIREGUARD}/rp_filter"), "2")
 }
 
 /// Restores the settings when another program changes them.
@@ -43,7 +48,7 @@ async fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
     // Pods have IPv6 link-local addresses even in an IPv4 cluster, and those must not bypass policies.
     let filters_ipv6 = set(FILTER_IPV6, "1");
     set("ipv4/ip_forward", "1")?;
-    for device in [BRIDGE, VXLAN] {
+    for device in [BRIDGE, VXLAN, WIREGUARD] {
         // The device may not exist.
         _ = set(&format!("ipv4/conf/{device}/forwarding"), "1");
     }

@@ -2,7 +2,7 @@
 //!
 //! The messages are discarded unparsed. Callers read the current state afterwards, so an overflowing socket loses nothing.
 
-use rtnetlink::MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
+use rtnetlink::MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv4Rule, Ipv6Ifaddr, Ipv6Route, Ipv6Rule, Link};
 use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 
@@ -24,9 +24,11 @@ impl Monitor {
         Self::new(NETLINK_ROUTE, &[Ipv4Ifaddr as u32, Ipv6Ifaddr as u32])
     }
 
-    /// Follows routes, and also links and addresses, whose removal deletes routes without a notification.
+    /// Follows routes and rules, and also links and addresses, whose removal deletes routes without a notification.
     pub fn routes() -> Result<Self, Error> {
-        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
+        let groups = [
+            Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route, Ipv4Rule, Ipv6Rule,
+        ];
         Self::new(NETLINK_ROUTE, &groups.map(|group| group as u32))
     }
 

@@ -1,4 +1,5 @@
-//! A minimal API server: list and watch over HTTP/1.1, with the name as the only selector. It records what is posted.
+//! A minimal API server: list and watch over HTTP/1.1, with the name as the only selector. It records what is posted,
+//! and patches the annotations of Nodes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -29,6 +30,26 @@ impl Api {
         self.append(resource, "DELETED", object);
     }
 
+    /// The last state of a Node.
+    pub fn node(&self, name: &str) -> Value {
+        let events = self.events.lock();
+        let found = events
+            .iter()
+            .rfind(|(of, event)| *of == "nodes" && event["object"]["metadata"]["name"] == name);
+        found.unwrap().1["object"].clone()
+    }
+
+    fn annotate(&self, name: &str, patch: &Value) -> Value {
+        let (mut node, mut annotations) = (self.node(name), patch["metadata"]["annotations"].clone());
+        annotations
+            .as_object_mut()
+            .unwrap()
+            .retain(|_, value| !value.is_null());
+        node["metadata"]["annotations"] = annotations;
+        self.apply("nodes", node.clone());
+        node
+    }
+
     /// Whether an Event with this reason was posted about the object with this name.
     pub fn has_event(&self, name: &str, reason: &str) -> bool {
         let posted = self.posted.lock();
@@ -57,12 +78,16 @@ impl Api {
         let mut reader = BufReader::new(stream);
         let lines = reader.by_ref().lines().map_while(Result::ok);
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        if head.first()?.starts_with("POST") {
-            let object: Value = serde_json::Deserializer::from_reader(reader)
+        let patched = head.first()?.strip_prefix("PATCH /api/v1/nodes/");
+        if patched.is_some() || head.first()?.starts_with("POST") {
+            let mut object: Value = serde_json::Deserializer::from_reader(reader)
                 .into_iter()
                 .next()?
                 .ok()?;
-            self.posted.lock().push(object.clone());
+            match patched {
+                Some(rest) => object = self.annotate(rest.split(['?', ' ']).next()?, &object),
+                None => self.posted.lock().push(object.clone()),
+            }
             let response = format!("HTTP/1.1 201 \r\nconnection: close\r\n\r\n{object}");
             return stream.write_all(response.as_bytes()).ok();
         }

@@ -228,16 +228,25 @@ impl Node {
 
     /// keelson-network's answer about the pod network: `ok`, or the reason why not.
     pub fn readiness(&self) -> String {
+        self.check("pod-network")
+    }
+
+    fn check(&self, name: &str) -> String {
         let response = self
             .netns
-            .get(([127, 0, 0, 1], 10265).into(), "/readyz/pod-network");
+            .get(([127, 0, 0, 1], 10265).into(), &format!("/readyz/{name}"));
         response.map(|(_, body)| body).unwrap_or_default()
     }
 
     #[track_caller]
     pub fn wait_unready(&self, reason: &str) {
+        self.wait_for_check("pod-network", reason);
+    }
+
+    #[track_caller]
+    pub fn wait_for_check(&self, name: &str, reason: &str) {
         eventually(reason, || {
-            let found = self.readiness();
+            let found = self.check(name);
             if found.contains(reason) {
                 reason.to_owned()
             } else {
@@ -260,20 +269,26 @@ impl Node {
         )
     }
 
-    /// Does what a runtime does for a sandbox: calls the bridge plugin and caches its result.
-    pub fn pod(&self, namespace: &str, name: &str) -> Pod {
+    /// Returns the bridge plugin's result or error.
+    pub fn attach(&self, name: &str, netns: &Netns) -> Value {
         eventually(true, || self.conf().exists());
         let list: Value = serde_json::from_slice(&std::fs::read(self.conf()).unwrap()).unwrap();
         let mut conf = list["plugins"][0].clone();
         (conf["name"], conf["cniVersion"]) = (list["name"].clone(), list["cniVersion"].clone());
         conf["ipam"]["dataDir"] = json!(self.dir.path().join("cni/networks"));
-        let netns = Netns::new();
         let result = self.netns.sh(&format!(
             "export CNI_PATH=/usr/lib/cni:/opt/cni/bin CNI_COMMAND=ADD CNI_IFNAME=eth0
-             echo '{conf}' | CNI_CONTAINERID={name} CNI_NETNS={} PATH=$CNI_PATH:$PATH bridge",
+             echo '{conf}' | CNI_CONTAINERID={name} CNI_NETNS={} PATH=$CNI_PATH:$PATH bridge || true",
             netns.path()
         ));
-        let result: Value = serde_json::from_str(&result).unwrap();
+        serde_json::from_str(&result).unwrap()
+    }
+
+    /// Does what a runtime does for a sandbox: calls the bridge plugin and caches its result.
+    pub fn pod(&self, namespace: &str, name: &str) -> Pod {
+        let netns = Netns::new();
+        let result = self.attach(name, &netns);
+        assert!(result["ips"].is_array(), "{result}");
         let address = |ip: &Value| ip["address"].as_str()?.split('/').next()?.parse().ok();
         let ips: Vec<IpAddr> = result["ips"]
             .as_array()

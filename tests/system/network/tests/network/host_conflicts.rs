@@ -165,3 +165,22 @@ fn stays_for_running_pods_while_the_other_networks_plugin_is_missing() {
     node.wait_unready("withdrawn: the CNI configuration 05-other.conflist");
     eventually(false, || node.conf().exists());
 }
+
+#[test]
+fn a_new_node_without_a_wireguard_device_routes_nothing_and_starts_no_pod() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    // This fails on kernels with and without the module.
+    node.netns.sh("ip link add keelson.wg type bridge");
+    let network = node.network(&[DUAL_STACK, "--encryption=wireguard"]);
+    node.wait_for_check("encryption", "WireGuard: ");
+    assert!(!node.conf().exists());
+    assert_eq!(node.netns.sh("ip route show table all proto 75 type unicast"), "");
+    drop(network);
+    node.network(&["--cleanup"]).wait();
+    assert_eq!(
+        node.netns
+            .sh("nft list tables; ip rule show priority 75; ip route show table all proto 75"),
+        ""
+    );
+}

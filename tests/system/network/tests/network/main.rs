@@ -17,23 +17,7 @@ mod paths;
 mod policy;
 mod proxy;
 mod routing;
+mod wait;
+mod wireguard;
 
-use std::fmt::Debug;
-use std::time::{Duration, Instant};
-
-/// Waits until `observe` returns `expected`.
-#[track_caller]
-fn eventually<T: PartialEq<E> + Debug, E: Debug>(expected: E, mut observe: impl FnMut() -> T) {
-    let deadline = Instant::now() + Duration::from_secs(40);
-    loop {
-        let found = observe();
-        if found == expected {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "expected {expected:?}, found {found:?}"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
+use wait::eventually;
