@@ -25,3 +25,4 @@ pub(crate) mod signed;
 pub mod store_client;
 pub(crate) mod trial;
 pub(crate) mod trust;
+pub(crate) mod wireguard;

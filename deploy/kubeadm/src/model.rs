@@ -13,6 +13,7 @@ pub(crate) mod images;
 pub mod layout;
 pub(crate) mod manifests;
 pub(crate) mod merge;
+pub(crate) mod network;
 pub(crate) mod orders;
 pub(crate) mod owned;
 pub mod patches;

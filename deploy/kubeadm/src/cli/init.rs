@@ -41,6 +41,9 @@ pub struct InitArgs {
     /// Enforce Pod Security, write an audit log, deny external IPs on Services and use strict file modes.
     #[arg(long, global = true)]
     hardened: bool,
+    /// Encrypt pod traffic between nodes with WireGuard.
+    #[arg(long, global = true)]
+    encrypt_network: bool,
     /// Do not print the certificate key.
     #[arg(long, global = true)]
     skip_certificate_key_print: bool,
@@ -87,6 +90,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     if args.hardened {
         crate::model::hardening::enable(&mut settings)?;
     }
+    if args.encrypt_network {
+        settings.cluster.keelson.network.encrypt();
+    }
     if is_new {
         settings.unfinished = Some("init".to_owned());
     }
@@ -97,6 +103,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             format!("Using Kubernetes version: {}", keelson_base::version::KUBERNETES),
         );
     }
+    settings.cluster.keelson.network.check()?;
     super::node::print_changes(base.as_ref(), &settings);
     let options = options(&args, &file, &settings)?;
     let mut run = Run::new(settings, options);

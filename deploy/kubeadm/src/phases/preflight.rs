@@ -157,6 +157,9 @@ pub async fn components(run: &Run) -> Vec<Failure> {
     if !settings.layout.is_local() {
         failures.extend(runtime::check(settings).await);
     }
+    if let Err(error) = crate::host::wireguard::require(&settings.cluster) {
+        failures.push(Failure::new("WireGuard", error.to_string()));
+    }
     if settings.has_store() && !is_assigned(address) {
         failures.push(Failure::new(
             "AdvertiseAddress",

@@ -120,6 +120,14 @@ pub(crate) fn reconfigure(
     let stored = new.clone();
     new.cluster = stored.cluster.with(file)?;
     new.cluster.agentless = false;
+    stored
+        .cluster
+        .keelson
+        .network
+        .check_change(&new.cluster.keelson.network)?;
+    if !old.cluster.keelson.network.is_encrypted() {
+        crate::host::wireguard::require(&new.cluster)?;
+    }
     let held = [&stored, old].map(|settings| settings.cluster.keelson.virtual_ip);
     let added = new
         .cluster

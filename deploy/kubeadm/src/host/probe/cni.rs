@@ -84,6 +84,8 @@ impl Configuration {
         let (host, pod, leases) = (Namespace::new()?, Namespace::new()?, tempfile::tempdir()?);
         (plugin["name"], plugin["cniVersion"]) = (self.list["name"].clone(), self.list["cniVersion"].clone());
         plugin["ipam"]["dataDir"] = leases.path().to_str().into();
+        // With encryption, this is a file of the WireGuard device, which the trial's namespace lacks.
+        plugin["ipam"]["resolvConf"] = Value::Null;
         let mut input = tempfile::tempfile()?;
         input.write_all(plugin.to_string().as_bytes())?;
         input.rewind()?;

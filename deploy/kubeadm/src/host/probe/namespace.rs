@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 pub(crate) struct Namespace(File);
 
 impl Namespace {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         on_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net").map(Self)

@@ -72,6 +72,9 @@ pub fn validate(all: &Configuration) -> anyhow::Result<()> {
         crate::model::addons::optional::Optional::named(name)?;
         addon.extra_args.iter().try_for_each(argument)
     });
+    errors.each("network.extraArgs", &all.keelson, |keelson| {
+        Ok(keelson.network.check()?)
+    });
     errors.each("backup.directory", backup.directory.as_deref(), absolute);
     errors.each("backup.interval", backup.interval, positive);
     ensure!(errors.0.is_empty(), "{}", errors.0.join("\n"));

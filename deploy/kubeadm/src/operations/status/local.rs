@@ -18,6 +18,8 @@ use crate::render::{objects, units};
 
 /// How keelson-network says that it has made way for another pod network.
 const WITHDRAWN: &str = "withdrawn: ";
+/// How it marks a state that must not stop a rollout, such as nodes that do not encrypt yet.
+const NOTICE: &str = "notice: ";
 
 /// This node's current report. It needs no API server.
 pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
@@ -49,8 +51,10 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let Some(cause) = error.as_ref().map(describe) else {
             continue;
         };
-        if cause.starts_with(WITHDRAWN) {
-            facts.notices.insert(unit, cause);
+        if cause.starts_with(WITHDRAWN) || cause.starts_with(NOTICE) {
+            facts
+                .notices
+                .insert(unit, cause.trim_start_matches(NOTICE).to_owned());
             continue;
         }
         let known = match unit.as_str() {

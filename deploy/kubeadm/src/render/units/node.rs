@@ -120,6 +120,9 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
                     .disabled
                     .then(|| "--network-policy=false".to_owned()),
             );
+            if cluster.keelson.network.encryption().is_some() {
+                flags.push(format!("--node-kubeconfig={}", text(&layout.conf("kubelet"))));
+            }
             ("Pod network between nodes", &cluster.keelson.network.extra_args)
         }
     };

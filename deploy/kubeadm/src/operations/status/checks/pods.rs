@@ -27,12 +27,12 @@ enum Fault {
     NotForwarded,
     #[error(
         "neither does this node; allow the pod range and UDP port 8472 in the firewalls of both nodes and between \
-        them, or use the VXLAN backend"
+        them; with encryption, UDP port 8473"
     )]
     Unreachable,
     #[error(
-        "small packets arrive, but those of {0} bytes are lost; lower the MTU of the nodes' interfaces to that of the \
-        network between them, then recreate the pods"
+        "small packets arrive, but those of {0} bytes are lost; allow UDP port 8472 between the nodes, so that they \
+        can measure the path, or lower the MTU of their interfaces"
     )]
     TooLarge(u16),
 }
