@@ -87,8 +87,8 @@ pub fn masquerade(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
     )
 }
 
-/// Chains to append to [`masquerade`]. They fit TCP segments to the routes between nodes, which needs no ICMP. They also
-/// drop the probes that pods send, and those that the prober has already seen.
+/// Chains to append to [`masquerade`]. They fit TCP segments to the routes between nodes, which needs no ICMP. They
+/// also drop the probes that pods send, and those that the prober has already seen.
 pub(crate) fn path_rules(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
     let ip = keyword(pod_cidr.addr());
     let cluster = cluster_cidrs.iter().filter(|cidr| keyword(cidr.addr()) == ip);

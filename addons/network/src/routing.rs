@@ -217,7 +217,8 @@ impl<'a> Router<'a> {
             // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
             self.write_conf(&mut desired, link_mtu)?;
             if self.applied.as_ref() != Some(&desired) {
-                tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
+                let routes = desired.routes.len();
+                tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes, "the pod network is set up");
             }
         }
         self.applied = Some(desired);

@@ -211,7 +211,7 @@ impl<'a> Encryption<'a> {
             format!("WireGuard: {error:#}")
         } else if let Some(node) = self.mesh.without_handshake.first() {
             format!(
-                "traffic to {node} is not encrypted yet: no handshake; allow UDP port {WIREGUARD_PORT} between the nodes"
+                "traffic to {node} is not encrypted yet: no handshake; allow UDP port {WIREGUARD_PORT} to it"
             )
         } else if self.mode.is_none() {
             "notice: encryption stays on although its setting is gone; set it to wireguard, or turn it off"

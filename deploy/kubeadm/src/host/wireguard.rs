@@ -8,7 +8,7 @@ use crate::model::cluster::Cluster;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the pod network is encrypted, but this kernel has no WireGuard: install its modules, or a kernel of version 5.6 or \
+    "the pod network is encrypted, but this kernel has no WireGuard: install its modules, or Linux 5.6 or \
      later, so that 'modprobe wireguard' works"
 )]
 pub(crate) struct Missing;
