@@ -7,6 +7,7 @@ isolated() { tests/harness/isolated.sh "$@"; }
 # Always the whole workspace: a selection by package has other features and would compile its dependencies again.
 nextest=(cargo nextest run --workspace --frozen --run-ignored "$ignored" -E)
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
+wireguard_tests='(package(keelson-network-tests) & test(/^wireguard::/))'
 
 lint_scripts() {
     git ls-files --stage '*.sh' | grep -v ^120000 | cut -f2 | grep -vxFf tests/tidy/shellcheck-exempt.txt |
@@ -18,6 +19,14 @@ lint_scripts() {
 lint_rust() {
     setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
         cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+}
+
+test_wireguard() {
+    local program
+    command -v wg > /dev/null || { echo "install wireguard-tools" >&2; return 1; }
+    program=$(cargo test --workspace --frozen --no-run --test network --message-format json |
+        jq -r 'select(.target.name == "network") | .executable')
+    tests/system/vm/kernel.sh env KEELSON_BIN="$KEELSON_BIN" "$program" wireguard::
 }
 
 run_suite() {
@@ -32,7 +41,7 @@ run_suite() {
         kubectl-choice) deploy/kubectl/test.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;
-        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests))" ;;
+        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" ;;
         doc-tests) isolated cargo test --workspace --doc --frozen -q ;;
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
         store-faults) isolated "${nextest[@]}" 'package(keelson-store-tests)' ;;
@@ -71,6 +80,7 @@ run_suite() {
         node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
+        wireguard) test_wireguard ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
         swaps | upgrade | rollouts | edge | restore | stock-host) deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1" ;;

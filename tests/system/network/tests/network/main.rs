@@ -1,6 +1,7 @@
 //! Runs the keelson-network and kube-proxy binaries on nodes made of network namespaces, with real traffic.
 //!
 //! Needs root, iproute2, nftables, iptables, conntrack and the CNI plugins. Nothing touches the host's network.
+//! On a kernel without WireGuard, pass `--skip wireguard::`.
 #![allow(clippy::unwrap_used, reason = "test code")]
 
 mod api;

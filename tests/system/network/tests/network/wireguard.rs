@@ -66,7 +66,6 @@ fn leftovers(node: &Node) -> String {
 }
 
 #[test]
-#[ignore = "needs WireGuard"]
 fn turns_on_and_off_in_a_running_cluster() {
     let bed = Bed::strict();
     let (mut capture, mut networks) = (Capture::start(&bed), bed.networks(&[DUAL_STACK]).map(Some));
@@ -107,7 +106,6 @@ fn turns_on_and_off_in_a_running_cluster() {
 }
 
 #[test]
-#[ignore = "needs WireGuard"]
 fn never_falls_back_to_plain_text() {
     let bed = Bed::strict();
     let (node, mut capture) = (&bed.nodes[0], Capture::start(&bed));
@@ -155,7 +153,6 @@ fn never_falls_back_to_plain_text() {
 }
 
 #[test]
-#[ignore = "needs WireGuard"]
 fn follows_nodes_and_ignores_a_copied_key() {
     let bed = Bed::strict();
     let [first, second] = &bed.nodes;
@@ -186,7 +183,6 @@ fn follows_nodes_and_ignores_a_copied_key() {
 }
 
 #[test]
-#[ignore = "needs WireGuard"]
 fn reaches_the_pods_and_the_kubelet_behind_nat_on_a_narrow_path() {
     let bed = Bed::strict();
     let [first, second] = &bed.nodes;
@@ -194,7 +190,10 @@ fn reaches_the_pods_and_the_kubelet_behind_nat_on_a_narrow_path() {
     bed.outside.sh("ip link set n2 nomaster; ip address add 172.16.0.1/24 dev n2; echo 1 > /proc/sys/net/ipv4/ip_forward
         nft 'table ip nat { chain out { type nat hook postrouting priority 100; oifname eth0 masquerade random; }; }'");
     bed.filter(&format!("oifname n2 ct state new drop; {DROP_LARGE}"));
-    second.netns.sh("ip address flush dev eth0; ip address add 172.16.0.2/24 dev eth0; ip route add default via 172.16.0.1");
+    second
+        .netns
+        .sh("ip address flush dev eth0; ip address add 172.16.0.2/24 dev eth0
+         ip route add default via 172.16.0.1");
     bed.api.apply("nodes", second.object(&[hidden]));
     second.netns.listen(hidden, 10250);
     let [network, _other] = bed.networks(ON);
