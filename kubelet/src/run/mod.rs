@@ -291,6 +291,17 @@ fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> an
         cgroups.is_v2() || !config.fail_cgroup_v1,
         "this host uses cgroup v1 and failCgroupV1 is set: boot it with cgroup v2, or set failCgroupV1 to false"
     );
+    for controller in cgroups.missing_controllers() {
+        // Every container would ask for memory.oom.group.
+        anyhow::ensure!(
+            controller != "memory" || !cgroups.is_v2() || config.kernel.single_process_oom_kill,
+            "the memory cgroup controller is off: add cgroup_enable=memory to the kernel's command line and reboot"
+        );
+        tracing::warn!(
+            controller,
+            "a cgroup controller is off, so its limits are not enforced"
+        );
+    }
     let all = object::limits_of_all(facts, config.enforce_allocatable);
     let reserved_pids = config.reserved.get("pid").filter(|_| config.enforce_allocatable);
     let pids_max = reserved_pids.map(|reserved| machine::threads().1 - crate::quantity::value(reserved));

@@ -92,6 +92,19 @@ impl Cgroups {
         self.v2
     }
 
+    /// Those of the controllers for pods' limits that the kernel does not offer.
+    pub(crate) fn missing_controllers(&self) -> Vec<&'static str> {
+        let offered = self.read("", "/", "cgroup.controllers").unwrap_or_default();
+        let has = |name: &str| match self.v2 {
+            true => offered.split_whitespace().any(|one| one == name),
+            false => self.tree(name).is_some(),
+        };
+        ["cpu", "memory", "pids"]
+            .into_iter()
+            .filter(|name| !has(name))
+            .collect()
+    }
+
     pub fn driver(&self) -> Driver {
         self.driver
     }
@@ -403,5 +416,24 @@ mod tests {
         assert!(cgroups.remove_pod(&format!("/{pod}")));
         assert_eq!(cgroups.pods(), []);
         assert!(!named.join(pod).exists() && named.join("kubepods").exists());
+    }
+
+    #[test]
+    fn finds_missing_controllers() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("cgroup.controllers"), "cpuset cpu io pids\n").unwrap();
+        let missing = |v2, trees| {
+            Cgroups {
+                v2,
+                trees,
+                ..Cgroups::default()
+            }
+            .missing_controllers()
+        };
+        assert_eq!(missing(true, vec![root.path().into()]), ["memory"]);
+        assert_eq!(
+            missing(false, vec!["/cpu,cpuacct".into(), "/memory".into()]),
+            ["pids"]
+        );
     }
 }

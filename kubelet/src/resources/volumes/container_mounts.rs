@@ -1,7 +1,7 @@
 //! The mounts of one container: its volume mounts, `/etc/hosts`, the termination log.
 
 use super::{beneath, host_path, mount, pod_dir};
-use super::{layout, mount_points};
+use super::{layout, mount_points, selinux};
 use crate::rules::pod;
 use crate::rules::runtime::expansion::expand;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
@@ -92,7 +92,7 @@ pub(crate) fn complete(
             .map_err(|e| Error::File("the termination log".into(), e))?;
         mounts.push(plain(target, &path, false));
     }
-    if !Path::new("/sys/fs/selinux/enforce").exists() {
+    if !selinux::is_enabled() {
         mounts.iter_mut().for_each(|mount| mount.selinux_relabel = false);
     }
     for (wanted, outer) in list.iter().zip(&mounts) {
@@ -244,13 +244,18 @@ fn volume_mount(
         Some("Enabled" | "IfPossible") => inputs.recursive_read_only,
         _ => false,
     };
+    let selinux_relabel = is_projection(volume)
+        || volume.empty_dir.is_some()
+        || volume.host_path.is_none()
+            && !is_read_only(volume)
+            && selinux::may_relabel(&pod_dir(inputs.root, pod::uid(pod)), &base);
     let source = match sub.as_str() {
         "" => base,
         sub => sub_path(pod, container, &base, sub, (&m.name, index), inputs.root)?,
     };
     let read_only = m.read_only == Some(true) || is_read_only(volume);
     Ok(Mount {
-        selinux_relabel: is_projection(volume) || volume.empty_dir.is_some(),
+        selinux_relabel,
         propagation: match m.mount_propagation.as_deref() {
             Some("HostToContainer") => MountPropagation::PropagationHostToContainer as i32,
             Some("Bidirectional") => MountPropagation::PropagationBidirectional as i32,

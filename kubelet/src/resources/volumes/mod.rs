@@ -20,6 +20,7 @@ pub mod nfs;
 pub mod ownership;
 pub mod payload;
 mod persistent;
+mod selinux;
 pub mod setup;
 pub mod tokens;
 mod users;

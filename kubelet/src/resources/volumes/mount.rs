@@ -155,7 +155,7 @@ fn mount_points() -> io::Result<Vec<String>> {
 }
 
 /// Spaces and the like are octal escapes in mountinfo.
-fn unescape(path: &str) -> String {
+pub(super) fn unescape(path: &str) -> String {
     path.replace("\\040", " ")
         .replace("\\011", "\t")
         .replace("\\012", "\n")

@@ -1,0 +1,62 @@
+//! Decides which mounted volumes the runtime may give a pod's SELinux label.
+
+use std::path::Path;
+
+use super::mount::unescape;
+
+pub(super) fn is_enabled() -> bool {
+    Path::new("/sys/fs/selinux/enforce").exists()
+}
+
+/// A `hostPath` PersistentVolume is not mounted in the pod's directory, and keeps its labels.
+pub(super) fn may_relabel(pod_dir: &Path, volume: &Path) -> bool {
+    // The last component is not resolved, because it may be a hung mount.
+    let real = || Some(volume.parent()?.canonicalize().ok()?.join(volume.file_name()?));
+    let table = || std::fs::read("/proc/self/mounts").ok();
+    is_enabled()
+        && volume.starts_with(pod_dir)
+        && table()
+            .zip(real())
+            .is_some_and(|(table, path)| takes_labels(&String::from_utf8_lossy(&table), &path))
+}
+
+/// Other machines share an NFS export, and the option `context` fixes the labels.
+fn takes_labels(mount_table: &str, path: &Path) -> bool {
+    let mounts = mount_table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        Some((unescape(fields.next()?), fields.next()?, fields.next()?))
+    });
+    let innermost = mounts
+        .filter(|(point, ..)| path.starts_with(point))
+        .max_by_key(|(point, ..)| point.len());
+    innermost.is_some_and(|(_, kind, options)| {
+        let has = |name| {
+            options
+                .split(',')
+                .any(|option| option.split('=').next() == Some(name))
+        };
+        has("rw") && has("seclabel") && !has("context") && !kind.starts_with("nfs")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relabels_only_writable_file_systems_that_store_labels() {
+        for (mount, expected) in [
+            ("ext4 rw,seclabel,relatime", true),
+            ("ext4 ro,seclabel", false),
+            (
+                "xfs rw,context=system_u:object_r:container_file_t:s0,seclabel",
+                false,
+            ),
+            ("nfs4 rw,seclabel", false),
+            ("fuse rw", false),
+        ] {
+            let table = format!("/dev/a / xfs rw,seclabel 0 0\n/dev/b /k/a\\040b {mount} 0 0");
+            assert_eq!(takes_labels(&table, Path::new("/k/a b")), expected, "{mount}");
+        }
+    }
+}
