@@ -33,6 +33,7 @@ for name in "${tests[@]}"; do
 done
 cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"
+[ ${#bin[@]} != 0 ] || command -v rpmbuild > /dev/null || fail "rpmbuild is missing: install rpm"
 [ -z "$(ls -A "$out" 2> /dev/null)" ] || fail "$out is not empty"
 
 # Prints the name, version and licence of each third-party crate in the programs.
@@ -84,7 +85,7 @@ work=$(mktemp -d "$target/release.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 chmod 755 "$work"
 shipped=$work/programs
-deploy/package/build.sh --out "$out" "${bin[@]}"
+deploy/package/build.sh --portable --out "$out" "${bin[@]}"
 list_dependencies > "$out/dependencies.tsv"
 unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds a Debian package and a tarball with an offline installer.
+# Builds a Debian package, an RPM and a tarball with an offline installer.
 #   deploy/package/build.sh [OPTION...]
 #     --arch amd64|arm64     target architecture (default: this machine's)
 #     --bin-dir DIR          package these binaries instead of building a release
 #     --out DIR              output directory (default: target/packages)
-#     --format deb|tar|all   what to build (default: all)
+#     --format FORMAT        deb, rpm, tar or all (default: all, which has the RPM only if rpmbuild is installed)
+#     --portable             fail, instead of warning, if the programs need a glibc newer than RHEL 9's
 #     --no-compress          faster, for tests
 #     --no-kubectl           leave out kubectl, which is otherwise downloaded once
 set -euo pipefail
@@ -18,7 +19,8 @@ export CARGO_TARGET_DIR=$target
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
-arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes portable=no
+glibc_floor=2.34
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
@@ -27,13 +29,14 @@ while [ $# -gt 0 ]; do
         --out) out=${2:?--out needs a directory}; shift ;;
         --format) format=${2:?--format needs a value}; shift ;;
         --no-compress) compression=none tar_suffix='' ;;
+        --portable) portable=yes ;;
         --no-kubectl) kubectl=no ;;
-        -h | --help) sed -n '2,9s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,10s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
 done
-case $format in deb | tar | all) ;; *) fail "unknown format $format" ;; esac
+case $format in deb | rpm | tar | all) ;; *) fail "unknown format $format" ;; esac
 case $arch in
     amd64) cpu=x86_64 elf=62 ;;
     arm64) cpu=aarch64 elf=183 ;;
@@ -49,6 +52,7 @@ for name in $(addon_programs); do
 done
 
 need() { command -v "$1" > /dev/null || fail "$1 is missing: install $2"; }
+[ "$format" != rpm ] || need rpmbuild rpm
 if [ "$arch" = "$host" ]; then
     need "$tools-gcc" build-essential
 else
@@ -92,6 +96,17 @@ stage_programs() {
     CC=$tools-gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
     install -D -m 644 "$here/sysctl.conf" "$root/usr/lib/sysctl.d/60-keelson.conf"
     install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"
+    install -D -m 644 "$here/networkmanager.conf" "$root/usr/lib/NetworkManager/conf.d/60-keelson.conf"
+    install -m 644 "$here/keelson.cil" "$lib/"
+}
+
+check_glibc() {
+    local problem
+    glibc=$(find "$lib/bin" -type f -exec "$tools-objdump" -p {} + | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
+    ! printf '%s\n' "$glibc" $glibc_floor | sort -V -C || return 0
+    problem="the programs need glibc $glibc, but RHEL 9 has $glibc_floor: build them on Debian 12"
+    [ $portable = no ] || fail "$problem"
+    echo "warning: $problem" >&2
 }
 
 # A build without network access still succeeds, as the other programs do not need kubectl.
@@ -134,10 +149,7 @@ build_tarball() {
 }
 
 build_deb() {
-    local file=$out/keelson_${version}_$arch.deb glibc
-    # objdump finds no library versions in kubectl, and warns about its section headers.
-    glibc=$(find "$lib/bin" -type f ! -name kubectl -exec "$tools-objdump" -p {} + |
-        sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
+    local file=$out/keelson_${version}_$arch.deb
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
     install -m 644 "$here/triggers" "$root/DEBIAN/"
     (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) > "$root/DEBIAN/md5sums"
@@ -147,13 +159,29 @@ build_deb() {
     echo "$file"
 }
 
+build_rpm() {
+    local name=keelson-$version-1.$cpu.rpm payload=w6.xzdio
+    command -v rpmbuild > /dev/null || { echo "warning: building no RPM: install rpm" >&2; return 0; }
+    [ $compression != none ] || payload=w0.gzdio
+    cp "$here"/{postinst,prerm} "$work/"
+    rpmbuild -bb --target "$cpu-linux" --dbpath "$work/rpm/db" -D "_topdir $work/rpm" -D "_binary_payload $payload" \
+        -D "keelson_version ${version//-/\~}" -D "keelson_glibc $glibc" -D "keelson_work $work" \
+        "$here/keelson.spec" > "$work/rpm.log" 2>&1 || fail "rpmbuild failed: $(tail "$work/rpm.log")"
+    mv "$work/rpm/RPMS/$cpu"/*.rpm "$out/$name"
+    echo "$out/$name"
+}
+
 [ -n "$bin" ] || compile
 mkdir -p "$out"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root lib=$work/root/usr/lib/keelson
 stage_programs
+check_glibc
 [ $kubectl = no ] || stage_kubectl
 stage_documentation
-[ "$format" = deb ] || build_tarball
-[ "$format" = tar ] || build_deb
+case $format in
+    all) build_tarball; build_rpm; build_deb ;;
+    tar) build_tarball ;;
+    *) "build_$format" ;;
+esac

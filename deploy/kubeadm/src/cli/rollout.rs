@@ -56,7 +56,7 @@ impl RolloutArgs {
 
 #[derive(Args, Debug)]
 pub struct UpgradeClusterArgs {
-    /// A Debian package or tarball for each kind of node; without any, only settings are rolled out
+    /// A Debian package, RPM or tarball for each kind of node; without any, only settings are rolled out
     packages: Vec<PathBuf>,
     /// A file with the settings to change; those that it omits are kept.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! Unpacks, checks and installs a release's Debian package or tarball.
+//! Unpacks, checks and installs a release's Debian package, RPM or tarball.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,6 +14,8 @@ use crate::model::orders::{Format, Platform};
 
 pub(crate) const BYTES_MAX: u64 = 4 << 30;
 const DPKG_RECORD: &str = "/var/lib/dpkg/info/keelson.list";
+/// Only the RPM has this file.
+const RPM_SUMS: &str = "/usr/lib/keelson/rpm.sha256";
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// A package whose checksums match.
@@ -34,6 +36,16 @@ impl Unpacked {
         let (format, checker, sums) = if first_bytes(file)? == *b"!<arch>\n" {
             process::output(Command::new("dpkg-deb").arg("--raw-extract").args([file, &root]))?;
             (Format::Deb, "md5sum", "DEBIAN/md5sums")
+        } else if first_bytes(file)? == *b"\xed\xab\xee\xdb" {
+            files::create_dirs(&root)?;
+            let unpack = "rpm2archive - | tar --extract --gzip --no-same-owner";
+            process::output(
+                Command::new("sh")
+                    .args(["-c", unpack])
+                    .stdin(File::open(file)?)
+                    .current_dir(&root),
+            )?;
+            (Format::Rpm, "sha256sum", RPM_SUMS.trim_start_matches('/'))
         } else {
             files::create_dirs(&root)?;
             let options = ["--extract", "--no-same-owner", "--strip-components=1", "--file"];
@@ -77,6 +89,10 @@ impl Unpacked {
     pub(crate) fn install(&self) -> anyhow::Result<()> {
         match self.platform.format {
             Format::Deb => process::output(Command::new("dpkg").arg("--install").arg(&self.file)),
+            // Another build may have the same version, and a rollback an older one.
+            Format::Rpm => {
+                process::output(Command::new("rpm").args(["--upgrade", "--force"]).arg(&self.file))
+            }
             Format::Tarball => process::output(&mut Command::new(self.root.join("install.sh"))),
         }
         .map(drop)
@@ -86,6 +102,8 @@ impl Unpacked {
 pub(crate) fn own_platform() -> anyhow::Result<Platform> {
     let format = if Path::new(DPKG_RECORD).exists() {
         Format::Deb
+    } else if Path::new(RPM_SUMS).exists() {
+        Format::Rpm
     } else {
         Format::Tarball
     };

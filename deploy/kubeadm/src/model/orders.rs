@@ -96,6 +96,7 @@ pub(crate) struct Platform {
 pub(crate) enum Format {
     Deb,
     Tarball,
+    Rpm,
 }
 
 impl std::fmt::Display for Platform {
@@ -103,6 +104,7 @@ impl std::fmt::Display for Platform {
         let format = match self.format {
             Format::Deb => "Debian package",
             Format::Tarball => "tarball",
+            Format::Rpm => "package in RPM format",
         };
         match self.machine {
             62 => write!(f, "{format} for amd64"),
