@@ -9,6 +9,7 @@ mod certs;
 mod config;
 mod dashboard;
 mod diagnose;
+mod firewall;
 mod image;
 mod init;
 mod join;
@@ -101,6 +102,9 @@ enum Command {
     /// Set the cluster's registry mirrors, private CAs, logins and HTTP proxy
     #[command(subcommand, alias = "registries")]
     Registry(registry::RegistryCommand),
+    /// Check, open and close this machine's firewall
+    #[command(subcommand)]
+    Firewall(firewall::FirewallCommand),
     /// Upgrade or reconfigure this node or the whole cluster
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
@@ -186,6 +190,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Dashboard(args) => dashboard::run(args).await,
         Command::Image(command) => image::run(command).await,
         Command::Registry(command) => registry::run(command).await,
+        Command::Firewall(command) => firewall::run(command),
         Command::Status(args) => status::run(args).await,
         Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,

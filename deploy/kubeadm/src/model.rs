@@ -8,6 +8,7 @@ pub(crate) mod checks;
 pub mod cluster;
 pub mod configuration;
 pub mod encryption;
+pub(crate) mod firewall;
 pub(crate) mod hardening;
 pub(crate) mod images;
 pub mod layout;

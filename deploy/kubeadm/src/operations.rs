@@ -11,6 +11,7 @@ pub(crate) mod drain;
 pub mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod expulsion;
+pub(crate) mod firewall;
 pub(crate) mod image_transfer;
 pub mod legacy;
 pub(crate) mod machine;

@@ -2,11 +2,13 @@
 
 pub mod addons;
 pub mod certs;
+pub(crate) mod firewall;
 pub mod preflight;
 pub(crate) mod ranges;
 pub mod runtime;
 pub mod services;
 pub(crate) mod step;
+pub(crate) mod system;
 pub mod upload;
 
 use anyhow::{Context, ensure};
@@ -20,6 +22,7 @@ pub use crate::compat::PHASES;
 use crate::io::output::say;
 use crate::model::cluster::ControlNodes;
 use crate::model::configuration::Discovery;
+use crate::model::firewall::Permission;
 use crate::model::sealing::Key;
 use crate::model::settings::Settings;
 use crate::model::token::{Terms, Token};
@@ -32,7 +35,7 @@ pub struct Options {
     pub discovery: Discovery,
     pub certificate_key: Option<Key>,
     pub upload_certs: bool,
-    /// The value of `--addons`.
+    /// The value of `--addons`, or the add-ons of the cluster that is being joined.
     pub addons: Option<Vec<crate::model::addons::optional::Optional>>,
     pub hide_token: bool,
     pub hide_key: bool,
@@ -78,6 +81,8 @@ pub struct Run {
     pub options: Options,
     /// What `join` has learned about the cluster.
     pub found: Option<Found>,
+    /// The value of `--open-firewall`.
+    pub(crate) firewall: Option<Permission>,
     /// Units that are written but not started. They start together, which saves reloads of systemd.
     queued: Vec<&'static str>,
 }
@@ -149,6 +154,7 @@ impl Run {
             settings,
             options,
             found: None,
+            firewall: None,
             queued: Vec::new(),
         }
     }
@@ -190,6 +196,9 @@ impl Run {
                 "dryrun",
                 format!("Would run phase {}: {}", phase.name, phase.about),
             );
+            if phase.name == "firewall" {
+                firewall::preview(self)?;
+            }
         }
         for unit in crate::render::units::of(&self.settings)? {
             for (path, text) in services::files_of(&self.settings, &unit)? {

@@ -79,6 +79,7 @@ pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
                 placement::choose(&client, selector).await?;
             }
             switch::enable(&client, &settings, &names).await?;
+            crate::operations::firewall::prepare_for(&settings, &names);
             for addon in &names {
                 say(
                     "addons",

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::firewall::FirewallArgs;
 use super::node::{LayoutArgs, NodeArgs, set};
 use crate::commands::restore;
 use crate::io::age::Recipient;
@@ -66,6 +67,8 @@ pub struct RestoreArgs {
     target: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    firewall: FirewallArgs,
     /// A new address or DNS name for the control plane. It also turns the backup's virtual IP off.
     #[arg(long)]
     control_plane_endpoint: Option<String>,
@@ -110,8 +113,10 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         &settings,
         args.node.paths.interrupted(&command)?.as_ref(),
     )?;
+    let mut run = Run::new(settings, options);
+    run.firewall = args.firewall.permission(&run.settings.layout)?;
     restore::run(
-        &mut Run::new(settings, options),
+        &mut run,
         &manifest,
         &scratch.path().join(backup::SNAPSHOT),
         &command,

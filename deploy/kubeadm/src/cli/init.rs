@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::firewall::FirewallArgs;
 use super::node::{ClusterArgs, NodeArgs, PhaseCommand, WorkflowArgs, control_settings, set};
 use crate::commands::init::{self, PHASES};
 use crate::commands::reset::kept;
@@ -18,6 +19,8 @@ pub struct InitArgs {
     phase: Option<PhaseCommand>,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    firewall: FirewallArgs,
     #[command(flatten)]
     cluster: ClusterArgs,
     #[command(flatten)]
@@ -87,6 +90,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     };
     let is_new = whole || base.is_none();
     let mut settings = control_settings(&args.node, &args.cluster, &mut file, base.clone())?;
+    if base.is_none() {
+        init::default_ranges(&mut settings);
+    }
     if args.hardened {
         crate::model::hardening::enable(&mut settings)?;
     }
@@ -107,6 +113,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     super::node::print_changes(base.as_ref(), &settings);
     let options = options(&args, &file, &settings)?;
     let mut run = Run::new(settings, options);
+    run.firewall = args.firewall.permission(&run.settings.layout)?;
     match kept {
         Some(kept) => kept::resume(&mut run, &selected, &kept).await,
         None => init::run(&mut run, &selected, whole).await,

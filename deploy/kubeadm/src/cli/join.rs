@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use clap::Args;
 
+use super::firewall::FirewallArgs;
 use super::node::{NodeArgs, PhaseCommand, WorkflowArgs, set};
 use crate::commands::join::{self, PHASES};
 use crate::io::output::say;
@@ -21,6 +22,8 @@ pub struct JoinArgs {
     phase: Option<PhaseCommand>,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    firewall: FirewallArgs,
     #[command(flatten)]
     workflow: WorkflowArgs,
     /// The default for --discovery-token and --tls-bootstrap-token.
@@ -169,5 +172,7 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
         discovery: file.join.discovery,
         ..Options::new(&file.init, &settings, base.as_ref())?
     };
-    join::run(&mut Run::new(settings, options), &selected, whole).await
+    let mut run = Run::new(settings, options);
+    run.firewall = args.firewall.permission(&run.settings.layout)?;
+    join::run(&mut run, &selected, whole).await
 }

@@ -23,22 +23,16 @@ pub fn run(args: &VersionArgs) -> anyhow::Result<()> {
     let parts: Vec<&str> = full.trim_start_matches('v').splitn(3, '.').collect();
     let value = json!({"clientVersion": {
         "major": parts.first(), "minor": parts.get(1), "gitVersion": full,
-        "platform": format!("linux/{}", architecture()),
+        "platform": format!("linux/{}", crate::host::system::architecture()),
     }});
     match args.output {
-        None => println!("kubeadm version: {full} linux/{}", architecture()),
+        None => println!(
+            "kubeadm version: {full} linux/{}",
+            crate::host::system::architecture()
+        ),
         Some(Output::Short) => println!("{full}"),
         Some(Output::Json) => println!("{value:#}"),
         Some(Output::Yaml) => print!("{}", crate::io::yaml::render(&value)),
     }
     Ok(())
-}
-
-/// The machine's architecture by Go's names.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

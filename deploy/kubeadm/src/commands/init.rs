@@ -2,6 +2,7 @@
 
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::model::cluster::Cluster;
+use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
 use crate::phases::step::Step;
 use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table, upload};
@@ -9,6 +10,7 @@ use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table,
 /// Every phase, in order.
 pub const PHASES: &[Phase] = table! {
     "preflight" => preflight::run: "Run pre-flight checks",
+    "firewall" => phases::firewall::open: "Open ufw or firewalld, with --open-firewall",
     "certs/ca" => certs::generate: "Generate the cluster CA",
     "certs/apiserver" => certs::generate: "Generate the API server's serving certificate",
     "certs/apiserver-kubelet-client" => certs::generate: "Generate the API server's certificate for kubelets",
@@ -53,6 +55,20 @@ pub fn disable_skipped_addons(cluster: &mut Cluster, selected: &[&Phase]) {
     cluster.config.dns.disabled |= skipped("addon/coredns");
     cluster.config.proxy.disabled |= skipped("addon/kube-proxy");
     cluster.keelson.network.disabled |= skipped("addon/network");
+}
+
+/// The usual ranges are IPv4, and Services must have the family of the API server's address.
+pub(crate) fn default_ranges(settings: &mut Settings) {
+    let ranges = &mut settings.cluster.config.networking;
+    let is_ipv4 = |range: &Option<String>| range.as_ref().is_some_and(|range| range.contains('.'));
+    if settings.node.address.is_ipv6() && !is_ipv4(&ranges.pod_subnet) && !is_ipv4(&ranges.service_subnet) {
+        ranges
+            .pod_subnet
+            .get_or_insert_with(|| "fd00:10:244::/56".to_owned());
+        ranges
+            .service_subnet
+            .get_or_insert_with(|| "fd00:10:96::/112".to_owned());
+    }
 }
 
 /// Runs the selected phases. `whole` is false for `kubeadm init phase`.
@@ -153,5 +169,15 @@ mod tests {
             units_without("addon/proxy").unwrap_err().to_string(),
             "invalid phase name: addon/proxy"
         );
+    }
+
+    #[test]
+    fn default_ranges_have_the_family_of_the_node() {
+        for (address, expected) in [("192.0.2.7", "10.96.0.0/12"), ("fd00::7", "fd00:10:96::/112")] {
+            let mut settings = crate::model::settings::tests::sample();
+            settings.node.address = address.parse().unwrap();
+            default_ranges(&mut settings);
+            assert_eq!(settings.cluster.service_cidr(), expected);
+        }
     }
 }

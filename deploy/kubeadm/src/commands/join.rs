@@ -21,6 +21,7 @@ use crate::render::units;
 /// Every phase, in order. Workers run those that [`applies_to_workers`] selects.
 pub const PHASES: &[Phase] = table! {
     "preflight" => checks::preflight: "Run pre-flight checks",
+    "firewall" => phases::firewall::open: "Open ufw or firewalld, with --open-firewall",
     "control-plane-prepare/download-certs" => control_plane::shared_keys: "Install the shared keys",
     "control-plane-prepare/certs" => control_plane::certificates: "Generate this node's certificates",
     "control-plane-prepare/kubeconfig" => control_plane::kubeconfigs: "Write the kubeconfig files",
@@ -33,7 +34,7 @@ pub const PHASES: &[Phase] = table! {
 };
 
 pub fn applies_to_workers(phase: &Phase) -> bool {
-    phase.name == "preflight" || phase.name.starts_with("kubelet")
+    ["preflight", "firewall"].contains(&phase.name) || phase.name.starts_with("kubelet")
 }
 
 /// Runs the selected phases. `whole` is false for `kubeadm join phase`.

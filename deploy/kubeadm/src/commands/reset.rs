@@ -26,6 +26,7 @@ use crate::model::adoption;
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::operations::firewall;
 use crate::operations::machine::Machine;
 use crate::render::units::ALL as UNITS;
 
@@ -256,7 +257,8 @@ pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]
         .iter()
         .chain(&[layout.kubelet(), layout.releases()])
         .try_for_each(|dir| mounts::remove_dir_except(dir, &precious::below(dir, layout, None)))?;
-    remove_configuration(layout, &CONFS)
+    let closed = firewall::is_managed(layout).then(|| firewall::close(layout, false));
+    remove_configuration(layout, &CONFS).and(closed.unwrap_or(Ok(())))
 }
 
 fn remove_if_empty(dir: &Path) {

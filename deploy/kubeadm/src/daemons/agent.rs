@@ -10,6 +10,7 @@ mod backups;
 mod checks;
 mod endpoint;
 mod findings;
+mod firewall;
 mod images;
 mod manifests;
 mod orders;
@@ -100,10 +101,10 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     .await?;
     let problems = &watch::Sender::new(Problems::new());
     let (failures, findings) = (&Failures::default(), &Findings::default());
-    let inbox = &orders::Inbox::default();
+    let (inbox, addons) = (&orders::Inbox::default(), &firewall::Enabled::default());
     let mut tasks = vec![
         repeat("apply the add-ons", RETRY_DELAY * 3, async || {
-            track_addons(client, settings, problems).await
+            track_addons(client, settings, problems, addons).await
         })
         .boxed_local(),
         repeat("track the control nodes", RETRY_DELAY, async || {
@@ -115,6 +116,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         access::run(settings, failures).boxed_local(),
+        firewall::run(settings, addons, failures).boxed_local(),
         check_tasks(settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),
@@ -294,15 +296,14 @@ async fn track_addons(
     client: &Client,
     settings: &Settings,
     problems: &watch::Sender<Problems>,
+    known: &firewall::Enabled,
 ) -> anyhow::Result<()> {
     on_change(client, optional::CONFIG_MAP, async |found| {
-        addon_units::reconcile(
-            client,
-            settings,
-            &placement::enabled_here(found, settings),
-            problems,
-        )
-        .await
+        let (is_recorded, enabled) = (found.is_some(), placement::enabled_here(found, settings));
+        known.send_if_modified(|known| {
+            is_recorded && known.replace(enabled.clone()).as_ref() != Some(&enabled)
+        });
+        addon_units::reconcile(client, settings, &enabled, problems).await
     })
     .await
 }

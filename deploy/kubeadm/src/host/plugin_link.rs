@@ -9,16 +9,35 @@ use crate::io::output::warn;
 use crate::model::layout::Layout;
 
 const USUAL: &str = "/opt/cni/bin";
-/// The final dot tells this link from one that an administrator made.
-const PACKAGED: &str = "/usr/lib/cni/.";
+/// Debian's and RHEL's directories. The final dot tells this link from one that an administrator made.
+const PACKAGED: [&str; 2] = ["/usr/lib/cni/.", "/usr/libexec/cni/."];
+
+/// Where this distribution has the standard plugins.
+pub(crate) fn packaged() -> &'static Path {
+    let [debian, rhel] = PACKAGED.map(Path::new);
+    if !debian.is_dir() && rhel.is_dir() {
+        rhel
+    } else {
+        debian
+    }
+}
+
+/// The directory whose content `dir` has after [`create`].
+pub(crate) fn resolve(dir: &Path) -> &Path {
+    if dir == Path::new(USUAL) && is_unused(dir) {
+        packaged()
+    } else {
+        dir
+    }
+}
 
 /// Links `/opt/cni/bin` to the distribution's plugins, unless it is in use.
 pub(crate) fn create(layout: &Layout) {
     if !layout.is_local()
-        && let Err(error) = link(USUAL.as_ref(), PACKAGED.as_ref())
+        && let Err(error) = link(USUAL.as_ref(), packaged())
     {
         warn(format!(
-            "cannot link {USUAL} to {PACKAGED}; other pod networks may not work: {error}"
+            "cannot link {USUAL} to the standard plugins; other pod networks may not work: {error}"
         ));
     }
 }
@@ -28,17 +47,14 @@ pub(crate) fn remove(layout: &Layout) -> io::Result<()> {
     if layout.is_local() {
         return Ok(());
     }
-    unlink(USUAL.as_ref(), PACKAGED.as_ref())
+    PACKAGED
+        .iter()
+        .try_for_each(|dir| unlink(USUAL.as_ref(), dir.as_ref()))
 }
 
 /// Whether plugins installed into `/opt/cni/bin` arrive in `dir`, now or after [`create`].
 pub(crate) fn reaches(dir: &Path) -> bool {
-    let usual = Path::new(USUAL);
-    let target = if is_unused(usual) {
-        Path::new(PACKAGED)
-    } else {
-        usual
-    };
+    let target = resolve(USUAL.as_ref());
     matches!((target.canonicalize(), dir.canonicalize()), (Ok(a), Ok(b)) if a == b)
 }
 

@@ -78,7 +78,12 @@ pub(crate) fn stage_from(source: &Path, dir: &Path) -> anyhow::Result<()> {
             return Err(std::io::ErrorKind::PermissionDenied.into());
         }
         std::fs::hard_link(from, to)
-    })
+    })?;
+    if source == dir {
+        Ok(())
+    } else {
+        super::selinux::restore_labels(dir)
+    }
 }
 
 /// Links the programs into `dir`. Across file systems, an executable with several names is copied only once.

@@ -8,6 +8,11 @@ use anyhow::{Context, ensure};
 /// Runs a command and returns its standard output; the error carries its standard error.
 pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let program = command.get_program().display().to_string();
+    output_of(&program, command)
+}
+
+/// As [`output`], for a command that starts `program` through another one.
+pub(crate) fn output_of(program: &str, command: &mut Command) -> anyhow::Result<String> {
     let output = command
         .env_remove("NOTIFY_SOCKET")
         .env_remove(keelson_base::fatal::FILE_VARIABLE)

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use super::Run;
+use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::optional::{self, Optional};
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection, switch};
+use crate::render::units::KUBELET_FLAG_FILES;
 
 /// kubectl warns about a registered API that is not served yet, so `init` waits briefly for them.
 const API_WAIT: Duration = Duration::from_secs(10);
@@ -46,6 +48,39 @@ pub async fn enable(run: &mut Run, _: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The add-ons that the node will probably run, before its agent can ask the API.
+pub(super) fn expected(run: &Run) -> Vec<Optional> {
+    let by_default = || run.found.is_none().then(|| configured(&run.settings));
+    run.options.addons.clone().or_else(by_default).unwrap_or_default()
+}
+
+fn has_cloud_provider(settings: &Settings) -> bool {
+    let names_it = |line: &str| {
+        !line.trim_start().starts_with('#') && line.replace('=', " ").contains("cloud-provider external")
+    };
+    let is_in = |file: &&str| files::read(file.as_ref()).is_ok_and(|text| text.lines().any(names_it));
+    let flag = settings
+        .node
+        .kubelet_extra_args
+        .iter()
+        .rfind(|arg| arg.name == "cloud-provider");
+    flag.is_some_and(|flag| flag.value == "external")
+        || !settings.layout.is_local() && KUBELET_FLAG_FILES.iter().any(is_in)
+}
+
+pub(super) fn warn_about_cloud_provider(run: &Run) {
+    if !has_cloud_provider(&run.settings) {
+        return;
+    }
+    warn(if expected(run).contains(&optional::LOAD_BALANCER) {
+        "the load-balancer add-on will give this node a baremetal:// provider ID, which cannot be changed: \
+         to use your cloud's controller manager, disable the add-on first"
+    } else {
+        "with --cloud-provider=external, this node runs no pods until you install your cloud's controller manager \
+         or run 'kubeadm addon enable load-balancer'"
+    });
+}
+
 /// Under an external CA, kubeadm cannot issue credentials, so nothing is on by default.
 fn configured(settings: &Settings) -> Vec<Optional> {
     let is_on = |addon: &Optional| {
@@ -55,7 +90,9 @@ fn configured(settings: &Settings) -> Vec<Optional> {
             .addons
             .get(addon.name)
             .and_then(|own| own.enabled);
-        chosen.unwrap_or(addon.default && !settings.node.external_ca)
+        // It would claim the Nodes before the cloud's own controller manager is installed.
+        let competes = *addon == optional::LOAD_BALANCER && has_cloud_provider(settings);
+        chosen.unwrap_or(addon.default && !competes && !settings.node.external_ca)
     };
     optional::ALL.into_iter().filter(is_on).collect()
 }
@@ -78,5 +115,16 @@ mod tests {
         let names = Vec::from_iter(configured(&settings).iter().map(|addon| addon.name));
         assert_eq!(names, ["metrics", "local-storage", "load-balancer", "logs"]);
         assert!(parse("{log: {enabled: true}}").is_err());
+    }
+
+    #[test]
+    fn load_balancer_is_opt_in_with_an_external_cloud_provider() {
+        use serde_json::{from_value, json};
+        let mut settings = crate::model::settings::tests::sample();
+        settings.node.kubelet_extra_args =
+            from_value(json!([{"name": "cloud-provider", "value": "external"}])).unwrap();
+        assert!(!configured(&settings).contains(&optional::LOAD_BALANCER));
+        settings.cluster.keelson.addons = from_value(json!({"load-balancer": {"enabled": true}})).unwrap();
+        assert!(configured(&settings).contains(&optional::LOAD_BALANCER));
     }
 }

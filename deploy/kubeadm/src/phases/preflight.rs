@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Run, runtime};
+use crate::host::system::Distribution;
 use crate::io::output::{say, warn};
 use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
@@ -24,21 +25,6 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         .filter(|_| !run.options.resuming)
     {
         failures.extend(other_holder(ip).map(|why| Failure::new("VirtualIP", why)));
-    }
-    let ingress = run
-        .settings
-        .cluster
-        .keelson
-        .addons
-        .get(INGRESS.name)
-        .and_then(|addon| addon.enabled);
-    let chosen = run
-        .options
-        .addons
-        .as_ref()
-        .map(|addons| addons.contains(&INGRESS));
-    if chosen.or(ingress).unwrap_or(INGRESS.default) {
-        warn_about_ingress_ports(run);
     }
     if !run.settings.has_store()
         && let Err(error) = crate::model::store::Store::of(&run.settings).members()
@@ -64,6 +50,28 @@ impl Failure {
             name: name.into(),
             why: why.into(),
         }
+    }
+}
+
+/// The result of a check that is a pure function.
+#[derive(Debug, PartialEq)]
+pub(super) enum Finding {
+    /// With the check's name.
+    Refuse(&'static str, String),
+    Warn(String),
+}
+
+impl Finding {
+    /// Prints the warnings and returns the rest.
+    pub(super) fn failures(findings: Vec<Self>) -> Vec<Failure> {
+        let mut failures = Vec::new();
+        for finding in findings {
+            match finding {
+                Self::Refuse(name, why) => failures.push(Failure::new(name, why)),
+                Self::Warn(why) => warn(why),
+            }
+        }
+        failures
     }
 }
 
@@ -112,16 +120,19 @@ pub fn machine(run: &Run) -> Vec<Failure> {
 
 pub(crate) fn missing_programs() -> Vec<Failure> {
     let mut failures = Vec::new();
-    for (program, package) in [
-        ("nft", "nftables"),
-        ("ip", "iproute2"),
-        ("mount", "mount"),
-        ("conntrack", "conntrack"),
+    for (program, deb, rpm) in [
+        ("nft", "nftables", "nftables"),
+        ("ip", "iproute2", "iproute"),
+        ("mount", "mount", "util-linux"),
+        ("conntrack", "conntrack", "conntrack-tools"),
     ] {
         if process::find(program).is_none() {
             failures.push(Failure::new(
                 format!("FileExisting-{program}"),
-                format!("{program} not found in system path: install {package}"),
+                format!(
+                    "{program} not found in system path: {}",
+                    Distribution::observe().install(deb, rpm)
+                ),
             ));
         }
     }
@@ -166,7 +177,16 @@ pub async fn components(run: &Run) -> Vec<Failure> {
             format!("{address} is not an address of this machine: set --apiserver-advertise-address"),
         ));
     }
+    failures.extend(super::system::check(
+        &settings.cluster,
+        runtime::labels_containers(settings).await,
+    ));
     failures.extend(super::ranges::check(settings));
+    failures.extend(super::firewall::check(run));
+    super::addons::warn_about_cloud_provider(run);
+    if super::addons::expected(run).contains(&INGRESS) {
+        warn_about_ingress_ports(run);
+    }
     if run.options.resuming {
         say("preflight", "Resuming an earlier run");
         return failures;
@@ -239,7 +259,7 @@ fn ports(settings: &Settings) -> Vec<Failure> {
 }
 
 /// The node works without the ingress, so this only warns.
-pub(crate) fn warn_about_ingress_ports(run: &Run) {
+fn warn_about_ingress_ports(run: &Run) {
     if run.options.resuming {
         return;
     }

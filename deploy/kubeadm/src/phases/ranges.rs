@@ -6,7 +6,7 @@ use std::process::Command;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use super::preflight::Failure;
+use super::preflight::{Failure, Finding};
 use crate::io::output::warn;
 use crate::io::process;
 use crate::model::cluster::Cluster;
@@ -38,12 +38,6 @@ struct Network {
     connected: bool,
 }
 
-#[derive(Debug, PartialEq)]
-enum Finding {
-    Refuse(&'static str, String),
-    Warn(String),
-}
-
 /// Checks this host, and prints the warnings.
 pub(super) fn check(settings: &Settings) -> Vec<Failure> {
     let mut networks = connected_networks();
@@ -53,13 +47,7 @@ pub(super) fn check(settings: &Settings) -> Vec<Failure> {
             .map(|ip| process::output(Command::new(ip).args([family, "-N", "-json", "route"])));
         networks.extend(parse_routes(&listed.and_then(Result::ok).unwrap_or_default()));
     }
-    let mut failures = Vec::new();
-    for finding in judge(&settings.cluster, &networks) {
-        match finding {
-            Finding::Refuse(name, why) => failures.push(Failure::new(name, why)),
-            Finding::Warn(why) => warn(why),
-        }
-    }
+    let failures = Finding::failures(judge(&settings.cluster, &networks));
     for range in ranges(settings.cluster.service_cidr()) {
         if range.hosts().nth(1).and_then(source_towards).is_none() {
             warn(format!(
@@ -83,24 +71,14 @@ fn ranges(list: &str) -> impl Iterator<Item = IpNet> {
 }
 
 fn connected_networks() -> Vec<Network> {
-    let ip = |address: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
-        let address = address?;
-        let four = address.as_sockaddr_in().map(|four| four.ip().into());
-        four.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    let network = |(interface, own): (String, IpNet)| Network {
+        range: own.trunc(),
+        interface,
+        connected: true,
     };
-    let network = |one: nix::ifaddrs::InterfaceAddress| {
-        Some(Network {
-            range: IpNet::with_netmask(ip(one.address)?, ip(one.netmask)?)
-                .ok()?
-                .trunc(),
-            interface: one.interface_name,
-            connected: true,
-        })
-    };
-    nix::ifaddrs::getifaddrs()
+    crate::host::system::addresses()
         .into_iter()
-        .flatten()
-        .filter_map(network)
+        .map(network)
         .collect()
 }
 

@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::preflight::Failure;
+use crate::host::system::Distribution;
 use crate::host::{cri, plugin_link};
 use crate::io::output::{say, warn};
 use crate::io::{files, process};
@@ -37,7 +38,9 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
                 .is_some_and(|status| status.code() == tonic::Code::Unimplemented);
             let why = if disabled {
                 format!(
-                    "{socket} does not serve CRI: remove \"cri\" from disabled_plugins in /etc/containerd/config.toml and restart containerd"
+                    "{socket} does not serve CRI: remove \"cri\" from disabled_plugins: run \
+                     'sed -i -E \"/^disabled_plugins/s/.[a-z1.]*cri.,?//\" /etc/containerd/config.toml && \
+                     systemctl restart containerd'"
                 )
             } else {
                 format!(
@@ -74,6 +77,12 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
     missing_plugins(&config["cni"]).map(|problem| Failure::new("CNI", problem))
 }
 
+/// Whether the runtime gives containers SELinux labels, if it says so.
+pub(super) async fn labels_containers(settings: &Settings) -> Option<bool> {
+    let socket = (!settings.layout.is_local()).then_some(&settings.node.cri_socket)?;
+    cri::configuration(socket).await.ok()?["enableSelinux"].as_bool()
+}
+
 /// The directories in which the runtime looks for CNI plugins.
 fn plugin_dirs(cni: &Value) -> Vec<&str> {
     let named = cni["binDirs"]
@@ -95,9 +104,14 @@ fn foreign_plugins_unreachable(cni: &Value) -> Option<String> {
     if dirs.iter().map(Path::new).any(is_reached) {
         return missing_plugins(cni);
     }
+    let setting = if cni.get("binDirs").is_some() {
+        "bin_dirs"
+    } else {
+        "bin_dir"
+    };
     Some(format!(
         "the runtime looks for CNI plugins in {first}, but most pod networks install theirs into /opt/cni/bin: \
-         run 'mkdir -p /opt/cni/bin && ln -s {first}/* /opt/cni/bin', set bin_dir to /opt/cni/bin in \
+         run 'mkdir -p /opt/cni/bin && ln -s {first}/* /opt/cni/bin', set {setting} to /opt/cni/bin in \
          /etc/containerd/config.toml, and restart containerd"
     ))
 }
@@ -105,13 +119,16 @@ fn foreign_plugins_unreachable(cni: &Value) -> Option<String> {
 fn missing_plugins(cni: &Value) -> Option<String> {
     let dirs = plugin_dirs(cni);
     let first = dirs.first()?;
-    let missing = ["bridge", "host-local", "loopback"]
-        .into_iter()
-        .find(|plugin| !dirs.iter().any(|dir| Path::new(dir).join(plugin).exists()))?;
-    let fix = if Path::new("/usr/lib/cni").join(missing).exists() {
-        format!("run 'mkdir -p {first} && ln -s /usr/lib/cni/* {first}'")
+    let missing = ["bridge", "host-local", "loopback"].into_iter().find(|plugin| {
+        !dirs
+            .iter()
+            .any(|dir| plugin_link::resolve(dir.as_ref()).join(plugin).exists())
+    })?;
+    let packaged = plugin_link::packaged().components().as_path();
+    let fix = if packaged.join(missing).exists() {
+        format!("run 'mkdir -p {first} && ln -s {}/* {first}'", packaged.display())
     } else {
-        "install containernetworking-plugins".to_owned()
+        Distribution::observe().install("containernetworking-plugins", "containernetworking-plugins")
     };
     Some(format!(
         "the runtime looks for CNI plugins in {first}, which has no {missing}: {fix}"

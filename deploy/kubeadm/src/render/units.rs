@@ -20,6 +20,8 @@ pub(crate) use render::{RESTART_SIGNAL, render_trial};
 
 pub const AGENT: &str = "keelson-agent";
 pub const BALANCER: &str = "keelson-balancer";
+/// Where RHEL and Debian keep `KUBELET_EXTRA_ARGS`. The second wins.
+pub(crate) const KUBELET_FLAG_FILES: [&str; 2] = ["/etc/sysconfig/kubelet", "/etc/default/kubelet"];
 pub const CONTROL_PLANE: [&str; 4] = [
     "kube-store",
     "kube-apiserver",
@@ -255,7 +257,7 @@ mod tests {
         let units = worker(&settings);
         let text = render(units.iter().find(|unit| unit.name == "kubelet").unwrap());
         assert!(
-            text.contains("EnvironmentFile=-/etc/default/kubelet\nExecStart="),
+            text.contains("=-/etc/sysconfig/kubelet\nEnvironmentFile=-/etc/default/kubelet\nExecStart="),
             "{text}"
         );
         assert!(text.contains("\\\n    $KUBELET_EXTRA_ARGS\nRestart="), "{text}");

@@ -145,7 +145,11 @@ impl Procedure<SimHost<'_>> for Reset {
                 .try_for_each(|file| host.remove(file)),
             Step::LeaveStore => super::membership::leave(host, settings),
             // A simulated machine has no pods or kernel state.
-            Step::RemovePods | Step::Unmount | Step::RemoveNetwork | Step::RemoveCgroups => Ok(()),
+            Step::RemovePods
+            | Step::Unmount
+            | Step::RemoveNetwork
+            | Step::RemoveCgroups
+            | Step::CloseFirewall => Ok(()),
         }
     }
 }

@@ -131,7 +131,9 @@ fn extra_service_keys(unit: &str) -> Vec<String> {
 
 fn default_file_flags(kubelet: u32) -> anyhow::Result<Vec<Arg>> {
     const ASSIGNMENT: &str = "KUBELET_EXTRA_ARGS=";
-    let file = files::read("/etc/default/kubelet".as_ref()).unwrap_or_default();
+    let file = crate::render::units::KUBELET_FLAG_FILES
+        .map(|path| files::read(path.as_ref()).unwrap_or_default())
+        .join("\n");
     if !file.lines().any(|line| line.trim_start().starts_with(ASSIGNMENT)) {
         return Ok(Vec::new());
     }

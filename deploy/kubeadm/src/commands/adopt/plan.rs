@@ -101,6 +101,8 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
     }
     let mut failures = preflight::missing_programs();
     failures.extend(preflight::port_free(servers::ADDRESS.port()));
+    failures.extend(crate::phases::system::check(&settings.cluster, None));
+    crate::operations::firewall::warn_if_blocked(&settings, &[]);
     findings.report(failures, &request.ignored)?;
     initial_state(&found, settings, shared)
 }

@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
 use crate::io::output::say;
-use crate::model::addons::optional::INGRESS;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::operations::addons::selection;
 use crate::operations::shared_keys::{self, SharedKeys};
@@ -21,13 +20,9 @@ pub async fn preflight(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     say(phase, "Running pre-flight checks");
     host::report(host::machine(run), &run.options.ignore_preflight_errors)?;
     discover(run).await?;
-    let mut failures = host::components(run).await;
     // A cluster of an earlier release may not let joining nodes read its add-ons.
-    if let Ok(Some(enabled)) = selection::fetch(&super::found(run)?.client).await
-        && enabled.contains(&INGRESS)
-    {
-        host::warn_about_ingress_ports(run);
-    }
+    run.options.addons = selection::fetch(&super::found(run)?.client).await.ok().flatten();
+    let mut failures = host::components(run).await;
     let response = super::found(run)?
         .client
         .send(http::Request::get("/version").body(Vec::new().into())?)

@@ -17,6 +17,7 @@ pub(crate) struct Facts {
     pub has_started: bool,
     /// Whether another node runs in this network namespace, and so uses those.
     pub has_neighbour: bool,
+    pub has_opened_firewall: bool,
     pub directories: Vec<PathBuf>,
     /// Backups, volumes and the like, wherever they are.
     pub precious: Vec<PathBuf>,
@@ -32,6 +33,7 @@ pub(crate) enum Step {
     Unmount,
     RemoveNetwork,
     RemoveCgroups,
+    CloseFirewall,
     Delete {
         directory: PathBuf,
         except: Vec<PathBuf>,
@@ -62,6 +64,9 @@ pub(crate) fn plan(facts: &Facts) -> Plan<Step> {
         plan.then(Step::RemoveNetwork)
             .progress("Removing Keelson's nftables rules, routes, bridge and CNI configuration");
         plan.then(Step::RemoveCgroups);
+    }
+    if facts.has_opened_firewall {
+        plan.then(Step::CloseFirewall);
     }
     for directory in facts.directories.iter().cloned() {
         let except = Vec::from_iter(
@@ -96,6 +101,7 @@ impl fmt::Display for Step {
             Self::Unmount => "unmount the pods' volumes",
             Self::RemoveNetwork => "remove Keelson's rules, routes, bridge and CNI configuration",
             Self::RemoveCgroups => "remove the pods' cgroups",
+            Self::CloseFirewall => "remove the rules that kubeadm has added to the firewall",
             Self::Delete { directory, except } => return write!(f, "delete {}", contents(directory, except)),
             Self::RemoveConfiguration => "remove the node's kubeconfigs and record",
         })

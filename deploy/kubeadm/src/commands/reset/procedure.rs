@@ -12,6 +12,7 @@ use crate::io::output::{say, warn};
 use crate::io::{files, text};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::operations::firewall;
 use crate::operations::machine::Machine;
 use crate::render::units;
 
@@ -119,6 +120,7 @@ impl Procedure<Machine> for Resetting<'_> {
             cleans_up: self.cleans_up && is_node,
             has_started,
             has_neighbour,
+            has_opened_firewall: firewall::is_managed(layout),
             precious: directories
                 .iter()
                 .flat_map(|dir| precious::below(dir, layout, self.settings))
@@ -155,6 +157,7 @@ impl Procedure<Machine> for Resetting<'_> {
             Step::Unmount => self.note(mounts::unmount_below(&layout.kubelet())),
             Step::RemoveNetwork => self.remove_network(),
             Step::RemoveCgroups => self.remove_cgroups(),
+            Step::CloseFirewall => self.note(firewall::close(layout, false)),
             Step::Delete { directory, except } => mounts::remove_dir_except(directory, except)?,
             Step::RemoveConfiguration => {
                 super::report_kept_data(layout);

@@ -107,6 +107,7 @@ impl UpgradeHost for Machine {
     async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()> {
         let (new, client) = (&target.new, connect(&target.old).await?);
         cluster::record_control_nodes(&client, new).await?;
+        crate::operations::firewall::prepare_for(new, &[]);
         if new.node.control_plane {
             // Without a key, so that the previous version can still read everything.
             encryption::ensure_file(new, false)?;

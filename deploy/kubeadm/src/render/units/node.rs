@@ -62,7 +62,7 @@ pub fn kubelet(settings: &Settings) -> Unit {
         after: vec!["containerd", "crio", addons::NETWORK.unit, super::BALANCER],
         leaves_children: true,
         oom_score: -999,
-        extra_args_from: (!layout.is_local()).then_some(("/etc/default/kubelet", "KUBELET_EXTRA_ARGS")),
+        extra_args_from: (!layout.is_local()).then_some((super::KUBELET_FLAG_FILES[1], "KUBELET_EXTRA_ARGS")),
         ..unit(
             settings,
             "kubelet",

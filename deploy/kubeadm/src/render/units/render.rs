@@ -45,6 +45,8 @@ pub fn render(unit: &Unit) -> String {
     let mut command: Vec<String> = unit.command.iter().map(|word| argument(word)).collect();
     let mut lines = environment(unit);
     if let Some((file, variable)) = unit.extra_args_from {
+        let [rhel, debian] = super::KUBELET_FLAG_FILES;
+        lines.extend((file == debian).then(|| format!("EnvironmentFile=-{rhel}")));
         lines.push(format!("EnvironmentFile=-{file}"));
         command.push(format!("${variable}"));
     }

@@ -138,7 +138,7 @@ impl Path {
         match self.send(node, |to, timeout| self.look_up(to, timeout)) {
             Ok(Err(_)) => format!(
                 "cluster-dns answers the node at {node}, but not pods; allow port 53, UDP and TCP, from the pod range \
-                in this node's firewall"
+                in this node's firewall (see 'kubeadm firewall status')"
             ),
             _ => untranslated("kube-system", "kube-dns"),
         }
