@@ -27,6 +27,8 @@ const RESERVE_BYTES: u64 = 128 << 20;
 /// How long the runtime may take to list an image that it has imported.
 const LISTING_LIMIT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 4096;
+/// How ctr names a manifest or layer that the archive lacks.
+const MISSING_CONTENT: &str = "content digest sha256:";
 const FILE_NAME_BYTES_MAX: usize = 200;
 
 /// A file without a name for an archive that arrives as a stream, and how many bytes it may take.
@@ -127,7 +129,25 @@ fn loader(settings: &Settings) -> Vec<&str> {
 }
 
 fn load(settings: &Settings, archive: &Archive, progress: &Progress) -> anyhow::Result<()> {
-    let command = loader(settings);
+    let platform = format!("--platform=linux/{}", super::system::architecture());
+    let mut command = loader(settings);
+    match run_loader(&command, settings, archive, progress) {
+        // Docker lists all platforms of a pulled image but saves one, and ctr 1 wants each that this machine can run.
+        // The flag is not the default, because it would refuse a 32-bit image.
+        Err(error) if command[0] == "ctr" && error.to_string().contains(MISSING_CONTENT) => {
+            command.insert(command.len() - 1, &platform);
+            run_loader(&command, settings, archive, progress)
+        }
+        outcome => outcome,
+    }
+}
+
+fn run_loader(
+    command: &[&str],
+    settings: &Settings,
+    archive: &Archive,
+    progress: &Progress,
+) -> anyhow::Result<()> {
     // A file, because nothing would read a pipe while the archive is written.
     let (mut errors, _) = spool(settings)?;
     let mut child = Command::new(command[0])
@@ -158,7 +178,7 @@ fn load(settings: &Settings, archive: &Archive, progress: &Progress) -> anyhow::
     if output.trim().is_empty() {
         written?;
     }
-    let is_foreign = ["no match for platform", "filtered out"]
+    let is_foreign = ["no match for platform", "filtered out", MISSING_CONTENT]
         .iter()
         .any(|text| output.contains(text));
     let hint = if is_foreign {
