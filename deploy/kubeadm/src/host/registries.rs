@@ -88,8 +88,32 @@ async fn change(settings: &Settings, before: &Files, wanted: &Files) -> anyhow::
             layout.registries().join(render::CONTAINERD_CONFIG).display(),
             settings.log_of("containerd")
         );
+    } else if wanted.contains_key(&layout.registries().join(render::CONTAINERD_CONFIG)) {
+        let own = settings.clone();
+        spawn_blocking(move || require_in_use(&own)).await??;
     }
     files::remove_file(&pending)
+}
+
+/// Checks that containerd is started with our configuration, and understands it.
+fn require_in_use(settings: &Settings) -> anyhow::Result<()> {
+    let path = settings.layout.registries().join(render::CONTAINERD_CONFIG);
+    let name = path.to_string_lossy();
+    if settings.manager == ServiceManager::Systemd {
+        let show = ["show", "--property=ExecStart", "containerd.service"];
+        ensure!(
+            process::output(Command::new("systemctl").args(show))?.contains(&*name),
+            "a later drop-in starts containerd without {name}; see 'systemctl cat containerd'"
+        );
+    }
+    let dump = dump(&inspect_containerd(settings)?.command[0], Some(&name))?;
+    render::require_understood(&files::read(&path)?, &dump)
+}
+
+fn dump(program: &str, config: Option<&str>) -> anyhow::Result<String> {
+    let mut command = Command::new(unquote(program));
+    command.args(config.iter().flat_map(|file| ["--config", unquote(file)]));
+    process::output(command.args(["config", "dump"]))
 }
 
 fn plan(settings: &Settings, setting: &Registries) -> anyhow::Result<Files> {
@@ -138,10 +162,12 @@ fn inspect_containerd(settings: &Settings) -> anyhow::Result<Containerd> {
         _ => bail!("containerd does not run as a unit, so it cannot be configured"),
     };
     let (command, config) = own_command(&unit).context("containerd's unit has no ExecStart")?;
-    let mut dump = Command::new(unquote(&command[0]));
-    dump.args(config.iter().flat_map(|file| ["--config", unquote(file)]));
-    let dump = process::output(dump.args(["config", "dump"]))?;
-    Ok(Containerd { command, dump })
+    let version = process::output(Command::new(unquote(&command[0])).arg("--version"))?;
+    Ok(Containerd {
+        dump: dump(&command[0], config.as_deref())?,
+        version: super::system::version_in(&version),
+        command,
+    })
 }
 
 fn unquote(word: &str) -> &str {

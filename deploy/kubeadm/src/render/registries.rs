@@ -30,6 +30,10 @@ pub(crate) const CRIO_CERTS: &str = "/etc/containers/certs.d";
 pub(crate) const CRIO_REGISTRIES: &str = "/etc/containers/registries.conf.d";
 pub(crate) const CRIO_CONFIG: &str = "/etc/crio/crio.conf.d";
 
+/// From this version on, containerd takes an empty `config_path` for these directories, but does not dump them.
+const IMPLIED_HOSTS_SINCE: [u32; 3] = [2, 2, 2];
+const IMPLIED_HOSTS: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
+
 /// Contents by path. Only those below the node's registries directory hold secrets.
 pub(crate) type Files = BTreeMap<PathBuf, String>;
 
@@ -39,6 +43,7 @@ pub(crate) struct Containerd {
     pub command: Vec<String>,
     /// The output of `containerd config dump`.
     pub dump: String,
+    pub version: Option<[u32; 3]>,
 }
 
 pub(crate) fn drop_in_dir(layout: &Layout, unit: &str) -> PathBuf {
@@ -59,7 +64,7 @@ pub(crate) fn for_containerd(
         drop_in_dir(&settings.layout, "containerd"),
     );
     let (hosts, config) = (dir.join(HOSTS), dir.join(CONTAINERD_CONFIG));
-    let mut files = Files::from([(config.clone(), containerd_config(setting, &found.dump, &hosts)?)]);
+    let mut files = Files::from([(config.clone(), containerd_config(setting, found, &hosts)?)]);
     for (host, registry) in &setting.registries {
         files.extend(
             registry
@@ -101,21 +106,45 @@ fn table_at<'a>(root: &'a mut Table, path: &[&str]) -> anyhow::Result<&'a mut Ta
     })
 }
 
-fn containerd_config(setting: &Registries, dump: &str, hosts: &Path) -> anyhow::Result<String> {
+fn parse_dump(dump: &str) -> anyhow::Result<Table> {
     // The parser's error would quote a line, which may hold a password.
-    let mut config: Table = dump
-        .parse()
+    dump.parse()
         .ok()
-        .context("'containerd config dump' did not print TOML")?;
-    // The dump includes them, and importing them again would undo the additions.
-    config.remove("imports");
+        .context("'containerd config dump' did not print TOML")
+}
+
+fn images_plugin(config: &mut Table) -> anyhow::Result<&mut Table> {
     let is_split = config.get("version").and_then(Value::as_integer) > Some(2);
     let plugin = if is_split {
         "io.containerd.cri.v1.images"
     } else {
         "io.containerd.grpc.v1.cri"
     };
-    let plugin = table_at(&mut config, &["plugins", plugin])?;
+    table_at(config, &["plugins", plugin])
+}
+
+/// Compares our configuration with containerd's dump of it, which leaves out the fields that it no longer knows.
+pub(crate) fn require_understood(written: &str, dump: &str) -> anyhow::Result<()> {
+    let registry = |text| anyhow::Ok(json!(images_plugin(&mut parse_dump(text)?)?.get("registry")));
+    let (written, used) = (registry(written)?, registry(dump)?);
+    ensure!(
+        written["config_path"] == used["config_path"],
+        "containerd replaces registry.config_path: remove it from the files that containerd imports"
+    );
+    for (host, entry) in written["configs"].as_object().into_iter().flatten() {
+        ensure!(
+            entry["auth"]["password"] == used["configs"][host]["auth"]["password"],
+            "this containerd ignores the login for {host}: use imagePullSecrets instead"
+        );
+    }
+    Ok(())
+}
+
+fn containerd_config(setting: &Registries, found: &Containerd, hosts: &Path) -> anyhow::Result<String> {
+    let mut config = parse_dump(&found.dump)?;
+    // The dump includes them, and importing them again would undo the additions.
+    config.remove("imports");
+    let plugin = images_plugin(&mut config)?;
     // The transfer service of containerd 2.1 supports neither logins nor a list of directories.
     if let Some(local) = plugin.get_mut("use_local_image_pull") {
         *local = true.into();
@@ -133,6 +162,8 @@ fn containerd_config(setting: &Registries, dump: &str, hosts: &Path) -> anyhow::
     let theirs = registry
         .get("config_path")
         .and_then(Value::as_str)
+        .filter(|paths| !paths.is_empty())
+        .or((found.version >= Some(IMPLIED_HOSTS_SINCE)).then_some(IMPLIED_HOSTS))
         .unwrap_or_default();
     let paths = format!("{}:{theirs}", hosts.display());
     registry.insert("config_path".to_owned(), paths.trim_end_matches(':').into());
@@ -260,6 +291,7 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
         let found = Containerd {
             command: vec!["/usr/bin/containerd".to_owned()],
             dump: dump.to_owned(),
+            version: None,
         };
         for_containerd(&sample(), &parse(SETTING).unwrap(), &found)
     }
@@ -363,6 +395,7 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
         let found = Containerd {
             command: Vec::new(),
             dump: "version = 2".to_owned(),
+            version: None,
         };
         let files = for_containerd(&sample(), &setting, &found).unwrap();
         let hosts = ["_default", "a.example", "b.example"]
@@ -373,5 +406,33 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
         );
         assert!(!hosts[0].contains("server ="));
         assert!(for_crio(&sample(), &setting).is_err());
+    }
+
+    #[test]
+    fn implied_host_directories_stay_in_effect() {
+        for (version, expected) in [
+            ([2, 1, 9], "\"/h\""),
+            ([2, 2, 2], "\"/h:/etc/containerd/certs.d:/etc/docker/certs.d\""),
+        ] {
+            let found = Containerd {
+                command: Vec::new(),
+                dump: "version = 3\n[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = ''"
+                    .to_owned(),
+                version: Some(version),
+            };
+            let config = containerd_config(&parse(SETTING).unwrap(), &found, "/h".as_ref()).unwrap();
+            assert!(config.contains(expected), "{config}");
+        }
+    }
+
+    #[test]
+    fn notices_a_field_that_containerd_drops() {
+        let files = containerd("version = 3").unwrap();
+        let written = file(&files, "/x/registries/containerd.toml");
+        require_understood(written, written).unwrap();
+        for (field, expected) in [("configs", "ignores the login"), ("config_path", "replaces")] {
+            let error = require_understood(written, &written.replace(field, "other")).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
     }
 }
