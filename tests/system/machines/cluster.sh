@@ -58,7 +58,7 @@ prepare_machines() {
 # prepare FORMAT: those and the packages, which machines see in /usr/local/bin/packages.
 prepare() {
     prepare_machines
-    quietly "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs/packages" --no-compress --format "$1"
+    quietly "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs/packages" --no-compress --portable --format "$1"
 }
 
 # new_machine NAME N

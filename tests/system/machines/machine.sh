@@ -1,14 +1,17 @@
 # shellcheck shell=bash disable=SC2154
 # Test machines in systemd-nspawn; sourced, not run. Expects: work (a directory), base (see base.sh), programs (a
-# directory, which every machine has as /usr/local/bin). Optional: overlay_options, on_disk.
+# directory, which every machine has as /usr/local/bin). Optional: overlay_options, on_disk, KEELSON_PROFILES.
 # Nothing of the host's is shared: the machines' bridge lies in a network namespace of its own, where the host's end is
 # 10.98.7.254 and machine N is 10.98.7.N; their files are memory over the base; each has its own cgroups.
 machines_netns=keelson-${work##*/} machines_bridge=machines0
+# shellcheck source=tests/system/machines/profile.sh
+. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/profile.sh"
 
 # outside COMMAND...: runs a command in the machines' network, on no machine.
 outside() { nsenter --net="/run/netns/$machines_netns" "$@"; }
 
 machines_up() {
+    profile_layers "${base:-}" > /dev/null
     machines_down
     mkdir -p "$work"
     if [ -n "${on_disk:-}" ]; then
@@ -21,6 +24,7 @@ machines_up() {
     outside ip link add $machines_bridge type bridge
     outside ip address add 10.98.7.254/24 dev $machines_bridge
     outside ip link set $machines_bridge up
+    outside bash -ec "$(profile network)"
 }
 
 # Removes the machines and their network, also those of a run that was killed.
@@ -39,7 +43,7 @@ machine_create() {
     local name=$1 number=$2 root=$work/$1
     mkdir -p "$root" "$work/$name.files"/{upper,work,containerd}
     mount -t overlay overlay "$root" \
-        -o "lowerdir=$base,upperdir=$work/$name.files/upper,workdir=$work/$name.files/work${overlay_options:+,$overlay_options}"
+        -o "lowerdir=$(profile_layers "$base"),upperdir=$work/$name.files/upper,workdir=$work/$name.files/work${overlay_options:+,$overlay_options}"
     echo "$name" > "$root/etc/hostname"
     printf '127.0.0.1 localhost\n10.98.7.%s %s\n' "$number" "$name" > "$root/etc/hosts"
     # Its kubelet sees this machine's disk, which others fill.
@@ -50,6 +54,7 @@ machine_create() {
         > "$root/etc/systemd/network/10-host0.network"
     echo net.ipv4.ip_forward=1 > "$root/etc/sysctl.d/kubernetes.conf"
     ln -sf /lib/systemd/system/systemd-networkd.service "$root/etc/systemd/system/multi-user.target.wants/systemd-networkd.service"
+    profile_files "$root" "$name" "$number"
 }
 
 # The directories of a machine's cgroups: one below this shell's own in every hierarchy.
@@ -76,7 +81,9 @@ enter_cgroups() {
 
 # machine_boot NAME: switches a machine on; returns once systemd has started the container runtime.
 machine_boot() {
-    local name=$1 end
+    local name=$1 end options
+    mapfile -t options <<< "$(profile nspawn)"
+    [ -n "${options[0]}" ] || options=()
     # After a power cut, the kernel may not have removed the old link yet.
     outside ip link delete "vb-$name" 2> /dev/null || true
     (
@@ -84,7 +91,7 @@ machine_boot() {
         exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \
             --machine="$name" --directory="$work/$name" --network-bridge=$machines_bridge --capability=all \
             --system-call-filter='@mount @keyring bpf' --console=passive --bind-ro="$programs:/usr/local/bin" \
-            --bind="$work/$name.files/containerd:/var/lib/containerd"
+            --bind="$work/$name.files/containerd:/var/lib/containerd" "${options[@]//NAME/$name}"
     ) >> "$work/$name.console" 2>&1 < /dev/null &
     echo $! > "$work/$name.pid"
     disown
@@ -93,6 +100,7 @@ machine_boot() {
         [ "$SECONDS" -lt "$end" ] || { tail -20 "$work/$name.console" >&2; echo "machine $name did not boot" >&2; return 1; }
         sleep 0.2
     done
+    outside env name="$name" bash -ec "$(profile link)"
 }
 
 # The process number 1 of a machine, as the host numbers it.
@@ -110,6 +118,13 @@ machine() {
     local leader
     leader=$(machine_leader "$1") || return 1
     shift
+    if [ -n "${KEELSON_PROFILES:-}" ]; then
+        # shellcheck disable=SC2046
+        case $(printf '<%s>' "$@") in
+            *'<kubeadm><init>'* | *'<kubeadm><join>'* | *'<kubeadm><restore>'*) set -- $(profile environment) "$@" $(profile flags) ;;
+            *) set -- $(profile environment) "$@" ;;
+        esac
+    fi
     nsenter --target "$leader" --mount --uts --ipc --net --pid --root --wd -- \
         env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root "$@"
 }
