@@ -22,6 +22,8 @@ pub const TTL: u32 = 30;
 pub const ALIASES_MAX: usize = 8;
 /// How often a failed write of our Service or EndpointSlice is tried again.
 pub const PUBLISH_RETRY: Duration = Duration::from_secs(5);
+/// The least time between two such writes, in case two servers have one node name.
+pub(crate) const PUBLISH_PAUSE: Duration = Duration::from_secs(1);
 /// How long a resolver that failed is tried last.
 pub const RESOLVER_PENALTY: Duration = Duration::from_secs(30);
 /// Forwarded responses in the cache, each of at most `UDP_MAX` bytes.

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 use crate::flags::Flags;
 use crate::forward::Forwarder;
-use crate::limits::PUBLISH_RETRY;
+use crate::limits::{PUBLISH_PAUSE, PUBLISH_RETRY};
 use crate::publish::{NAMESPACE, Publication, SERVICE};
 use crate::server::{self, Server};
 use crate::zone::{Key, ServiceFacts, SliceFacts, Zone};
@@ -133,7 +133,7 @@ async fn serve_health(
     Ok(())
 }
 
-/// Publishes now, whenever someone took it away, and again after a failure; withdraws at the end.
+/// Publishes now, after each change by others, and again after a failure; withdraws at the end.
 async fn keep_published(
     client: &Client,
     publication: &Publication,
@@ -149,7 +149,7 @@ async fn keep_published(
             }
         };
         tokio::select! {
-            () = unpublished.notified() => {}
+            _ = async { tokio::join!(unpublished.notified(), tokio::time::sleep(PUBLISH_PAUSE)) } => {}
             () = tokio::time::sleep(PUBLISH_RETRY), if failed => {}
             () = shutdown.wait() => break,
         }
@@ -169,7 +169,7 @@ struct Watched {
     synced: Arc<AtomicUsize>,
     ready: Arc<AtomicBool>,
     became_ready: Arc<Notify>,
-    /// Our Service or EndpointSlice was deleted.
+    /// Our Service was deleted, or our EndpointSlice has changed, as it may in a restore.
     unpublished: Arc<Notify>,
 }
 
@@ -219,11 +219,10 @@ impl Watched {
                 Ok(slice) => (slice_key(&slice), Some(SliceFacts::new(&slice))),
                 Err(gone) => (gone, None),
             };
-            let gone = facts.is_none();
             if let Some((owner, name)) = id.split_once('|') {
                 watched.zone.write().set_slice(key(owner), name, facts);
             }
-            if gone && id == own_slice {
+            if id == own_slice {
                 watched.unpublished.notify_one();
             }
         });

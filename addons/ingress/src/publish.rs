@@ -45,15 +45,25 @@ impl Publication<'_> {
         slice_name(self.node, address)
     }
 
-    /// Writes the slices now and whenever one is deleted. Never returns.
+    /// A restore can bring back a slice with an earlier address or port.
+    fn is_outdated(&self, address: &IpAddr) -> bool {
+        let is_current = |slice: &EndpointSlice| {
+            let addresses = slice
+                .endpoints
+                .iter()
+                .flatten()
+                .flat_map(|endpoint| &endpoint.addresses);
+            let ports = slice.ports.iter().flatten().filter_map(|port| port.port);
+            addresses.eq([&address.to_string()])
+                && ports.eq([self.flags.http_port, self.flags.https_port].map(i32::from))
+        };
+        let found = self.watches.slices.get(&Key::new(COMPONENT, &self.name(address)));
+        found.is_ok_and(|slice| !slice.as_deref().is_some_and(is_current))
+    }
+
+    /// Writes the slices now and whenever one is deleted or outdated. Never returns.
     pub async fn maintain(&self) {
-        let own: Vec<_> = self
-            .flags
-            .node_ip
-            .iter()
-            .map(|address| Key::new(COMPONENT, &self.name(address)))
-            .collect();
-        let is_missing = |key| matches!(self.watches.slices.get(key), Ok(None));
+        let is_outdated = || self.flags.node_ip.iter().any(|address| self.is_outdated(address));
         let mut updates = self.watches.endpoints_updated.subscribe();
         loop {
             while let Err(error) = self.write().await {
@@ -63,7 +73,9 @@ impl Publication<'_> {
                 );
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            while updates.changed().await.is_ok() && !own.iter().any(is_missing) {}
+            // Two proxies with one node name would otherwise overwrite each other without a pause.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            while updates.changed().await.is_ok() && !is_outdated() {}
         }
     }
 
