@@ -53,28 +53,41 @@ start_cluster() {
     deploy_application
 }
 
+# refusal FILE: why this cluster must refuse an example, if it must.
+refusal() {
+    case $(< "$1") in
+        *' external:'*) echo 'etcd cannot change' ;;
+        *wireguard*) unshare --net ip link add trial type wireguard 2> /dev/null || echo 'this kernel has no WireGuard' ;;
+    esac
+}
+
 # apply FILE. The servers that the examples name do not exist.
 apply() {
     local file=$shared/examples/${1##*/}
     case $(< "$1") in
         *'kind: RegistryConfiguration'*) quietly machine one kubeadm registry apply --no-check "$file" ;;
         *'kind: BackupTarget'*) quietly machine one kubeadm backup-target set --no-check "$file" ;;
-        *' external:'*) fails_with 'etcd cannot change' machine one kubeadm upgrade apply --yes --config "$file" ;;
         *) quietly machine one kubeadm upgrade apply --yes --config "$file" ;;
     esac
 }
 
 examples_change_only_what_they_name() {
-    local file examples=("$programs"/examples/*.yaml)
+    local file reason examples=("$programs"/examples/*.yaml)
     [ ${#examples[@]} -ge 11 ]
     for file in "${examples[@]}"; do
         settings > "$work/before"
+        reason=$(refusal "$file")
+        if [ -n "$reason" ]; then
+            fails_with "$reason" apply "$file"
+            same "${file##*/} is refused: $reason" "$work/before" <(settings)
+            continue
+        fi
         apply "$file"
         settings > "$work/after"
         as_json < "$file" | jq -s add | jq -sf "$here/examples/changes.jq" "$work"/{before,after} - > "$work/changes"
         say "${file##*/} changed: $(jq -r '.all | join(" ")' "$work/changes")"
         equals '[]' jq -c .unnamed "$work/changes"
-        grep -q ' external:' "$file" || quietly jq -e '.all != []' "$work/changes"
+        quietly jq -e '.all != []' "$work/changes"
     done
 }
 
