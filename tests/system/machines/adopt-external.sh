@@ -70,6 +70,7 @@ make_upstream_cluster() {
     deploy_application
     store_old_objects
     old_objects > "$work/objects"
+    shows pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match cat "$work/objects"
     web_containers > "$work/containers"
 }
 
