@@ -128,7 +128,10 @@ fn examples_in_the_manual_change_only_what_they_name() {
             "BackupTarget" => apply_target(&example).map(|value| json!({kind: value})),
             _ => {
                 let file = configuration::from_documents(vec![example.clone()]).unwrap();
-                [&stored(), &stored().with(&file).unwrap()].map(by_kind)
+                let mut old = stored();
+                // Encryption is refused without Keelson's pod network.
+                old.keelson.network.disabled = example["network"]["extraArgs"][0]["name"] != "encryption";
+                [&old, &old.with(&file).unwrap()].map(by_kind)
             }
         };
         assert_ne!(old, new, "{example}");
