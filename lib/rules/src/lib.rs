@@ -7,6 +7,7 @@ pub mod cron;
 pub mod devices;
 pub mod iscsi;
 mod json;
+pub mod kinds;
 pub mod node_affinity;
 pub mod quota;
 pub mod resources;
