@@ -9,9 +9,9 @@ use serde_json::json;
 
 /// The same in every answer of the API.
 pub const MAJOR: &str = "1";
-pub const MINOR: &str = "36";
+pub const MINOR: &str = concat!(keelson_base::kubernetes_minor!());
 /// The oldest version whose clients and components are served; upstream's default is one behind.
-const MIN_COMPATIBILITY_MINOR: &str = "35";
+const MIN_COMPATIBILITY_MINOR: u32 = keelson_base::version::MINOR - 1;
 
 const GIT_COMMIT: &str = given(option_env!("KEELSON_GIT_COMMIT"), "");
 const GIT_TREE_STATE: &str = given(option_env!("KEELSON_GIT_TREE_STATE"), "");
@@ -44,7 +44,7 @@ pub fn version() -> Value {
         "emulationMajor": MAJOR,
         "emulationMinor": MINOR,
         "minCompatibilityMajor": MAJOR,
-        "minCompatibilityMinor": MIN_COMPATIBILITY_MINOR,
+        "minCompatibilityMinor": MIN_COMPATIBILITY_MINOR.to_string(),
         "gitVersion": FULL,
         "gitCommit": GIT_COMMIT,
         "gitTreeState": GIT_TREE_STATE,

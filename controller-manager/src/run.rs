@@ -5,6 +5,7 @@ use std::sync::Arc;
 use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
+use keelson_base::version::KUBERNETES;
 use keelson_client::{Informers, Recorder, election};
 use keelson_controller::Metrics;
 use keelson_serving::Component;
@@ -30,7 +31,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         .root_ca
         .or_else(|| kubeconfig.root_cert.as_deref().map(pem_bundle));
     let config = Arc::new(config);
-    let agent = format!("{COMPONENT}/v1.36.0 keelson/{}", env!("CARGO_PKG_VERSION"));
+    let agent = format!("{COMPONENT}/{KUBERNETES} keelson/{}", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect_config(kubeconfig.clone(), &agent)?;
     let informers = Informers::new(client.clone());
     let component = Component {

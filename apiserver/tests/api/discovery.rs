@@ -261,7 +261,7 @@ async fn groups_prefer_a_version_they_have() {
     let (_, version) = client.get("/version").await;
     assert_eq!(
         (&version["major"], &version["minor"]),
-        (&json!("1"), &json!("36")),
+        (&json!("1"), &json!("37")),
         "{version}"
     );
     server.stop().await;

@@ -48,7 +48,7 @@ async fn requests_are_counted_under_upstreams_names() {
             "apiserver_current_inflight_requests{request_kind=\"readOnly\"}",
             "apiserver_request_terminations_total{verb=\"LIST\",",
             "apiserver_requested_deprecated_apis{group=\"\",version=\"v1\",resource=\"componentstatuses\",subresource=\"\",removed_release=\"\"} 1\n",
-            "kubernetes_build_info{major=\"1\",minor=\"36\",git_version=\"v1.36.0",
+            "kubernetes_build_info{major=\"1\",minor=\"37\",git_version=\"v1.37.0",
             "process_resident_memory_bytes ",
         ],
     );

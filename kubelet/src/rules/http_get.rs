@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::HTTPGetAction;
 
-pub(crate) const HOOK_AGENT: &str = "kube-lifecycle/1.36";
+pub(crate) const HOOK_AGENT: &str = concat!("kube-lifecycle/1.", keelson_base::kubernetes_minor!());
 /// What Go encodes in a path that is not yet validly encoded.
 const PATH_RESERVED: &[u8] = b"!\"#%'()*<>?[\\]^`{|}";
 /// What Go encodes in a fragment that is not yet validly encoded.

@@ -47,7 +47,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
-const USER_AGENT: &str = concat!("kubelet/v1.36.0+keelson.", env!("CARGO_PKG_VERSION"));
+const USER_AGENT: &str = concat!(
+    "kubelet/v1.",
+    keelson_base::kubernetes_minor!(),
+    ".0+keelson.",
+    env!("CARGO_PKG_VERSION")
+);
 
 /// Where plugins register, below the root directory.
 const PLUGINS_REGISTRY: &str = "plugins_registry";

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
-pub(super) const PROBE_AGENT: &str = "kube-probe/1.36";
+pub(super) const PROBE_AGENT: &str = concat!("kube-probe/1.", keelson_base::kubernetes_minor!());
 pub(super) const FALLBACK_REASON: &str = "LifecycleHTTPFallback";
 const REDIRECTS_MAX: usize = 10;
 

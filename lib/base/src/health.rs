@@ -259,8 +259,10 @@ fn all(endpoint: &str, query: &str, checks: &Checks) -> (StatusCode, String) {
 }
 
 fn version() -> String {
-    let full = crate::version::FULL;
-    format!("{{\"major\":\"1\",\"minor\":\"36\",\"gitVersion\":\"{full}\",\"platform\":\"linux/amd64\"}}\n")
+    let (minor, full) = (crate::version::MINOR, crate::version::FULL);
+    format!(
+        "{{\"major\":\"1\",\"minor\":\"{minor}\",\"gitVersion\":\"{full}\",\"platform\":\"linux/amd64\"}}\n"
+    )
 }
 
 fn text(status: StatusCode, content_type: &str, body: String) -> Response<Full<Bytes>> {

@@ -30,7 +30,7 @@ use crate::phases::preflight;
 use crate::render::units;
 
 /// Before 1.31, kubelets hashed containers differently, so that all would restart.
-const MINOR_VERSIONS: RangeInclusive<u32> = 31..=36;
+const MINOR_VERSIONS: RangeInclusive<u32> = 31..=keelson_base::version::MINOR;
 /// Where Kubespray installs it.
 const SHADOWING_KUBEADM: &str = "/usr/local/bin/kubeadm";
 const CONNECT_LIMIT: Duration = Duration::from_secs(15);
