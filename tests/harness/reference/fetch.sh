@@ -16,9 +16,12 @@
 #   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
 #   fetch.sh coredns      CoreDNS from conda-forge                     -> target/reference/coredns/bin
 #   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
+#   fetch.sh mdbook       mdBook from conda-forge                      -> target/reference/mdbook/bin
+#   fetch.sh actionlint   actionlint from conda-forge                  -> target/reference/actionlint/bin
+#   fetch.sh cargo-deny   cargo-deny from conda-forge                  -> target/reference/cargo-deny/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age|mdbook|actionlint|cargo-deny}
 root=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -28,7 +31,9 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik | seaweedfs | coredns) exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256" ;;
+    traefik | seaweedfs | coredns | mdbook | actionlint | cargo-deny)
+        exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256"
+        ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd | pebble) suite=sid packages=$name ;;
     kubectl) suite=trixie packages=kubectl ;;
