@@ -3,7 +3,7 @@
 #   deploy/up.sh [--nodes N] [--subnet A.B.C.0/24] [--addons LIST] [--runtime runc|crun] [--node-name NAME]
 #                [--dir DIR] [--release | --no-build] [--no-sample] [--no-autostart]
 # --nodes adds or removes workers, which run in namespaces and in --subnet (default 10.213.0.0/24); see deploy/node.sh.
-# --addons takes names, default, all or none (docs/addons.md). An existing cluster keeps what the first line's options omit.
+# --addons takes names, default, all or none (docs/tasks/addons.md). An existing cluster keeps what the first line's options omit.
 # --no-autostart leaves out the systemd unit that starts a cluster in the default directory at boot.
 # --release builds fully optimized programs, which takes much longer.
 # All state is below DIR (default /var/lib/keelson/local): DIR/admin.conf is the administrator's kubeconfig,

@@ -1,4 +1,4 @@
-# Alerts for the checks of `kubeadm status`. See docs/monitoring.md.
+# Alerts for the checks of `kubeadm status`. See docs/tasks/monitoring.md.
 groups:
   - name: keelson
     rules:

@@ -1,4 +1,4 @@
-# Discovers and scrapes all components, with the job names of kube-prometheus. See docs/monitoring.md.
+# Discovers and scrapes all components, with the job names of kube-prometheus. See docs/tasks/monitoring.md.
 # The files kubeconfig, token and ca.crt must be in this file's directory.
 global:
   scrape_interval: 30s

@@ -132,7 +132,9 @@ stage_documentation() {
     run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
     install -D -m 644 -t "$share/doc/keelson" "$repo"/docs/*.{md,png}
-    for name in decisions howto reference; do install -D -m 644 -t "$share/doc/keelson/$name" "$repo/docs/$name"/*.md; done
+    for name in start tasks concepts reference internals decisions; do
+        install -D -m 644 -t "$share/doc/keelson/$name" "$repo/docs/$name"/*.md
+    done
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
     install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"

@@ -1,4 +1,4 @@
-//! Checks that every field of PodSpec and KubeletConfiguration is classified, and generates the tables in `docs/node.md`.
+//! Checks that every field of PodSpec and KubeletConfiguration is classified, and generates the tables in `docs/reference/node.md`.
 //!
 //! Run with `KEELSON_BLESS=1` to rewrite the tables.
 
@@ -126,7 +126,7 @@ fn documented_tables_are_current() {
             .iter()
             .map(|(reason, names)| format!("| `{}` | {reason} |\n", names.join("`, `"))),
     );
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/node.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/node.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (manual, generated) = page.split_once(MARKER).unwrap();
     if std::env::var_os("KEELSON_BLESS").is_some() {
@@ -134,7 +134,7 @@ fn documented_tables_are_current() {
     } else {
         assert!(
             generated == text,
-            "docs/node.md is outdated; run this test with KEELSON_BLESS=1"
+            "docs/reference/node.md is outdated; run this test with KEELSON_BLESS=1"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Limits of one member: requests, streams and queues.
 //!
 //! Clients or peers can reach the constants that end in `_MAX`. Each has a metric, a test and a row in
-//! `docs/howto/read-the-stores-limits.md`. The other constants are batch sizes and intervals.
+//! `docs/reference/store-limits.md`. The other constants are batch sizes and intervals.
 
 /// Longest encoded request; larger ones are refused with etcd's text.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;

@@ -31,7 +31,7 @@ mount --bind "$2" /var/lib/keelson
 mount -t tmpfs tmpfs /usr/local/bin
 mount --make-rshared /
 cd
-readme=$repo/README.md tutorial=$repo/docs/tutorial.md cluster=/var/lib/keelson/local poll=1
+readme=$repo/README.md tutorial=$repo/docs/start/tutorial.md cluster=/var/lib/keelson/local poll=1
 
 show_failure() {
     local code=$?

@@ -1,4 +1,4 @@
-//! Fixed limits and timeouts. `docs/ingress.md` lists those that users can observe.
+//! Fixed limits and timeouts. `docs/reference/limits.md` lists those that users can observe.
 
 use std::time::Duration;
 

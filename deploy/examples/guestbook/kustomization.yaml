@@ -1,4 +1,4 @@
-# A guestbook: kubectl apply -k deploy/examples/guestbook. See docs/tutorial.md.
+# A guestbook: kubectl apply -k deploy/examples/guestbook. See docs/start/tutorial.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [store.yaml, frontend.yaml, ingress.yaml]

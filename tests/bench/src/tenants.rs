@@ -28,7 +28,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const SITES: usize = 20;
 const LINES: u64 = 5000;
 /// The manual's table of add-ons, with their units and memory bounds.
-const MANUAL: &str = include_str!("../../../docs/addons.md");
+const MANUAL: &str = include_str!("../../../docs/reference/addons.md");
 
 /// Options of the tenant benchmark.
 #[derive(Args, Clone, Debug)]

@@ -1,4 +1,4 @@
-# Behaviour of upstream that Keelson does not copy. README.md describes the format; docs/compatibility.md lists it for users.
+# Behaviour of upstream that Keelson does not copy. README.md describes the format; docs/reference/compatibility.md lists it for users.
 
 # Keelson accepts seLinuxChangePolicy MountOption, whose gate is off upstream. With the gate on, it is compared.
 upstreamFlags:

@@ -11,7 +11,7 @@ rights_match_the_manual() {
     k get clusterroles,clusterrolebindings,roles,rolebindings -A -o json |
         jq -r --arg kubelet_client "$subjects" -f "$repo/tests/scenarios/faults/rights/table.jq" > "$work/rights"
     # shellcheck disable=SC2016 # Markdown's backticks.
-    same "the rights are those in docs/security.md" <(sed -n '/^```text rights$/,/^```$/{//!p}' "$repo/docs/security.md") "$work/rights"
+    same "the rights are those in docs/reference/api-rights.md" <(sed -n '/^```text rights$/,/^```$/{//!p}' "$repo/docs/reference/api-rights.md") "$work/rights"
 }
 
 false_worker_harms_nobody() {

@@ -24,7 +24,7 @@ fails_with '' command -v kubectl
 sed -i '\|^deploy/package/build.sh |d' README.md
 follow README.md '^## Install it' > output < /dev/null
 say "the cluster is healthy"
-follow /usr/share/doc/keelson/install.md '^## First steps' > output
+follow /usr/share/doc/keelson/start/install.md '^## First steps' > output
 shows 'Hello from app-' cat output
 say "the image answers through its Ingress"
 dashboard_signs_in output

@@ -84,7 +84,7 @@ pub(crate) fn credentials(settings: &Settings) -> Vec<PathBuf> {
 
 /// What to do about a file that `shared_keys` lists.
 pub(crate) const SHARED_KEY_ADVICE: &str =
-    "copy it from another control node or from a backup (see troubleshooting.md)";
+    "copy it from another control node or from a backup (see docs/tasks/troubleshooting.md)";
 
 /// The lost or damaged files among those that all control nodes share, which cannot be issued again.
 pub(crate) fn shared_keys(settings: &Settings) -> Vec<PathBuf> {

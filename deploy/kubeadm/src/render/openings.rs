@@ -170,7 +170,7 @@ mod tests {
             ..sample()
         };
         let openings = of(&settings, &optional::ALL).unwrap();
-        let manual = include_str!("../../../../docs/networking.md").lines();
+        let manual = include_str!("../../../../docs/reference/ports.md").lines();
         let rows = Vec::from_iter(manual.filter_map(|row| {
             let port: u16 = row.strip_prefix("| ")?.split_once(" |")?.0.parse().ok()?;
             (row.contains("| all |") || row.contains("| control |")).then_some((port, row))

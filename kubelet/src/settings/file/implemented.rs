@@ -1,4 +1,4 @@
-//! Descriptions of the implemented KubeletConfiguration fields, for `--help` and `docs/node.md`.
+//! Descriptions of the implemented KubeletConfiguration fields, for `--help` and `docs/reference/node.md`.
 
 /// Field paths and what they do.
 #[rustfmt::skip]

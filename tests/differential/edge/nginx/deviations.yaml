@@ -7,7 +7,7 @@
    case: '^version-higher-minor$', at: '^outcome$', upstream: '^forwarded, relayed$', keelson: '^400$'}
 - {reason: decision, why: 'RFC 9112 3: an invalid target should get 400',
    case: '^(target-latin1|target-escaped-after-chunks)$', at: '^outcome$', upstream: '^forwarded, relayed$', keelson: '^400$'}
-- {reason: decision, why: 'docs/ingress.md: backends disagree about what such a path names',
+- {reason: decision, why: 'docs/concepts/ingress.md: backends disagree about what such a path names',
    case: '^target-dot-segment$', at: '^outcome$', upstream: '^forwarded, relayed$', keelson: '^400$'}
 - {reason: decision, why: 'RFC 9112 3.2: 400 for a Host that names no host and port',
    case: '^(host-invalid-port|host-punctuation)$', at: '^outcome$', upstream: '^forwarded, relayed$', keelson: '^400$'}
@@ -31,7 +31,7 @@
 # Refusals with another status
 - {reason: decision, why: 'RFC 9110 6.2: 505 is optional',
    case: '^version-higher-major$', at: '^outcome$', upstream: '^505$', keelson: '^400$'}
-- {reason: decision, why: 'docs/ingress.md: one limit covers the whole head; RFC 9112 3 asks for 414',
+- {reason: decision, why: 'docs/reference/limits.md: one limit covers the whole head; RFC 9112 3 asks for 414',
    case: '^target-too-long$', at: '^outcome$', upstream: '^414$', keelson: '^431$'}
 - {reason: decision, why: 'RFC 6585 5 defines 431 for this',
    case: '^header-too-long$', at: '^outcome$', upstream: '^400$', keelson: '^431$'}
@@ -41,7 +41,7 @@
    case: '^half-close-in-body$', at: '^outcome$', upstream: '^closed$', keelson: '^400$'}
 
 # What the backend receives
-- {reason: decision, why: 'docs/ingress.md: these are percent-encoded',
+- {reason: decision, why: 'docs/concepts/ingress.md: these are percent-encoded',
    case: '^target-escaped$', at: '^target$', upstream: '^/<`>\?"<>$', keelson: '^/%3C%60%3E\?%22%3C%3E$'}
 - {reason: decision, why: 'RFC 9110 7.1: a target has no fragment',
    case: '^target-fragment$', at: '^target$', upstream: '^/a\?b#c$', keelson: '^/a\?b$'}
@@ -55,7 +55,7 @@
    case: '^header-named-in-connection$', at: '^request.x-c$', upstream: '^a$', keelson: '^\(absent\)$'}
 - {reason: decision, why: 'RFC 9110 7.6.1 advises its removal',
    case: '^header-proxy-connection$', at: '^request.proxy-connection$', upstream: '^a$', keelson: '^\(absent\)$'}
-- {reason: decision, why: 'docs/ingress.md: dropped',
+- {reason: decision, why: 'docs/concepts/ingress.md: dropped',
    case: '^header-forwarding$', at: '^(request.(forwarded|x-forwarded-prefix|proxy))$', upstream: '^a$', keelson: '^\(absent\)$'}
 - {reason: decision, why: 'RFC 9112 7.1.2: trailers may be kept',
    case: '^trailer-announced$', at: '^request trailer.x-sum$', upstream: '^\(absent\)$', keelson: '^1$'}

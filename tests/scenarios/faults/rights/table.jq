@@ -1,4 +1,4 @@
-# Renders the RBAC rights of each identity in docs/security.md. The input is a list of all roles and bindings.
+# Renders the RBAC rights of each identity in docs/reference/api-rights.md. The input is a list of all roles and bindings.
 # $kubelet_client holds the subjects in the API server's kubelet client certificate.
 
 def addon($name; $user): {title: "\($name) on control nodes", subjects: ["User \($user)"]};

@@ -371,7 +371,7 @@ mod tests {
     /// The kubelet's tests generate that table.
     #[test]
     fn unsupported_sources_match_the_kubelets_table() {
-        let rows = include_str!("../../../../../docs/node.md")
+        let rows = include_str!("../../../../../docs/reference/node.md")
             .lines()
             .filter(|row| row.starts_with("| Volume") && row.contains("Not supported"));
         assert_eq!(

@@ -59,7 +59,8 @@ pub(crate) async fn run(
     require_managed_keys(&rollout.settings.cluster)?;
     let proceed = || {
         warn(
-            "kubeconfigs and tokens outside the nodes stop working, and pods must load the new CA: see key-rotation.md",
+            "kubeconfigs and tokens outside the nodes stop working, and pods must load the new CA: \
+             see docs/tasks/key-rotation.md",
         );
         proceed()
     };

@@ -9,7 +9,7 @@ use regex::Regex;
 
 use super::{get, world};
 
-const PAGE: &str = "docs/howto/read-the-stores-limits.md";
+const PAGE: &str = "docs/reference/store-limits.md";
 /// Where limits are named.
 const NAMED: [&str; 3] = [
     "store/src/limits.rs",
