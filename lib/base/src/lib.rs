@@ -27,6 +27,7 @@ pub mod socket;
 pub mod static_pods;
 pub mod tls;
 pub mod version;
+pub mod zpages;
 
 pub use accept::accept;
 pub use any_client::{any_client, any_client_naming, any_client_of};
