@@ -6,6 +6,7 @@ use k8s_openapi::api::resource::v1::{
     ResourceClaimConsumerReference, ResourceClaimStatus,
 };
 
+use crate::kinds::DeviceTaintRule;
 use crate::taints::{TaintRef, TolerationRef};
 
 /// Set by the scheduler before it allocates a claim.
@@ -124,4 +125,43 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
         value: taint.value.as_deref().unwrap_or_default(),
         effect: &taint.effect,
     })
+}
+
+/// The taint that a rule gives to a device. An empty selector matches all devices, and an absent one none.
+pub fn rule_taint(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> Option<DeviceTaint> {
+    let (selector, taint) = (rule.spec.device_selector.as_ref()?, &rule.spec.taint);
+    [
+        (&selector.driver, driver),
+        (&selector.pool, pool),
+        (&selector.device, device),
+    ]
+    .iter()
+    .all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == *name))
+    .then(|| DeviceTaint {
+        effect: taint.effect.clone(),
+        key: taint.key.clone(),
+        time_added: taint.time_added.clone(),
+        value: taint.value.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rule_taints_the_devices_that_match_all_its_fields() {
+        for (selector, matches) in [
+            (json!(null), false),
+            (json!({}), true),
+            (json!({"driver": "d", "pool": "p", "device": "x"}), true),
+            (json!({"driver": "d", "pool": "other"}), false),
+            (json!({"device": "other"}), false),
+        ] {
+            let rule = serde_json::from_value(json!({"spec": {"deviceSelector": selector}})).unwrap();
+            assert_eq!(rule_taint(&rule, "d", "p", "x").is_some(), matches, "{selector}");
+        }
+    }
 }

@@ -5,6 +5,7 @@
 
 pub mod cron;
 pub mod devices;
+pub mod extended_resources;
 pub mod iscsi;
 mod json;
 pub mod kinds;

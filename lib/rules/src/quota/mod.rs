@@ -1,10 +1,12 @@
 //! ResourceQuota evaluation. Admission charges writes and the quota controller recounts with the same rules.
 
+mod extended;
 mod scopes;
 #[cfg(test)]
 mod tests;
 mod usage;
 
+pub use extended::{extended_claim_pod, extended_usage};
 use keelson_machinery::{GroupResource, meta};
 pub use scopes::in_scopes;
 use serde_json::Value;
@@ -49,13 +51,28 @@ pub fn charge(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Option<Value>, QuotaError> {
+    charge_with(resource, quota, object, old, &ResourceList::new())
+}
+
+/// Like [`charge`], and also charges `more`, which is the [`extended_usage`] of a new ResourceClaim.
+///
+/// # Errors
+/// As [`charge`].
+pub fn charge_with(
+    resource: &GroupResource,
+    quota: &Value,
+    object: &Value,
+    old: Option<&Value>,
+    more: &ResourceList,
+) -> Result<Option<Value>, QuotaError> {
     let mut hard = list_from_json(&quota["status"]["hard"]);
-    hard.retain(|name, _| tracks(resource, name));
+    hard.retain(|name, _| tracks(resource, name) || more.contains_key(name));
     if hard.is_empty() || !in_scopes(resource, quota, object) {
         return Ok(None);
     }
     let counted = old.filter(|old| in_scopes(resource, quota, old));
     let mut requested = usage(resource, object);
+    requested.extend(more.clone());
     for (name, before) in counted.map(|old| usage(resource, old)).unwrap_or_default() {
         requested.entry(name).and_modify(|now| *now = now.sub(&before));
     }

@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::json::{items, str_of};
 use crate::resources::{self, PodResources, ResourceList, list_from_json};
 
-const RESOURCE_CLAIMS: GroupResource = GroupResource::new("resource.k8s.io", "resourceclaims");
-const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
+pub(super) const RESOURCE_CLAIMS: GroupResource = GroupResource::new("resource.k8s.io", "resourceclaims");
+pub(super) const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 /// A request for all devices is charged the most that one claim can be allocated.
 const DEVICES_PER_CLAIM_MAX: i64 = 32;
 const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
