@@ -27,3 +27,4 @@ pub mod service_manager;
 pub mod settings;
 pub mod store;
 pub mod token;
+pub(crate) mod versions;

@@ -25,3 +25,4 @@ pub(crate) mod sign_in;
 pub mod status;
 pub mod tokens;
 pub(crate) mod transfer;
+pub(crate) mod versions;

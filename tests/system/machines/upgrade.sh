@@ -117,8 +117,11 @@ nodes_are_upgraded() {
     shows 'Units to restart on u1: kube-store' machine u1 kubeadm upgrade plan
     timed "upgrade apply" machine u1 kubeadm upgrade apply v1.36.0 --yes
     ! is_from_first_release || quietly k --as system:node:worker --as-group system:nodes get endpointslices
+    shows 'kubernetesVersion: v1.36.0' k get -n kube-system configmap kubeadm-config -o yaml
     timed "upgrade node" machine worker kubeadm upgrade node
     healthy u1
+    until_true 60 "the stored version follows the last node" \
+        shows 'kubernetesVersion: v1.37.0' k get -n kube-system configmap kubeadm-config -o yaml
     until_true 60 "kubelets have lost the add-ons' rights" \
         fails_with Forbidden k --as system:node:worker --as-group system:nodes get endpointslices
     if is_from_first_release; then

@@ -278,7 +278,7 @@ pub struct ClusterArgs {
     /// The DNS domain for Services [default: cluster.local]
     #[arg(long, global = true)]
     service_dns_domain: Option<String>,
-    /// The Kubernetes version; it must be the minor version of this kubeadm.
+    /// The Kubernetes version. It is only checked, because the installed release decides.
     #[arg(long, global = true)]
     kubernetes_version: Option<String>,
     /// No effect: components do not run from images.
@@ -302,6 +302,7 @@ impl ClusterArgs {
         set(&mut config.networking.pod_subnet, &self.pod_network_cidr);
         set(&mut config.networking.dns_domain, &self.service_dns_domain);
         set(&mut config.kubernetes_version, &self.kubernetes_version);
+        crate::model::configuration::warn_about_version(self.kubernetes_version.as_deref());
         set(&mut cluster.keelson.virtual_ip, &self.virtual_ip);
         warn_without_effect(&[
             ("image-repository", self.image_repository.is_some()),

@@ -30,7 +30,7 @@ pub enum UpgradeCommand {
 
 #[derive(Args, Debug)]
 pub struct UpgradeArgs {
-    /// The Kubernetes version; it must be the minor version of this kubeadm
+    /// The Kubernetes version. It is only checked, because the installed release decides
     #[arg(value_name = "VERSION")]
     target: Option<String>,
     #[command(flatten)]
@@ -144,6 +144,7 @@ async fn plan(
         .as_deref()
         .map(configuration::validate::version)
         .transpose()?;
+    configuration::warn_about_version(args.target.as_deref());
     ensure!(
         cluster_wide || args.config.is_none(),
         "pass --config to 'kubeadm upgrade apply' on a control node"

@@ -44,7 +44,7 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
-use crate::operations::{api, cluster, encryption, legacy};
+use crate::operations::{api, cluster, encryption, legacy, versions};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is not healthy, which usually means that it is starting.
@@ -235,6 +235,11 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
         .boxed_local(),
         repeat("revoke shared add-on rights", RETRY_DELAY, async || {
             legacy::revoke_when_unused(client, settings).await
+        })
+        .boxed_local(),
+        repeat("record the cluster's version", RETRY_DELAY * 5, async || {
+            let raise = async |found| versions::raise_after_last_node(client, found).await;
+            on_change(client, versions::CONFIG_MAP, raise).await
         })
         .boxed_local(),
     ];

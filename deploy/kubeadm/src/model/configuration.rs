@@ -163,6 +163,14 @@ fn warn_without_effect(all: &Configuration) {
     for field in all.without_effect.iter().chain(all.cluster.feature_gates.keys()) {
         crate::io::output::warn(format!("{field} has no effect in Keelson"));
     }
+    warn_about_version(all.cluster.kubernetes_version.as_deref());
+}
+
+/// Warns if an operator asks for an earlier Kubernetes version than this release installs.
+pub(crate) fn warn_about_version(requested: Option<&str>) {
+    if let Some(warning) = requested.and_then(super::versions::warning) {
+        crate::io::output::warn(warning);
+    }
 }
 
 /// Reads the YAML documents of a file of bounded size.
@@ -219,6 +227,15 @@ fn pasting_hint(text: &str) -> &'static str {
 /// Parses and validates a stream of documents.
 pub fn parse(text: &str) -> anyhow::Result<Configuration> {
     from_documents(yaml::documents(text.as_bytes()).context("not YAML")?)
+}
+
+/// As [`parse`], for the cluster's ConfigMaps. Their `kubernetesVersion` describes the nodes and is not a setting.
+pub(crate) fn parse_uploaded(text: &str) -> anyhow::Result<Configuration> {
+    let mut documents = yaml::documents(text.as_bytes()).context("not YAML")?;
+    for document in &mut documents {
+        take(document, "/kubernetesVersion");
+    }
+    from_documents(documents)
 }
 
 /// Converts and validates parsed documents.
@@ -326,7 +343,7 @@ mod tests {
         for (kind, field, message) in [
             ("Cluster", "featureGates: {A: true}", "A is not a valid feature"),
             ("Cluster", "networkin: {}", "unknown field"),
-            ("Cluster", "kubernetesVersion: v1.30.1", "v1.36 only"),
+            ("Cluster", "kubernetesVersion: v1.30.1", "supports v1.36 to"),
             ("Cluster", "encryptionAlgorithm: DSA", "ECDSA-P256"),
             (
                 "Cluster",

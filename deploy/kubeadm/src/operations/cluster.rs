@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Parses the documents of both ConfigMaps.
     pub(crate) fn from_uploaded(documents: &[String]) -> anyhow::Result<Self> {
-        let stored = configuration::parse(&documents.join("\n---\n"))
+        let stored = configuration::parse_uploaded(&documents.join("\n---\n"))
             .context("invalid configuration in ConfigMap kubeadm-config or kubelet-config")?;
         let mut cluster = Self {
             agentless: stored.keelson.is_none(),

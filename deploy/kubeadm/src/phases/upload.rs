@@ -17,7 +17,7 @@ pub(crate) use crate::model::owned::CONTROL_PLANE_ROLE;
 use crate::model::owned::NO_LOAD_BALANCERS;
 use crate::model::sealing::Key;
 use crate::model::settings::Settings;
-use crate::operations::{api, cluster, tokens};
+use crate::operations::{api, cluster, tokens, versions};
 use crate::render::{objects, rbac};
 
 /// An administrator's client. Starts the API server first if `wait-control-plane` was skipped.
@@ -45,7 +45,7 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
     api::ensure_all(&client, &[rbac::admins(), rbac::kubelet_client()]).await?;
     api::ensure_all(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;
-    api::ensure(&client, &settings.cluster.config_map(&settings.endpoint())).await
+    versions::upload(&client, &settings.cluster, &settings.endpoint()).await
 }
 
 pub async fn kubelet_config(run: &mut Run, _: &str) -> anyhow::Result<()> {

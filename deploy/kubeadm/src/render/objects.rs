@@ -125,8 +125,14 @@ impl Cluster {
 
     /// The `kubeadm-config` ConfigMap, with defaults filled in for the tools that read it.
     pub fn config_map(&self, endpoint: &str) -> Value {
+        self.config_map_at(endpoint, keelson_base::version::MINOR)
+    }
+
+    /// As [`Cluster::config_map`], for a cluster whose oldest node has this minor version.
+    pub(crate) fn config_map_at(&self, endpoint: &str, minor: u32) -> Value {
         let mut config = configuration::document("ClusterConfiguration", &self.config);
         configuration::overlay(&mut config, &self.resolved(endpoint));
+        config["kubernetesVersion"] = crate::model::versions::spelled(minor).into();
         if !self.is_stacked() {
             configuration::take(&mut config, "/etcd/local");
         }

@@ -62,8 +62,6 @@ adopt_cluster() {
     until_true 300 "upstream's cluster is ready" api wait --for=condition=Ready nodes,pods --all -n kube-system --timeout=15s
     for name in $(nodes); do quietly kubeadm "$name" adopt apply --yes; done
     quietly kubeadm c1 adopt finish --yes
-    # A node records the new version at its next upgrade.
-    allow_change /config/kubernetesVersion
     # As if Keelson's package had replaced upstream's.
     for name in $(nodes); do rm -r "$work/$name"/usr/lib/systemd/system/kubelet.service*; done
     quietly kubeadm c1 addon enable local-storage

@@ -66,9 +66,7 @@ async fn document(client: &Client, name: &str, key: &str) -> anyhow::Result<Valu
 /// A new record from upstream's objects. The cluster keeps its pod network and its DNS.
 pub(super) async fn from_upstream(client: &Client) -> anyhow::Result<Shared> {
     let mut config = document(client, "kubeadm-config", "ClusterConfiguration").await?;
-    for pointer in ["/kubernetesVersion", "/featureGates"] {
-        configuration::take(&mut config, pointer);
-    }
+    configuration::take(&mut config, "/featureGates");
     let mut documents = vec![
         config,
         document(client, "kubelet-config", "kubelet").await?,

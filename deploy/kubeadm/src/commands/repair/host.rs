@@ -136,7 +136,7 @@ impl RepairHost for Machine {
         let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
         api::ensure(&client, &objects::cluster_info(settings, &ca)).await?;
         drop_signatures(&client).await?;
-        api::ensure(&client, &stored.config_map(&settings.endpoint())).await
+        crate::operations::versions::upload(&client, stored, &settings.endpoint()).await
     }
 
     async fn control_nodes(&self, settings: &Settings) -> Result<ControlNodes> {

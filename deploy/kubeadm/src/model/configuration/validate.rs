@@ -164,19 +164,9 @@ fn node(node: &NodeRegistration, errors: &mut Errors) {
     });
 }
 
-/// Accepts any spelling of the minor version that this build implements.
+/// Accepts any spelling of a minor version that this build or an earlier release implements.
 pub fn version(text: &str) -> anyhow::Result<()> {
-    let minor = keelson_base::version::KUBERNETES
-        .rsplit_once('.')
-        .map_or("", |(minor, _)| minor);
-    let number = text
-        .trim_start_matches("stable")
-        .trim_start_matches("latest")
-        .trim_start_matches(['-', 'v']);
-    ensure!(
-        matches!(number, "" | "1") || format!("v{number}.").starts_with(&format!("{minor}.")),
-        "{text}: this kubeadm supports {minor} only"
-    );
+    crate::model::versions::requested(text)?;
     Ok(())
 }
 
