@@ -282,7 +282,7 @@ impl Checker<'_> {
         self.in_format |= &**name == "format";
         let types: Vec<Type> = args.iter_mut().map(|arg| self.type_of(arg)).collect();
         self.in_format = outer;
-        if !functions::exists(name) {
+        if !functions::exists(name) || self.environment.hides(name) {
             let name = name.clone();
             return self.undeclared(at, &name);
         }

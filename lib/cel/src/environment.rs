@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::types::Type;
 
+/// Functions that the previous release cannot run.
+const NEWEST_FUNCTIONS: &[&str] = &["includes"];
+
 /// The variables an expression may use, with their types.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, Type>,
     patches: bool,
+    is_for_new_expressions: bool,
 }
 
 impl Environment {
@@ -24,6 +28,17 @@ impl Environment {
     pub fn with_patches(mut self) -> Self {
         self.patches = true;
         self
+    }
+
+    /// Hides the newest functions, so that an expression that is stored now still runs after a rollback.
+    #[must_use]
+    pub fn for_new_expressions(mut self) -> Self {
+        self.is_for_new_expressions = true;
+        self
+    }
+
+    pub(crate) fn hides(&self, function: &str) -> bool {
+        self.is_for_new_expressions && NEWEST_FUNCTIONS.contains(&function)
     }
 
     pub(crate) fn variable(&self, name: &str) -> Option<&Type> {

@@ -210,8 +210,9 @@ fn implicit_properties(declared: &Json) -> Json {
         return Json::Null;
     }
     let text = json!({"type": "string"});
+    let name = json!({"type": "string", "maxLength": 253});
     json!({"apiVersion": text, "kind": text,
-        "metadata": {"type": "object", "properties": {"name": text, "generateName": text}}})
+        "metadata": {"type": "object", "properties": {"name": name, "generateName": name}}})
 }
 
 /// The identifier for a property name.

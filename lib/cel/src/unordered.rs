@@ -40,10 +40,10 @@ pub(crate) fn equal(
     if left.len() != right.len() {
         return Ok(false);
     }
-    let positions = positions(left, keys, budget)?;
+    let mut unmatched = positions(left, keys, budget)?;
     for item in right {
-        match positions.get(&identity(item, keys, budget)?) {
-            Some(at) if value::equal(&left[*at], item, budget)? => {}
+        match unmatched.remove(&identity(item, keys, budget)?) {
+            Some(at) if value::equal(&left[at], item, budget)? => {}
             _ => return Ok(false),
         }
     }

@@ -113,7 +113,8 @@ pub fn conditions(e: &mut FieldErrors, list: &Cursor, params: bool) {
     let environment = admission::environment(Extras {
         params,
         authorizer: true,
-    });
+    })
+    .for_new_expressions();
     for condition in list.items() {
         expression(e, &condition.child("expression"), &environment, &[Type::Bool], "");
         check::required_name(e, &condition.child("name"), names::is_qualified_name);

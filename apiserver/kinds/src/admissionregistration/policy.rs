@@ -269,7 +269,7 @@ impl Scope {
             params: self.params,
             authorizer,
         });
-        admission::with_variables(plain, &self.variables)
+        admission::with_variables(plain.for_new_expressions(), &self.variables)
     }
 }
 

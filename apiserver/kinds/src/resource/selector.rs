@@ -23,7 +23,9 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
             ("allowMultipleAllocations", Type::Bool),
         ],
     );
-    Environment::default().with("device", device)
+    Environment::default()
+        .with("device", device)
+        .for_new_expressions()
 });
 
 /// `selectors`. Those that are stored already compiled once.

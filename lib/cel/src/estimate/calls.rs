@@ -150,13 +150,15 @@ impl Call<'_> {
         let (items, argument) = (self.size(0), self.size(1));
         let copy = |size: Count| (size + NEW_LIST + ONE, Some(size));
         Some(match signature.name {
-            "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" => match &self.args[0].checked {
-                Type::List(item) if matches!(**item, Type::String | Type::Bytes) => {
-                    (items * (ONE + scan(self.item_size)), None)
+            "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" | "includes" => {
+                match &self.args[0].checked {
+                    Type::List(item) if matches!(**item, Type::String | Type::Bytes) => {
+                        (items * (ONE + scan(self.item_size)), None)
+                    }
+                    Type::List(_) => (items, None),
+                    _ => (scan(items), None),
                 }
-                Type::List(_) => (items, None),
-                _ => (scan(items), None),
-            },
+            }
             "join" => {
                 let content = if self.args[0].checked == Type::Dyn {
                     ZERO

@@ -24,6 +24,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     (".lastIndexOf(list(A), A) int", Cost::Items, |args, budget| {
         index_of(args, budget, true)
     }),
+    (".includes(dyn, dyn) bool", Cost::Items, includes),
     (".slice(list(A), int, int) list(A)", Cost::Items, slice),
     (".reverse(list(A)) list(A)", Cost::Items, |args, _| {
         Ok(Value::list(items(&args[0])?.iter().rev().cloned().collect()))
@@ -105,6 +106,17 @@ fn index_of(args: &[Value], budget: &mut Budget, last: bool) -> Outcome {
         }
     }
     Ok(Value::Int(found))
+}
+
+/// A value that is not a list counts as a list of itself.
+fn includes(args: &[Value], budget: &mut Budget) -> Outcome {
+    arguments!(args, target, wanted);
+    for item in items(target).unwrap_or(std::slice::from_ref(target)) {
+        if equal(item, wanted, budget)? {
+            return Ok(Value::Bool(true));
+        }
+    }
+    Ok(Value::Bool(false))
 }
 
 fn slice(args: &[Value], _: &mut Budget) -> Outcome {

@@ -4,3 +4,4 @@
 
 mod expressions;
 mod hostile;
+mod versions;

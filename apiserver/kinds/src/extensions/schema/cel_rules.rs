@@ -141,7 +141,8 @@ impl Compiler {
 
     /// Returns whether the rule compiles and refers to `oldSelf`.
     fn compile(&mut self, rule: &Cursor, declared: &Declaration, occurrences: u64) -> bool {
-        let environment = rule_environment(declared, rule.value()["optionalOldSelf"] == true);
+        let environment =
+            rule_environment(declared, rule.value()["optionalOldSelf"] == true).for_new_expressions();
         let mut uses_old = false;
         for (name, wanted, prefix, subject, runs) in [
             ("rule", Type::Bool, "", "cel expression", occurrences),
