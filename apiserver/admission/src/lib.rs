@@ -8,6 +8,7 @@ mod certificate_request;
 pub mod chain;
 pub mod dynamic;
 pub mod plugins;
+pub mod pod_certificates;
 pub mod quota;
 pub mod resource_claims;
 pub mod settings;

@@ -62,6 +62,15 @@ pub fn create(
     validate(expiration_s)?;
     let binding = binding(&request["spec"]["boundObjectRef"], &name, &namespace, reader)?;
     let mut warnings = Vec::new();
+    if spec
+        .as_object_mut()
+        .is_some_and(|spec| spec.remove("attestations").is_some())
+    {
+        warnings.push(
+            "attestations was dropped: the APIServerWebhookAuthenticationToken feature is disabled"
+                .to_owned(),
+        );
+    }
     if config.max_expiration_s > 0 && expiration_s > config.max_expiration_s {
         let max = config.max_expiration_s;
         warnings.push(format!(
@@ -294,6 +303,12 @@ mod tests {
         );
         assert_eq!(response["status"]["expirationTimestamp"], "1970-01-12T14:46:40Z");
         assert_eq!(response["claims"]["exp"], 1_003_600);
+    }
+
+    #[test]
+    fn drops_attestations() {
+        let response = ask(json!({"attestations": {"a": ["b"]}})).unwrap();
+        assert_eq!(response["spec"].get("attestations"), None);
     }
 
     #[test]

@@ -94,6 +94,17 @@ pub fn or_none(text: &str) -> String {
     if text.is_empty() { "<none>" } else { text }.to_owned()
 }
 
+/// A string field; absent is empty.
+pub fn string(value: &Value) -> Value {
+    value.as_str().unwrap_or("").into()
+}
+
+/// Whether the object's status has this condition, and it is true.
+pub fn has_condition(obj: &Value, name: &str) -> bool {
+    let mut conditions = list(&obj["status"]["conditions"]).iter();
+    conditions.any(|condition| condition["type"] == name && condition["status"] == "True")
+}
+
 /// A plain integer field; absent is 0.
 pub fn int(value: &Value) -> Value {
     value.as_i64().unwrap_or(0).into()

@@ -15,6 +15,7 @@ pub mod extensions;
 pub mod gated;
 pub mod metadata;
 pub mod ratchet;
+pub mod retired;
 pub mod review;
 pub mod scale;
 pub mod upgrade;
@@ -42,6 +43,7 @@ mod rolling;
 mod scheduling;
 mod set;
 mod storage;
+mod storagemigration;
 mod strategy;
 mod table;
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub fn validate_at(e: &mut FieldErrors, meta: &Cursor, namespaced: Option<bool>,
 }
 
 /// A generated name gets a suffix, so a trailing dash of its prefix is no fault.
-fn mask_trailing_dash(prefix: &str) -> String {
+pub(crate) fn mask_trailing_dash(prefix: &str) -> String {
     match prefix.strip_suffix('-') {
         Some(head) if !head.is_empty() => format!("{head}a"),
         _ => prefix.to_owned(),

@@ -163,6 +163,16 @@ pub fn metadata_fields(obj: &Value, namespaced: bool) -> Vec<(Name, String)> {
     fields
 }
 
+/// The metadata fields, and the strings at the paths that the kind's selectable fields name.
+pub(crate) fn text_fields(kind: &dyn Kind, obj: &Value) -> Vec<(Name, String)> {
+    let mut fields = metadata_fields(obj, kind.info().namespaced);
+    for name in kind.selectable_field_names() {
+        let value = name.split('.').fold(obj, |value, step| &value[step]);
+        fields.push((name.clone(), value.as_str().unwrap_or("").to_owned()));
+    }
+    fields
+}
+
 /// The field a selector may ask for, or upstream's refusal: kinds with fields of their own answer shorter.
 pub fn convert_field_label(names: &[Name], label: &str) -> Result<Name, String> {
     match label {

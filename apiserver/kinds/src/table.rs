@@ -4,6 +4,7 @@ use crate::kind::Kind;
 use crate::{
     admissionregistration, apps, autoscaling, batch, certificates, coordination, core, discovery, extensions,
     flowcontrol, networking, node, pod, policy, rbac, resource, review, scheduling, storage,
+    storagemigration,
 };
 
 static KINDS: &[&dyn Kind] = &[
@@ -47,6 +48,8 @@ static KINDS: &[&dyn Kind] = &[
     &batch::CronJob,
     &batch::Job,
     &certificates::CertificateSigningRequest,
+    &certificates::ClusterTrustBundle,
+    &certificates::PodCertificateRequest,
     &coordination::Lease,
     &discovery::EndpointSlice,
     &core::event::EventsEvent,
@@ -64,6 +67,7 @@ static KINDS: &[&dyn Kind] = &[
     &rbac::Role,
     &rbac::RoleBinding,
     &resource::DeviceClass,
+    &resource::DeviceTaintRule,
     &resource::ResourceClaim,
     &resource::ResourceClaimTemplate,
     &resource::ResourceSlice,
@@ -74,6 +78,7 @@ static KINDS: &[&dyn Kind] = &[
     &storage::StorageClass,
     &storage::VolumeAttachment,
     &storage::VolumeAttributesClass,
+    &storagemigration::StorageVersionMigration,
 ];
 
 /// Every built-in kind, one entry per group, version and resource.

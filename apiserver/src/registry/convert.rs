@@ -50,7 +50,7 @@ pub fn from_stored(value: &mut Value) {
             |value| *value = autoscaling::to_v2(value)
         }
         (Some("events.k8s.io/v1"), Some("Event")) => |value| *value = events::to_core(value),
-        _ => return,
+        _ => keelson_kinds::retired::convert,
     };
     convert(value);
 }

@@ -221,6 +221,60 @@ async fn old_stored_forms_are_read_with_todays_defaults() {
     server.stop().await;
 }
 
+/// Upstream 1.34 stores these kinds in alpha versions with other fields.
+#[tokio::test(flavor = "multi_thread")]
+async fn alpha_rules_and_migrations_keep_their_meaning() {
+    let store = Store::start().await;
+    let put = async |resource: &str, name: &str, mut object: Value| {
+        object["metadata"] = json!({"name": name});
+        let framed = protobuf::encode(&object).unwrap();
+        store
+            .put(&format!("/registry/{resource}/{name}"), framed.into())
+            .await
+            .unwrap();
+    };
+    let rules = [
+        ("plain", json!({"driver": "a.b"}), json!({"driver": "a.b"})),
+        ("class", json!({"deviceClassName": "a"}), Value::Null),
+        (
+            "cel",
+            json!({"selectors": [{"cel": {"expression": "false"}}]}),
+            Value::Null,
+        ),
+    ];
+    for (name, selector, _) in &rules {
+        let rule = json!({"apiVersion": "resource.k8s.io/v1alpha3", "kind": "DeviceTaintRule",
+            "spec": {"deviceSelector": selector, "taint": {"key": "a", "effect": "NoExecute"}}});
+        put("devicetaintrules", name, rule).await;
+    }
+    let time = "2030-01-01T00:00:00Z";
+    let migration = json!({"apiVersion": "storagemigration.k8s.io/v1alpha1", "kind": "StorageVersionMigration",
+        "spec": {"resource": {"group": "apps", "version": "v1", "resource": "deployments"}},
+        "status": {"conditions": [{"type": "Succeeded", "status": "True", "lastUpdateTime": time}]}});
+    put("storageversionmigrations", "m", migration).await;
+
+    let server = Server::start_without_fairness(&store).await;
+    let client = server.client().await;
+    for (name, _, selector) in rules {
+        let (code, rule) = client
+            .get(&format!("/apis/resource.k8s.io/v1/devicetaintrules/{name}"))
+            .await;
+        assert_eq!(
+            (code, &rule["spec"]["deviceSelector"]),
+            (StatusCode::OK, &selector)
+        );
+    }
+    let (_, migration) = client
+        .get("/apis/storagemigration.k8s.io/v1/storageversionmigrations/m")
+        .await;
+    assert_eq!(
+        migration["spec"],
+        json!({"resource": {"group": "apps", "resource": "deployments"}})
+    );
+    assert_eq!(migration["status"]["conditions"][0]["lastTransitionTime"], time);
+    server.stop().await;
+}
+
 /// Every kind's objects lie where upstream looks for them, in the version it stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_lie_where_upstream_looks_for_them() {

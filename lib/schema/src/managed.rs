@@ -172,7 +172,13 @@ fn unreset(fields: &mut Set, def: &TypeDef, subresource: &str) {
         ],
         ("Pod", "resize" | "ephemeralcontainers") | ("Namespace", "finalize") => &[&["f:status"]],
         (
-            "FlowSchema" | "PriorityLevelConfiguration" | "ValidatingAdmissionPolicy" | "VolumeAttachment",
+            "FlowSchema"
+            | "PriorityLevelConfiguration"
+            | "ValidatingAdmissionPolicy"
+            | "VolumeAttachment"
+            | "DeviceTaintRule"
+            | "PodCertificateRequest"
+            | "StorageVersionMigration",
             "status",
         ) => &[&["f:metadata"]],
         _ => &[],

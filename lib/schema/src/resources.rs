@@ -205,6 +205,6 @@ mod tests {
             find("events.k8s.io", "v1", "events").unwrap().storage_version,
             "v1"
         );
-        assert_eq!(all().iter().filter(|one| one.by_default).count(), 68);
+        assert_eq!(all().iter().filter(|one| one.by_default).count(), 72);
     }
 }

@@ -113,7 +113,7 @@ pub enum Shape {
     Duration,
     Quantity,
     IntOrString,
-    /// `[]string` that is a message of its own on the wire (ExtraValue, Verbs).
+    /// `[]string` that is a message of its own on the wire (AttestationValue, ExtraValue, Verbs).
     Strings,
     /// Any JSON; raw bytes on the wire (RawExtension, FieldsV1, apiextensions JSON).
     Any,

@@ -1,4 +1,5 @@
-//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: per-signer permissions and forbidden subjects.
+//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: per-signer permissions
+//! and forbidden subjects.
 
 use keelson_auth::user::MASTERS;
 use keelson_auth::{Attributes, Decision};
@@ -9,12 +10,12 @@ use crate::certificate_request::subject;
 use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
-const GROUP: &str = "certificates.k8s.io";
+pub(crate) const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
 const API_SERVER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Whether the user holds the verb on the signer, by its name or for its domain (`example.com/*`).
-fn may(a: &AdmissionAttributes<'_>, verb: &'static str, signer: &str) -> bool {
+pub(crate) fn may(a: &AdmissionAttributes<'_>, verb: &'static str, signer: &str) -> bool {
     let domain = signer.split('/').next().unwrap_or("");
     [signer.to_owned(), format!("{domain}/*")]
         .into_iter()
@@ -89,6 +90,40 @@ impl Admission for CertificateSigning {
         }
         let why = format!("user not permitted to sign requests with signerName {signer:?}");
         Err(a.forbidden(request, &why))
+    }
+}
+
+/// Writing a signer's trust bundle requires the verb `attest` on that signer.
+pub(crate) struct ClusterTrustBundleAttest;
+
+impl Admission for ClusterTrustBundleAttest {
+    fn name(&self) -> &'static str {
+        "ClusterTrustBundleAttest"
+    }
+
+    fn handles(&self, a: &AdmissionAttributes<'_>) -> bool {
+        matches!(a.operation, Operation::Create | Operation::Update) && a.is(GROUP, "clustertrustbundles")
+    }
+
+    fn validate(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        bundle: &Value,
+        _: &dyn ObjectReader,
+    ) -> Result<(), Status> {
+        let signer = str_of(&bundle["spec"]["signerName"]);
+        // The garbage collector and storage migrations attest nothing. Labels count, since pods select by them.
+        let is_unchanged = a.old.is_some_and(|old| {
+            let same_metadata = |field: &&str| old["metadata"][field] == bundle["metadata"][field];
+            old["spec"] == bundle["spec"] && ["labels", "annotations"].iter().all(same_metadata)
+        });
+        if signer.is_empty() || is_unchanged || may(a, "attest", signer) {
+            return Ok(());
+        }
+        Err(a.forbidden(
+            bundle,
+            &format!("user not permitted to attest for signerName {signer:?}"),
+        ))
     }
 }
 

@@ -154,6 +154,9 @@ pub const PLUGINS: &[Plugin] = &[
     on("CertificateSigning", |_| {
         Box::new(certificates::CertificateSigning)
     }),
+    on("ClusterTrustBundleAttest", |_| {
+        Box::new(certificates::ClusterTrustBundleAttest)
+    }),
     on("CertificateSubjectRestriction", |_| {
         Box::new(certificates::CertificateSubjectRestriction)
     }),
@@ -183,7 +186,7 @@ pub const PLUGINS: &[Plugin] = &[
 ];
 
 /// Plugins that only guard APIs this server does not serve. Their names are accepted on the command line.
-pub const ELSEWHERE: &[&str] = &["ClusterTrustBundleAttest"];
+pub const ELSEWHERE: &[&str] = &[];
 
 #[cfg(test)]
 mod tests {

@@ -62,7 +62,13 @@ pub const NODE_RULES: &[Rule] = &[
     on(READ, "node.k8s.io", "runtimeclasses"),
     on("get", "resource.k8s.io", "resourceclaims"),
     on("deletecollection", "resource.k8s.io", "resourceslices"),
+    on(READ, "certificates.k8s.io", "clustertrustbundles"),
     on("get", "core", "serviceaccounts"),
+    on(
+        "create get list watch",
+        "certificates.k8s.io",
+        "podcertificaterequests",
+    ),
 ];
 
 const EDIT_RULES: &[Rule] = &[
@@ -280,6 +286,7 @@ pub const CLUSTER_ROLES: &[ClusterRole] = &[
             on("proxy", "core", "nodes"),
             on("*", "core", "nodes/proxy nodes/metrics nodes/stats nodes/log"),
             on("*", "core", "nodes/configz nodes/healthz nodes/pods"),
+            on("*", "core", "nodes/statusz"),
         ],
     ),
     role(
@@ -394,6 +401,10 @@ pub const CLUSTER_ROLES: &[ClusterRole] = &[
         ],
     ),
     role("system:kube-scheduler", SCHEDULER_RULES),
+    role(
+        "system:cluster-trust-bundle-discovery",
+        &[on(READ, "certificates.k8s.io", "clustertrustbundles")],
+    ),
 ];
 
 /// Role and subjects of each ClusterRoleBinding, which is named like its role. `system:node` keeps an empty binding so that
@@ -418,6 +429,10 @@ pub const CLUSTER_BINDINGS: &[(&str, &[Subject])] = &[
     ("system:node", &[]),
     (
         "system:service-account-issuer-discovery",
+        &[Group(user::ALL_SERVICE_ACCOUNTS)],
+    ),
+    (
+        "system:cluster-trust-bundle-discovery",
         &[Group(user::ALL_SERVICE_ACCOUNTS)],
     ),
 ];

@@ -170,6 +170,7 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
             on(READ, "resource.k8s.io", "resourceslices"),
             on(READ, "resource.k8s.io", "deviceclasses"),
             on(READ, "resource.k8s.io", "devicetaintrules"),
+            on("update patch", "resource.k8s.io", "devicetaintrules/status"),
             EVENTS,
         ],
     ),
@@ -354,9 +355,18 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
         ],
     ),
     (
+        "podcertificaterequestcleaner",
+        &[on(
+            "get list watch delete",
+            "certificates.k8s.io",
+            "podcertificaterequests",
+        )],
+    ),
+    (
         "pvc-protection-controller",
         &[
             on("get list watch update", "core", "persistentvolumeclaims"),
+            on("update", "core", "persistentvolumeclaims/status"),
             on("list watch get", "core", "pods"),
             EVENTS,
         ],
@@ -387,6 +397,23 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
         &[on("create update", "core", "configmaps"), EVENTS],
     ),
     (
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        &[
+            named(
+                "attest",
+                "certificates.k8s.io",
+                "signers",
+                "kubernetes.io/kube-apiserver-serving",
+            ),
+            on(
+                "create update delete list watch",
+                "certificates.k8s.io",
+                "clustertrustbundles",
+            ),
+            EVENTS,
+        ],
+    ),
+    (
         "validatingadmissionpolicy-status-controller",
         &[
             on(
@@ -412,6 +439,23 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
                 "kube-apiserver-legacy-service-account-token-tracking",
             ),
             on("patch delete", "core", "secrets"),
+        ],
+    ),
+    (
+        "storage-version-migrator-controller",
+        &[
+            on("list patch", "*", "*"),
+            on("get", "apiextensions.k8s.io", "customresourcedefinitions"),
+            on(
+                "patch",
+                "apiextensions.k8s.io",
+                "customresourcedefinitions/status",
+            ),
+            on(
+                "update",
+                "storagemigration.k8s.io",
+                "storageversionmigrations/status",
+            ),
         ],
     ),
     (

@@ -6,7 +6,7 @@ use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
 
 const REQUEST: &str = "CERTIFICATE REQUEST";
-const CERTIFICATE: &str = "CERTIFICATE";
+pub(super) const CERTIFICATE: &str = "CERTIFICATE";
 /// What the library verifies; Go takes shorter keys too.
 const RSA_BITS_MIN: usize = 2048;
 

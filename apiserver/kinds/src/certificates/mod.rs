@@ -1,6 +1,10 @@
-//! Kinds of `certificates.k8s.io`.
+//! Kinds of `certificates.k8s.io`. This file has CertificateSigningRequest.
 
 mod content;
+mod issuance;
+pub mod pod_request;
+mod stub;
+pub mod trust_bundle;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +13,9 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names, time};
 
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::{cells, check, equal, metadata, set, strategy};
+
+pub use pod_request::PodCertificateRequest;
+pub use trust_bundle::ClusterTrustBundle;
 
 const EXPIRATION_S_MIN: i64 = 600;
 /// Who signed requests of the first versions, whatever they were for.
@@ -100,10 +107,7 @@ impl Kind for CertificateSigningRequest {
     }
 
     fn selectable_fields(&self, obj: &Value) -> Vec<(Name, String)> {
-        let mut fields = strategy::metadata_fields(obj, false);
-        let signer = obj["spec"]["signerName"].as_str().unwrap_or("").to_owned();
-        fields.push((FIELDS[0].clone(), signer));
-        fields
+        strategy::text_fields(self, obj)
     }
 
     fn columns(&self) -> &[Column] {

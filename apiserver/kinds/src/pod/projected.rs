@@ -1,10 +1,19 @@
-//! Sources of projected volumes: secrets, config maps, downward API, tokens and trust bundles in one directory.
+//! Sources of projected volumes: secrets, config maps, downward API, tokens, trust bundles and certificates in one directory.
 
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::volumes;
+use crate::certificates::{self, pod_request, trust_bundle};
 use crate::check;
 
+const KEY_TYPES: &[&str] = &[
+    "RSA3072",
+    "RSA4096",
+    "ECDSAP256",
+    "ECDSAP384",
+    "ECDSAP521",
+    "ED25519",
+];
 const DUPLICATE: &str = "conflicting duplicate paths";
 
 /// `sources` of the volume at `c`; no two may write the same path.
@@ -46,9 +55,12 @@ pub fn sources(e: &mut FieldErrors, c: &Cursor) {
             let path = bundle.child("path").str();
             take(e, c, &mut paths, path, path);
         }
-        if !source.child("podCertificate").is_absent() {
+        let certificate = source.child("podCertificate");
+        if !certificate.is_absent() {
             count += 1;
-            check::required(e, &source.child("podCertificate").child("signerName"));
+            for path in self::certificate(e, &certificate) {
+                take(e, c, &mut paths, path, path);
+            }
         }
         if count > 1 {
             e.forbidden(
@@ -90,6 +102,39 @@ fn token(e: &mut FieldErrors, volume: &Cursor, token: &Cursor) {
     }
 }
 
+/// Returns the paths of the files.
+fn certificate<'a>(e: &mut FieldErrors, c: &Cursor<'a>) -> Vec<&'a str> {
+    let (signer, expiration) = (c.child("signerName"), c.child("maxExpirationSeconds"));
+    certificates::signer_name(e, &signer);
+    pod_request::user_annotations(e, &c.child("userAnnotations"));
+    check::supported(e, &c.child("keyType"), KEY_TYPES);
+    let (shortest_s, longest_s) = pod_request::lifetimes_s(signer.str()).into_inner();
+    let bound = match expiration.i64() {
+        Some(seconds) if seconds < shortest_s => Some(format!(">= {shortest_s}")),
+        Some(seconds) if seconds > longest_s => Some(format!("<= {longest_s}")),
+        _ => None,
+    };
+    if let Some(bound) = bound {
+        check::invalid_int(
+            e,
+            &expiration,
+            format!("if provided, maxExpirationSeconds must be {bound}"),
+        );
+    }
+    let mut paths = Vec::new();
+    for path in ["credentialBundlePath", "keyPath", "certificateChainPath"].map(|name| c.child(name)) {
+        if !path.is_zero() {
+            volumes::local_path(e, &path);
+            paths.push(path.str());
+        }
+    }
+    if paths.is_empty() {
+        let detail = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+        e.required(c.path(), detail);
+    }
+    paths
+}
+
 fn trust_bundle(e: &mut FieldErrors, c: &Cursor) {
     let (name, signer) = (c.child("name"), c.child("signerName"));
     match (name.is_absent(), signer.is_absent()) {
@@ -98,6 +143,10 @@ fn trust_bundle(e: &mut FieldErrors, c: &Cursor) {
         (false, true) => {
             if name.str().is_empty() {
                 e.required(name.path(), "must be a valid object name");
+            }
+            let signer = name.str().rsplit_once(':').map_or("", |(signer, _)| signer);
+            for fault in trust_bundle::name_faults(name.str(), &signer.replace(':', "/")) {
+                check::invalid_str(e, &name, format!("not a valid clustertrustbundlename: {fault}"));
             }
             if !c.child("labelSelector").is_absent() {
                 check::invalid(
@@ -111,6 +160,7 @@ fn trust_bundle(e: &mut FieldErrors, c: &Cursor) {
             if signer.str().is_empty() {
                 e.required(signer.path(), "must be a valid signer name");
             }
+            certificates::signer_name(e, &signer);
             check::label_selector(e, &c.child("labelSelector"));
         }
     }

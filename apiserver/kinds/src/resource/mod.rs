@@ -8,7 +8,9 @@ mod request;
 mod rules;
 mod selector;
 mod slice;
+mod taint_rule;
 
 pub use claim::{ResourceClaim, ResourceClaimTemplate};
 pub use device_class::DeviceClass;
 pub use slice::ResourceSlice;
+pub use taint_rule::DeviceTaintRule;

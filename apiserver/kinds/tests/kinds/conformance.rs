@@ -231,13 +231,9 @@ fn defaulted(value: &mut Value, def: &TypeDef, path: &str, missing: &mut Option<
 #[test]
 #[ignore = "needs upstream's fixtures"]
 fn defaults_of_the_table_are_filled_in() {
-    let files = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let (mut seen, mut wrong) = (0, Vec::new());
-    for file in files
-        .flatten()
-        .filter(|file| file.path().extension().is_some_and(|e| e == "json"))
-    {
-        let text = std::fs::read_to_string(file.path()).unwrap();
+    for file in keelson_testkit::specification::json_fixtures() {
+        let text = std::fs::read_to_string(file).unwrap();
         let mut object: Value = serde_json::from_str(&text).unwrap();
         let kind = kinds().iter().find(|kind| {
             kind.info().api_version() == object["apiVersion"].as_str().unwrap_or("")
@@ -259,14 +255,10 @@ fn defaults_of_the_table_are_filled_in() {
 #[test]
 #[ignore = "needs upstream's fixtures"]
 fn filled_objects_pass_through() {
-    let files = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
     let mut seen = 0;
-    for file in files
-        .flatten()
-        .filter(|file| file.path().extension().is_some_and(|e| e == "json"))
-    {
-        let text = std::fs::read_to_string(file.path()).unwrap();
+    for file in keelson_testkit::specification::json_fixtures() {
+        let text = std::fs::read_to_string(file).unwrap();
         let obj: Value = serde_json::from_str(&text).unwrap();
         let kind = kinds().iter().find(|kind| {
             kind.info().api_version() == obj["apiVersion"].as_str().unwrap_or("")

@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod anything;
+mod certificates;
 mod conformance;
 mod definitions;
 mod devices;
+mod gated;
 mod invalid;
 mod pods;
 mod samples;

@@ -11,6 +11,20 @@ pub const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHT
     R2NaZmo3NVp5N0doQ1E0Ck8yNkxmbHpkQWNTT01hdXFVdDUvYXZPY3dialB3RWNyeHJZeHVUT1hmMXMrUVNRL0F6Z0RTYndhalpX\
     UURBPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
 
+/// An empty PKCS #10 request for an Ed25519 key.
+const STUB: &str = "MH8wMwIBADAAMCowBQYDK2VwAyEAZHwQpRmKQA7Y/n0T/M16ThdNHpUSBvitTCE/e5dXmUygADAFBgMrZXADQQAsRh\
+    PHpWu71x7bnRMFnf5b3EKypXHt9JbZgTYtp88/cx9uZQ+xvQAr3AZOXDjJaFpKTSE1tLSN+oS3DV6lHlIH";
+
+/// A CA certificate with the serial number and the validity that Go writes by default.
+const ANCHOR: &str = "-----BEGIN CERTIFICATE-----
+MIHdMIGQoAMCAQICAQAwBQYDK2VwMAwxCjAIBgNVBAMMAWEwIhgPMDAwMTAxMDEw
+MDAwMDBaGA8wMDAxMDEwMTAwMDAwMFowDDEKMAgGA1UEAwwBYTAqMAUGAytlcAMh
+AGR8EKUZikAO2P59E/zNek4XTR6VEgb4rUwhP3uXV5lMoxMwETAPBgNVHRMBAf8E
+BTADAQH/MAUGAytlcANBANI2DAdhvXAnehQQVCPefhhphOrqvzL8sSGPMtdWFNa5
+JuZj+vXAnxb1D8cUsHh/Ebj9CCjXGAHn/jVNZKKRUwo=
+-----END CERTIFICATE-----
+";
+
 fn pod_template() -> Value {
     json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "a", "image": "b:1"}]}})
 }
@@ -64,6 +78,12 @@ fn other(info: &ResourceInfo) -> Value {
         "certificatesigningrequests" => json!({"spec": {"signerName": "kubernetes.io/kubelet-serving",
             "usages": ["client auth"],
             "request": REQUEST}}),
+        "clustertrustbundles" => json!({"spec": {"trustBundle": ANCHOR}}),
+        "podcertificaterequests" => json!({"spec": {"signerName": "a.b/c", "stubPKCS10Request": STUB,
+            "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
+            "nodeName": "n", "nodeUID": "3"}}),
+        "devicetaintrules" => json!({"spec": {"taint": {"key": "a", "effect": "None"}}}),
+        "storageversionmigrations" => json!({"spec": {"resource": {"group": "", "resource": "secrets"}}}),
         "endpointslices" => json!({"addressType": "IPv4"}),
         "events" => json!({"regarding": {"namespace": "d"}, "eventTime": "2026-01-01T00:00:00.000000Z",
             "reportingController": "a", "reportingInstance": "b", "action": "c", "reason": "d", "type": "Normal"}),

@@ -10,7 +10,7 @@ use std::path::Path;
 use k8s_openapi::api::{
     admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
     coordination, core, discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling,
-    storage,
+    storage, storagemigration,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
 use k8s_openapi::apimachinery::pkg::apis::meta;
@@ -81,7 +81,7 @@ fn add_workloads(generator: &mut SchemaGenerator) {
         networking::v1::Ingress, networking::v1::IngressClass, networking::v1::IPAddress,
         networking::v1::NetworkPolicy, networking::v1::ServiceCIDR, coordination::v1::Lease, node::v1::RuntimeClass,
         scheduling::v1::PriorityClass, resource::v1::DeviceClass, resource::v1::ResourceClaim,
-        resource::v1::ResourceClaimTemplate, resource::v1::ResourceSlice,
+        resource::v1::ResourceClaimTemplate, resource::v1::ResourceSlice, resource::v1::DeviceTaintRule,
     );
 }
 
@@ -99,6 +99,7 @@ fn add_cluster(generator: &mut SchemaGenerator) {
         flowcontrol::v1::FlowSchema, flowcontrol::v1::PriorityLevelConfiguration, rbac::v1::ClusterRole,
         rbac::v1::ClusterRoleBinding, rbac::v1::Role, rbac::v1::RoleBinding, storage::v1::CSIDriver,
         storage::v1::CSINode, storage::v1::CSIStorageCapacity, storage::v1::StorageClass,
-        storage::v1::VolumeAttachment, storage::v1::VolumeAttributesClass,
+        storage::v1::VolumeAttachment, storage::v1::VolumeAttributesClass, certificates::v1::ClusterTrustBundle,
+        certificates::v1::PodCertificateRequest, storagemigration::v1::StorageVersionMigration,
     );
 }

@@ -61,6 +61,7 @@ const GROUP_ORDER: &[&str] = &[
     "discovery.k8s.io",
     "resource.k8s.io",
     "flowcontrol.apiserver.k8s.io",
+    "storagemigration.k8s.io",
 ];
 
 /// One group with its versions, best first, and their resources by name.

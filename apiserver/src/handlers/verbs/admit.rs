@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use keelson_admission::{AdmissionAttributes, Operation, resource_claims};
+use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resource_claims};
 use keelson_auth::authz::rbac::escalation;
 use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
@@ -119,6 +119,9 @@ impl<'a> Write<'a> {
             let mut request = request::attributes(context);
             request.name.clone_from(&self.target.name);
             escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)?;
+            if request.group == pod_certificates::GROUP {
+                pod_certificates::authorize(&self.attributes(api, context), object)?;
+            }
             if request.group == resource_claims::GROUP {
                 let attributes = self.attributes(api, context);
                 retry_if_stale(api, || {

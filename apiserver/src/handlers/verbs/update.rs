@@ -135,10 +135,10 @@ impl Change<'_> {
         rules::dedup_admitted_owners(context, &mut new);
         let refused = self.refused_metadata(&new, old);
         rules::keep_metadata(&mut new, old);
+        rules::drop_disabled(context, target, &mut new, Some(old));
         let hooks = hooks::of(&served.hub);
         match target.subresource.is_empty() {
             true => {
-                rules::drop_disabled(context, target, &mut new, Some(old));
                 let strategy = |new: &mut Value| served.kind.prepare_update(new, old);
                 hooks.prepare(api, &mut new, Some(old), &context.user, &strategy)?;
                 served.kind.stamp(&mut new, context.now);

@@ -12,6 +12,7 @@ mod nodes;
 mod page_gate;
 mod permissions;
 mod server;
+mod signers;
 mod starting;
 mod stores;
 mod tokens;

@@ -215,11 +215,13 @@ async fn default_objects(server: &Secured) -> BTreeSet<String> {
     lines
 }
 
-async fn observe(program: &std::path::Path) -> BTreeSet<String> {
+async fn observe(program: &std::path::Path, more_flags: &str) -> BTreeSet<String> {
     let (store, files) = (Store::start().await, Files::new());
-    // These gates are on by default in 1.36 and change the default roles.
-    let flags = "--authorization-mode=Node,RBAC --feature-gates=ComponentFlagz=true,ComponentStatusz=true,\
-        DRADeviceTaints=true,DRAExtendedResource=true";
+    // These gates are on by default in 1.37 and change the default roles.
+    let flags = &format!(
+        "--authorization-mode=Node,RBAC --feature-gates=ComponentFlagz=true,ComponentStatusz=true,DRADeviceTaints=true,\
+         DRAExtendedResource=true,ClusterTrustBundle=true,PodCertificateRequest=true,StorageVersionMigrator=true {more_flags}"
+    );
     let server = Secured::start_program(program, &store.url, &files, flags).await;
     let mut lines = default_objects(&server).await;
     populate(&server).await;
@@ -230,7 +232,9 @@ async fn observe(program: &std::path::Path) -> BTreeSet<String> {
 #[tokio::test]
 async fn default_policy_matches_upstream() {
     let upstream = keelson_testkit::upstream::program("kube-apiserver");
-    let (ours, theirs) = tokio::join!(observe(OURS.as_ref()), observe(&upstream));
+    // Upstream's Node authorizer watches PodCertificateRequests.
+    let versions = "--runtime-config=certificates.k8s.io/v1alpha1=true";
+    let (ours, theirs) = tokio::join!(observe(OURS.as_ref(), ""), observe(&upstream, versions));
     assert!(theirs.contains("user system:node:n1 /secrets/ kube-system/other get"));
     let added = ours.difference(&theirs).map(|line| format!("+{line}"));
     let found: BTreeSet<String> = added

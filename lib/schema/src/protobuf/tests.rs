@@ -82,13 +82,9 @@ fn broken_bytes_are_refused_without_panic() {
 #[test]
 #[ignore = "needs upstream's fixtures"]
 fn fixtures_go_both_ways_byte_for_byte() {
-    let fixtures = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let mut failures = Vec::new();
     let mut seen = 0;
-    for path in fixtures
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension() == Some("json".as_ref()))
-    {
+    for path in keelson_testkit::specification::json_fixtures() {
         seen += 1;
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read(&path).unwrap();

@@ -191,7 +191,7 @@ fn shape(kind: &'static str, by_name: &HashMap<&'static str, u16>) -> Shape {
         "^api.resource.Quantity" => Shape::Quantity,
         "^util.intstr.IntOrString" => Shape::IntOrString,
         _ => match kind.rsplit('.').next() {
-            Some("ExtraValue") => Shape::Strings,
+            Some("AttestationValue" | "ExtraValue") => Shape::Strings,
             Some("JSON") => Shape::Any,
             Some("JSONSchemaPropsOrArray") => Shape::SchemaOrArray(schema()),
             Some("JSONSchemaPropsOrBool") => Shape::SchemaOrBool(schema()),

@@ -40,7 +40,6 @@ const KINDS_WITHOUT_DEFINITION: &[&str] = &[
     "PodLogOptions",
     "PodPortForwardOptions",
     "PodProxyOptions",
-    "PodStatusResult",
     "RangeAllocation",
     "SerializedReference",
     "ServiceProxyOptions",
@@ -52,9 +51,11 @@ const KINDS_WITHOUT_DEFINITION: &[&str] = &[
     "TableOptions",
 ];
 
-/// Upstream stores CustomResourceDefinitions in this version.
-const STORED_BETA: &str =
-    "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1beta1.CustomResourceDefinition";
+/// Kinds that a store may hold, although OpenAPI no longer defines them.
+const ONLY_STORED: [&str; 2] = [
+    "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1beta1.CustomResourceDefinition",
+    "io.k8s.api.storagemigration.v1alpha1.StorageVersionMigration",
+];
 
 fn definition(message: &str) -> String {
     let name = message.strip_prefix("k8s.io.").unwrap();
@@ -136,7 +137,10 @@ fn field_line(name: &str, number: &str, shape: &str, flags: &str, facts: Option<
 
 fn types(spec: &Path) -> String {
     let mut messages: BTreeMap<String, Vec<Row>> = BTreeMap::new();
-    for row in rows(&spec.join("protobuf.tsv")) {
+    for row in ["protobuf.tsv", "retired.tsv"]
+        .iter()
+        .flat_map(|name| rows(&spec.join(name)))
+    {
         messages.entry(definition(&row["message"])).or_default().push(row);
     }
     let mut facts: BTreeMap<String, Vec<Row>> = BTreeMap::new();
@@ -146,7 +150,7 @@ fn types(spec: &Path) -> String {
     let mut wanted: BTreeSet<String> = BTreeSet::new();
     let mut queue: Vec<String> = facts.keys().cloned().collect();
     queue.extend(messages.keys().filter(|name| stable(name)).cloned());
-    queue.push(STORED_BETA.to_owned());
+    queue.extend(ONLY_STORED.map(str::to_owned));
     while let Some(name) = queue.pop() {
         if wanted.insert(name.clone()) {
             let shapes = messages.get(&name).into_iter().flatten().map(shape);
@@ -172,7 +176,8 @@ fn type_block(text: &mut String, name: &str, wire: &[Row], facts: &[Row]) {
         facts.iter().any(|row| row["field"] == column) && !wire.iter().any(|row| row["json"] == column)
     };
     let short = name.rsplit('.').next().unwrap();
-    let listed = facts.is_empty() && (KINDS_WITHOUT_DEFINITION.contains(&short) || name == STORED_BETA);
+    let listed =
+        facts.is_empty() && (KINDS_WITHOUT_DEFINITION.contains(&short) || ONLY_STORED.contains(&name));
     let kind = (has("kind") && has("apiVersion")) || listed;
     writeln!(text, "T\t{name}{}", if kind { "\tK" } else { "" }).unwrap();
     if wire.is_empty() {

@@ -5,6 +5,7 @@
 
 mod node;
 mod pod;
+mod pod_certificate;
 mod token;
 
 use keelson_auth::user::NODE_USER_PREFIX;
@@ -91,6 +92,7 @@ impl Request<'_> {
             }
             ("resource.k8s.io", "resourceslices") => self.check_slice(),
             ("certificates.k8s.io", "certificatesigningrequests") => self.check_certificate(),
+            ("certificates.k8s.io", "podcertificaterequests") => pod_certificate::check(self),
             _ => Ok(()),
         }
     }

@@ -88,6 +88,7 @@ impl Node {
             ("coordination.k8s.io", "leases") => lease(node, request),
             ("storage.k8s.io", "csinodes") => csi_node(node, request),
             ("resource.k8s.io", "resourceslices") => self.resource_slice(node, request),
+            ("certificates.k8s.io", "podcertificaterequests") => self.certificate_request(node, request),
             ("", "nodes") => own_node(node, request),
             ("", "pods") => self.pod(node, request),
             _ => self.by_rules(request),
@@ -128,6 +129,23 @@ impl Node {
             _ => Err("only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, \
                       patch, delete, deletecollection"
                 .to_owned()),
+        }
+    }
+
+    fn certificate_request(&self, node: &str, request: &Attributes) -> Verdict {
+        ensure(
+            request.subresource.is_empty(),
+            "nodes may not access the status subresource of PodCertificateRequests",
+        )?;
+        match request.verb.as_ref() {
+            // NodeRestriction checks the pod and the signer.
+            "create" => Ok(()),
+            "get" => self.related(node, Target::PodCertificateRequest, request),
+            "list" | "watch" => ensure(
+                selects(request, "spec.nodeName", node),
+                "can only list/watch podcertificaterequests with nodeName field selector",
+            ),
+            verb => Err(format!("nodes may not {verb} podcertificaterequests")),
         }
     }
 

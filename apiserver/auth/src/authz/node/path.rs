@@ -15,6 +15,7 @@ pub enum Target {
     /// Names the node itself.
     VolumeAttachment,
     ResourceSlice,
+    PodCertificateRequest,
     /// A pod bound to the node.
     OwnPod,
 }
@@ -23,6 +24,8 @@ const PODS: GroupResource = GroupResource::new("", "pods");
 pub const VOLUMES: GroupResource = GroupResource::new("", "persistentvolumes");
 const ATTACHMENTS: GroupResource = GroupResource::new("storage.k8s.io", "volumeattachments");
 const SLICES: GroupResource = GroupResource::new("resource.k8s.io", "resourceslices");
+const CERTIFICATE_REQUESTS: GroupResource =
+    GroupResource::new("certificates.k8s.io", "podcertificaterequests");
 
 pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: &str, name: &str) -> bool {
     let on_node = |object: Option<std::sync::Arc<Value>>| {
@@ -35,6 +38,7 @@ pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: 
             .is_some_and(|volume| claimed_on(reader, node, &volume)),
         Target::VolumeAttachment => on_node(reader.get(&ATTACHMENTS, None, name)),
         Target::ResourceSlice => on_node(reader.get(&SLICES, None, name)),
+        Target::PodCertificateRequest => on_node(reader.get(&CERTIFICATE_REQUESTS, Some(namespace), name)),
         Target::OwnPod => on_node(reader.get(&PODS, Some(namespace), name)),
     }
 }

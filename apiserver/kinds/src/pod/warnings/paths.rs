@@ -20,6 +20,15 @@ pub fn overlaps(out: &mut Vec<String>, volume: &Value) {
     for projection in list(&volume["projected"]["sources"]) {
         if let Some((source, paths)) = files_of(projection) {
             files.extend(paths.into_iter().map(|path| (path, format!(" ({source})"))));
+        } else if let Some(certificate) = projection.get("podCertificate") {
+            for (field, part) in [
+                ("credentialBundlePath", "credential bundle"),
+                ("keyPath", "key"),
+                ("certificateChainPath", "chain"),
+            ] {
+                let path = certificate[field].as_str().map(|path| path.trim_end_matches('/'));
+                files.extend(path.map(|path| (path, format!(" (PodCertificate {part})"))));
+            }
         } else if crate::set::is_zero(projection) {
             out.push(format!("volume {name} (Projected) has no sources provided"));
         }
