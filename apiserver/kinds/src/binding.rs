@@ -1,9 +1,9 @@
 //! The `binding` subresource: a scheduler's decision written into a pod.
 
-use keelson_machinery::{Cursor, FieldErrors, GroupKind, GroupResource, Status, Value, meta};
+use keelson_machinery::{Cursor, FieldErrors, GroupKind, GroupResource, Status, Value, meta, names};
 use serde_json::json;
 
-use crate::set;
+use crate::{check, set};
 
 /// What upstream names in the conflicts of a binding.
 const PODS: GroupResource = GroupResource::new("", "pods/binding");
@@ -19,9 +19,7 @@ pub fn validate(binding: &Value) -> FieldErrors {
             &["Node", "<empty>"],
         );
     }
-    if target.child("name").str().is_empty() {
-        e.required(target.child("name").path(), "");
-    }
+    check::required_name(&mut e, &target.child("name"), names::is_dns1123_subdomain);
     e
 }
 

@@ -9,7 +9,8 @@ use crate::set;
 
 /// Pods on their way out that a budget remembers at most; more mean its controller is behind.
 const DISRUPTED_PODS_MAX: usize = 2000;
-const BUDGETS: GroupResource = GroupResource::new("policy", "poddisruptionbudgets");
+/// Upstream names it in the singular here.
+const BUDGETS: GroupResource = GroupResource::new("policy", "poddisruptionbudget");
 
 /// What an eviction does.
 #[derive(Debug, PartialEq)]
@@ -101,18 +102,15 @@ fn spend(budget: &Value, pod: &str, dry_run: bool, now: Timestamp) -> Result<Val
     }
     let allowed = status["disruptionsAllowed"].as_i64().unwrap_or(0);
     if allowed < 0 {
-        return Err(Status::forbidden(
-            &BUDGETS,
-            name,
-            "pdb disruptions allowed is negative",
-        ));
+        let why = "pdb disruptions allowed is negative";
+        return Err(forbidden(name, why, why));
     }
     let disrupted = status["disruptedPods"].as_object().map_or(0, Map::len);
     if disrupted > DISRUPTED_PODS_MAX {
-        return Err(Status::forbidden(
-            &BUDGETS,
+        return Err(forbidden(
             name,
             "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
         ));
     }
     if allowed == 0 {
@@ -146,6 +144,14 @@ fn exhausted(budget: &Value, name: &str) -> String {
             status["currentHealthy"].as_i64().unwrap_or(0)
         ),
     }
+}
+
+/// The budget's status is unusable.
+fn forbidden(budget: &str, why: &str, cause: &str) -> Status {
+    let mut status = Status::forbidden(&BUDGETS, budget, why);
+    let message = format!("The disruption budget {budget} does not allow evicting pods currently: {cause}");
+    status.details["causes"] = json!([{"reason": "DisruptionBudget", "message": message}]);
+    status
 }
 
 /// The cause tells clients (`kubectl drain`) that trying again later is right.

@@ -30,6 +30,8 @@ const DELETION_COST: Before = Switch("the cost of deletion");
 const SECRET_NAME: Before = Switch("names of TLS secrets");
 const SIDE_EFFECTS: Before = Switch("side effects of webhooks");
 const REVIEWS: Before = Switch("versions of admission reviews");
+const IMAGE_REFERENCE: Before = Switch("image volumes without a reference");
+const SYS_ADMIN: Before = Switch("CAP_SYS_ADMIN without privilege escalation");
 const HOST_RULE: Before = Switch("hosts of rules");
 
 /// Ends of paths, indexes and keys left out, with how each rule is eased; the first that fits counts.
@@ -58,6 +60,9 @@ const EASED: &[(&str, Before)] = &[
     ("Containers.volumeDevices", DEVICES),
     ("sources.serviceAccountToken.path", TOKEN_PATH),
     ("securityContext.sysctls.name", SYSCTLS),
+    ("volumes.image.reference", IMAGE_REFERENCE),
+    ("containers.securityContext", SYS_ADMIN),
+    ("Containers.securityContext", SYS_ADMIN),
     ("resources.requests", HUGE_PAGES),
     ("resources.limits", HUGE_PAGES),
     ("metadata.annotations", DELETION_COST),
@@ -132,6 +137,7 @@ fn rule(error: &FieldError) -> Option<(&'static str, Before)> {
     let eased = EASED.iter().copied().find(|(end, _)| path.ends_with(end))?;
     let fits = match eased.0 {
         "resources.requests" | "resources.limits" => error.detail.contains(INDIVISIBLE),
+        _ if eased.1 == SYS_ADMIN => error.detail.ends_with("CAP_SYS_ADMIN"),
         "metadata.annotations" => error.field.contains(DELETION_COST_KEY),
         // The addresses one by one, not what the list says as a whole.
         "status.podIPs" | "status.hostIPs" => error.value.as_ref().is_some_and(Value::is_string),

@@ -37,12 +37,13 @@ impl Admission for NamespaceLifecycle {
             };
         }
         let review = a.is("authorization.k8s.io", "localsubjectaccessreviews");
-        if a.namespace.is_empty() || a.operation == Operation::Delete || review {
+        // An object that has outlived its namespace must still be able to lose its finalizers.
+        if a.namespace.is_empty() || a.operation != Operation::Create || review {
             return Ok(());
         }
         let namespace = reader.get(&NAMESPACES, None, a.namespace);
         let namespace = namespace.ok_or_else(|| Status::not_found(&NAMESPACES, a.namespace))?;
-        if a.operation == Operation::Create && namespace["status"]["phase"] == "Terminating" {
+        if namespace["status"]["phase"] == "Terminating" {
             let why = format!(
                 "unable to create new content in namespace {} because it is being terminated",
                 a.namespace
@@ -87,6 +88,7 @@ mod tests {
                 "pods \"web\" is forbidden: unable to create new content in namespace gone because it is being terminated",
             ),
             (case(Operation::Update, "gone", "web"), ""),
+            (case(Operation::Update, "none", "web"), ""),
             (case(Operation::Delete, "none", "web"), ""),
         ] {
             assert_eq!(case.run(&NamespaceLifecycle, &objects).message(), message);

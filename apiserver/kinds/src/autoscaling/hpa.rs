@@ -60,6 +60,7 @@ impl Kind for HorizontalPodAutoscaler {
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        strategy::first_generation(obj);
         set::put(
             obj,
             "status",
@@ -68,16 +69,14 @@ impl Kind for HorizontalPodAutoscaler {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        set::copy(new, old, "status");
+        strategy::keep_status_and_count(new, old);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
         let (min, max) = (spec.child("minReplicas"), spec.child("maxReplicas"));
-        if min.i64().is_some_and(|count| count < 1) {
-            check::invalid_int(&mut e, &min, "must be greater than or equal to 1");
-        }
+        check::non_negative(&mut e, &min);
         if max.i64().unwrap_or(0) < 1 {
             check::invalid_int(&mut e, &max, "must be greater than 0");
         }
@@ -141,11 +140,11 @@ impl Kind for HorizontalPodAutoscalerV1 {
     }
 
     fn prepare_create(&self, obj: &mut Value) {
-        set::remove(obj, "status");
+        strategy::start(obj);
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        set::copy(new, old, "status");
+        strategy::keep_status_and_count(new, old);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {

@@ -18,12 +18,18 @@ use crate::{cells, check, custom, equal, metadata, set};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
+    cells::text("Scope", "Cluster or Namespaced."),
+    cells::text("Versions", "The served versions."),
     Column::new(
         "Created At",
         "date",
         "CreationTimestamp is a timestamp representing the server time when this object was created.",
         0,
     ),
+    cells::wide("Group", "The API group."),
+    cells::wide("Kind", "The kind of the custom resources."),
+    cells::wide("ShortNames", "The short names of the resource."),
+    Column::new("Established", "boolean", "Whether the resource is served.", 1),
 ];
 
 pub struct CustomResourceDefinition;
@@ -121,7 +127,34 @@ impl Kind for CustomResourceDefinition {
     }
 
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {
-        vec![cells::name(obj), obj["metadata"]["creationTimestamp"].clone()]
+        let spec = &obj["spec"];
+        let served = cells::list(&spec["versions"])
+            .iter()
+            .filter(|version| version["served"] == true);
+        let mut versions: Vec<String> = served
+            .map(|version| {
+                let mark = if version["storage"] == true {
+                    "(storage)"
+                } else {
+                    ""
+                };
+                format!("{}{mark}", version["name"].as_str().unwrap_or(""))
+            })
+            .collect();
+        versions.sort_unstable();
+        let short_names = cells::list(&spec["names"]["shortNames"])
+            .iter()
+            .filter_map(Value::as_str);
+        vec![
+            cells::name(obj),
+            cells::string(&spec["scope"]),
+            versions.join(",").into(),
+            obj["metadata"]["creationTimestamp"].clone(),
+            cells::string(&spec["group"]),
+            cells::string(&spec["names"]["kind"]),
+            Vec::from_iter(short_names).join(",").into(),
+            cells::has_condition(obj, "Established").into(),
+        ]
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{image, whole};
+use super::image;
 use crate::{quantities, set};
 
 /// What the API fills into any pod spec.
@@ -38,7 +38,6 @@ pub fn pod_only(spec: &mut Value) {
         }
     }
     set::absent(spec, "enableServiceLinks", true);
-    whole::set_defaults(spec);
     // Clients of old releases could ask for less than nothing.
     if spec["terminationGracePeriodSeconds"]
         .as_i64()

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::ephemeral::EphemeralContainers;
 use super::resize::Resize;
 use super::status::PodStatus;
-use super::{annotations, columns, defaults, match_keys, qos_class, update, warnings};
+use super::{annotations, columns, defaults, match_keys, qos_class, update, warnings, whole};
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::{metadata, quantities, set, strategy};
 
@@ -40,6 +40,7 @@ impl Kind for Pod {
 
     fn prepare_create(&self, pod: &mut Value) {
         strategy::first_generation(pod);
+        whole::set_defaults(set::object(pod, "spec"));
         let mut status = json!({"phase": "Pending", "qosClass": qos_class(&pod["spec"])});
         if pod["spec"]["schedulingGates"]
             .as_array()
@@ -57,6 +58,7 @@ impl Kind for Pod {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
+        whole::keep_omitted(set::object(new, "spec"), &old["spec"]);
         strategy::keep_status_and_count(new, old);
     }
 

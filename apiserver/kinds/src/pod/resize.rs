@@ -31,6 +31,8 @@ impl Subresource for Resize {
             }
         }
         set::copy(spec, &new["spec"], "resources");
+        super::whole::keep_omitted(spec, &old["spec"]);
+        super::whole::set_defaults(spec);
         crate::strategy::count_generation(&mut pod, old, &["spec"]);
         *new = pod;
     }
@@ -93,10 +95,6 @@ fn supported(old: &Value) -> bool {
 /// The resources of the pod as a whole.
 fn whole(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     let (resources, before) = (spec.child("resources"), &old["resources"]);
-    if !before.is_null() && resources.is_absent() {
-        e.forbidden(resources.path(), "pod-level resources cannot be removed");
-        return;
-    }
     removed(e, &resources, before, "pod-level resource");
     if !equal::same_as(
         "core.v1.ResourceRequirements",

@@ -14,6 +14,12 @@ impl Subresource for PodStatus {
         for key in ["ownerReferences", "generation", "deletionTimestamp"] {
             set::copy(set::object(new, "metadata"), &old["metadata"], key);
         }
+        // A client that does not know these fields must not remove them.
+        for key in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+            if new["status"][key].is_null() && !old["status"][key].is_null() {
+                set::copy(set::object(new, "status"), &old["status"], key);
+            }
+        }
         let class = old["status"]["qosClass"].clone();
         if !class.is_null() {
             set::zero(set::object(new, "status"), "qosClass", class);

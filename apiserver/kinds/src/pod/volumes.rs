@@ -103,9 +103,7 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
         .map(|(kind, _)| *kind)
         .find(|kind| !volume.value()[kind].is_null());
     if first == Some("image") {
-        if pod.is_some() {
-            check::required(e, &image.child("reference"));
-        }
+        check::required(e, &image.child("reference"));
         check::one_of(
             e,
             &image.child("pullPolicy"),

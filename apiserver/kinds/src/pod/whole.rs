@@ -4,25 +4,51 @@ use keelson_machinery::{Cursor, FieldErrors, Quantity, Value};
 use keelson_rules::resources::{PodResources, ResourceList};
 
 use super::resources;
-use crate::{check, set};
+use crate::{cells, check, set};
 
 /// Where a pod names some resources as a whole, the others follow from its containers and its limits.
+///
+/// It runs on creation and resize, after admission, so that it counts the containers that webhooks add.
 pub fn set_defaults(spec: &mut Value) {
-    let given = |spec: &Value, list: &str| {
-        let amounts = spec["resources"][list].as_object();
-        amounts.is_some_and(|amounts| !amounts.is_empty())
-    };
-    if given(spec, "requests") || given(spec, "limits") {
-        let limits = sums(spec, "limits", resources::is_huge_page);
-        fill(spec, "limits", limits);
+    let names = |spec: &Value, list: &str, name: &str| !spec["resources"][list][name].is_null();
+    if ["requests", "limits"]
+        .iter()
+        .all(|list| set::is_zero(&spec["resources"][list]))
+    {
+        return;
     }
-    if given(spec, "limits") {
-        let requests = sums(spec, "requests", |name| ["cpu", "memory"].contains(&name));
-        fill(spec, "requests", requests);
-        let limits = spec["resources"]["limits"].as_object().cloned();
-        let known = |name: &str| resources::is_huge_page(name) || ["cpu", "memory"].contains(&name);
-        let limits = limits.into_iter().flatten().filter(|(name, _)| known(name));
-        fill(spec, "requests", limits.collect());
+    let limits = sums(spec, "limits", |name| {
+        resources::is_huge_page(name) && !names(spec, "requests", name)
+    });
+    fill(spec, "limits", limits);
+    let requests = sums(spec, "requests", |name| ["cpu", "memory"].contains(&name));
+    fill(spec, "requests", requests);
+    let limits = spec["resources"]["limits"].as_object().cloned();
+    let known = |name: &str| resources::is_huge_page(name) || ["cpu", "memory"].contains(&name);
+    let limits = limits.into_iter().flatten().filter(|(name, _)| known(name));
+    fill(spec, "requests", limits.collect());
+
+    let limited_everywhere = |name: &str| {
+        let mut containers = ["initContainers", "containers"]
+            .iter()
+            .flat_map(|list| cells::list(&spec[list]));
+        containers.all(|container| names(container, "limits", name))
+    };
+    let totals = aggregate(&Cursor::root(spec), "limits").into_iter();
+    let limits = totals
+        .filter(|(name, _)| known(name) && limited_everywhere(name))
+        .filter_map(|(name, total)| {
+            let request = check::parse_quantity(&spec["resources"]["requests"][&name])?;
+            Some((name, request.max(total).to_string().into()))
+        });
+    let limits = limits.collect();
+    fill(spec, "limits", limits);
+}
+
+/// A client that does not know pod-level resources must not remove them.
+pub fn keep_omitted(spec: &mut Value, old: &Value) {
+    if spec["resources"].is_null() {
+        set::copy(spec, old, "resources");
     }
 }
 

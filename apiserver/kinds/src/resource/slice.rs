@@ -29,7 +29,11 @@ const COLUMNS: &[Column] = &[
     ),
     cells::AGE,
 ];
-const FIELDS: &[Name] = &[Name::Borrowed("spec.nodeName"), Name::Borrowed("spec.driver")];
+const FIELDS: &[Name] = &[
+    Name::Borrowed("spec.nodeName"),
+    Name::Borrowed("spec.driver"),
+    Name::Borrowed("spec.pool.name"),
+];
 
 pub struct ResourceSlice;
 
@@ -67,11 +71,7 @@ impl Kind for ResourceSlice {
     }
 
     fn selectable_fields(&self, obj: &Value) -> Vec<(Name, String)> {
-        let mut fields = strategy::metadata_fields(obj, false);
-        for (name, key) in FIELDS.iter().zip(["nodeName", "driver"]) {
-            fields.push((name.clone(), obj["spec"][key].as_str().unwrap_or("").to_owned()));
-        }
-        fields
+        strategy::text_fields(self, obj)
     }
 
     fn stamp(&self, obj: &mut Value, now: Timestamp) {

@@ -11,5 +11,6 @@ mod gated;
 mod invalid;
 mod pods;
 mod samples;
+mod strategies;
 mod through;
 mod updates;

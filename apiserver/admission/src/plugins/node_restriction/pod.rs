@@ -149,13 +149,15 @@ fn status(request: &Request<'_>) -> Verdict {
     ensure(meta::labels(old) == meta::labels(request.object), || {
         format!("node {own:?} cannot update labels through pod status")
     })?;
-    let extended = "extendedResourceClaimStatus";
-    ensure(
-        old["status"][extended] == request.object["status"][extended],
-        || format!("node {own:?} cannot update extended resource claim status"),
-    )?;
-    let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
-    ensure(claims(old) == claims(request.object), || {
+    // The server keeps these fields if an update omits them.
+    let keeps = |field: &str| {
+        let sent = &request.object["status"][field];
+        sent.is_null() || *sent == old["status"][field]
+    };
+    ensure(keeps("extendedResourceClaimStatus"), || {
+        format!("node {own:?} cannot update extended resource claim status")
+    })?;
+    ensure(keeps("resourceClaimStatuses"), || {
         format!("node {own:?} cannot update resource claim statuses")
     })
 }

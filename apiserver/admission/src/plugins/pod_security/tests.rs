@@ -172,3 +172,12 @@ fn labelling_a_namespace_checks_the_label_and_its_pods() {
     let warnings = PodSecurity.warnings(&case.attributes(), &case.object, &reader(&pods));
     assert_eq!(warnings[1..], ["a (and 1 other pod): host namespaces"]);
 }
+
+#[test]
+fn two_more_sysctls_are_safe_from_1_37() {
+    for name in ["net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat"] {
+        let spec = json!({"securityContext": {"sysctls": [{"name": name}]}});
+        assert!(baseline::sysctls(&spec, 36).is_some());
+        assert!(baseline::sysctls(&spec, 37).is_none());
+    }
+}

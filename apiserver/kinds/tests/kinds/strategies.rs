@@ -1,0 +1,178 @@
+//! What creates and updates set, keep or tolerate.
+
+use keelson_kinds::{Kind, binding, eviction, find, ratchet};
+use serde_json::{Value, json};
+
+use crate::certificates::assert_error;
+use crate::samples::{name, sample};
+
+const CREATED: &str = "2030-01-01T00:00:00Z";
+const UPDATED: &str = "2030-01-02T00:00:00Z";
+
+/// The kind's sample with these fields in its spec, as it is stored.
+fn created(kind: &dyn Kind, spec: Value) -> Value {
+    let mut object = sample(kind);
+    object["metadata"] = json!({"name": name(kind), "resourceVersion": "1"});
+    if kind.info().namespaced {
+        object["metadata"]["namespace"] = "d".into();
+    }
+    for (field, value) in spec.as_object().unwrap() {
+        object["spec"][field] = value.clone();
+    }
+    kind.set_defaults(&mut object);
+    kind.prepare_create(&mut object);
+    kind.stamp(&mut object, CREATED.parse().unwrap());
+    object
+}
+
+fn updated(kind: &dyn Kind, old: &Value, pointer: &str, value: Value) -> Value {
+    let mut new = old.clone();
+    *new.pointer_mut(pointer).unwrap() = value;
+    kind.prepare_update(&mut new, old);
+    kind.stamp(&mut new, UPDATED.parse().unwrap());
+    new
+}
+
+#[test]
+fn taint_rule_gets_a_new_time_with_a_new_effect() {
+    let rules = find("resource.k8s.io", "devicetaintrules").unwrap();
+    let old = created(rules, json!({}));
+    for (pointer, time) in [("/spec/taint/key", CREATED), ("/spec/taint/effect", UPDATED)] {
+        let new = updated(rules, &old, pointer, "NoExecute".into());
+        assert_eq!(new["spec"]["taint"]["timeAdded"], time);
+        assert_eq!(new["metadata"]["generation"], 2);
+    }
+}
+
+#[test]
+fn migration_keeps_its_resource_version_and_outcome() {
+    let migrations = find("storagemigration.k8s.io", "storageversionmigrations").unwrap();
+    let pending = created(migrations, json!({}));
+    let with = |version: &str, conditions: &[&str]| {
+        let condition =
+            |name| json!({"type": name, "status": "True", "reason": "R", "lastTransitionTime": CREATED});
+        let mut migration = pending.clone();
+        migration["status"] = json!({"resourceVersion": version, "conditions": Vec::from_iter(conditions.iter().map(condition))});
+        migration
+    };
+    let done = with("7", &["Succeeded"]);
+    for (new, old, expected) in [
+        (done.clone(), &pending, ""),
+        (with("x", &[]), &pending, "not well formed: x"),
+        (
+            with("7", &["Succeeded", "Failed"]),
+            &pending,
+            "cannot be true at the same time",
+        ),
+        (with("8", &["Succeeded"]), &done, "field is immutable"),
+        (
+            with("7", &["Running"]),
+            &done,
+            "cannot be set to false once it is true",
+        ),
+    ] {
+        assert_error(&migrations.status().unwrap().validate(&new, old), expected);
+    }
+    let other = updated(migrations, &pending, "/spec/resource/resource", "pods".into());
+    assert_error(&migrations.validate(&other, Some(&pending)), "field is immutable");
+}
+
+#[test]
+fn autoscaler_counts_generations_and_reaches_zero_by_an_outside_metric() {
+    let autoscalers = find("autoscaling", "horizontalpodautoscalers").unwrap();
+    let metric = json!({"metric": {"name": "a"}, "target": {"type": "Value", "value": "1"}});
+    let old = created(
+        autoscalers,
+        json!({"metrics": [{"type": "External", "external": metric}]}),
+    );
+    let new = updated(autoscalers, &old, "/spec/minReplicas", 0.into());
+    assert_error(&autoscalers.validate(&new, Some(&old)), "");
+    assert_eq!(
+        [&old, &new].map(|one| one["metadata"]["generation"].as_i64()),
+        [Some(1), Some(2)]
+    );
+    let by_cpu = created(autoscalers, json!({"minReplicas": 0}));
+    assert_error(
+        &autoscalers.validate(&by_cpu, None),
+        "to support scaling to zero replicas",
+    );
+}
+
+#[test]
+fn pod_level_limits_default_to_the_total_if_every_container_has_one() {
+    let pods = find("", "pods").unwrap();
+    let containers = json!([
+        {"name": "a", "image": "i", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}},
+        {"name": "b", "image": "i", "resources": {"limits": {"cpu": "1"}}},
+    ]);
+    for (requests, cpu) in [(json!({"memory": "1Gi"}), "2"), (json!({"cpu": "3"}), "3")] {
+        let pod = created(
+            pods,
+            json!({"containers": containers, "resources": {"requests": requests}}),
+        );
+        let expected = json!({"requests": {"cpu": cpu, "memory": "1Gi"}, "limits": {"cpu": cpu}});
+        assert_eq!(pod["spec"]["resources"], expected);
+        assert_eq!(updated(pods, &pod, "/spec/resources", Value::Null), pod);
+    }
+    let mut stored = created(pods, json!({"containers": containers}));
+    stored["spec"]["resources"] = json!({"requests": {"cpu": "2"}});
+    let mut read = stored.clone();
+    pods.set_defaults(&mut read);
+    assert_eq!(read, stored);
+}
+
+#[test]
+fn pod_status_keeps_omitted_claim_statuses() {
+    let pods = find("", "pods").unwrap();
+    let mut new = created(pods, json!({}));
+    let mut old = new.clone();
+    old["status"]["resourceClaimStatuses"] = json!([{"name": "a"}]);
+    old["status"]["extendedResourceClaimStatus"] = json!({"resourceClaimName": "b"});
+    pods.status().unwrap().prepare_update(&mut new, &old);
+    assert_eq!(new, old);
+}
+
+#[test]
+fn stored_templates_keep_what_new_ones_may_not_have() {
+    let deployments = find("apps", "deployments").unwrap();
+    let valid = created(deployments, json!({}));
+    let (mut image, mut capability) = (valid.clone(), valid.clone());
+    image["spec"]["template"]["spec"]["volumes"] = json!([{"name": "a", "image": {"pullPolicy": "Never"}}]);
+    capability["spec"]["template"]["spec"]["containers"][0]["securityContext"] =
+        json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
+    for (new, expected) in [
+        (image, "image.reference: Required value"),
+        (capability, "CAP_SYS_ADMIN"),
+    ] {
+        let errors = |old| ratchet::not_excused(deployments, deployments.validate(&new, Some(old)), old);
+        assert_error(&errors(&valid), expected);
+        assert_error(&errors(&new), "");
+    }
+}
+
+#[test]
+fn binding_needs_a_valid_node_name() {
+    let errors = binding::validate(&json!({"target": {"name": "a".repeat(254)}}));
+    assert_eq!(errors.0.len(), 1);
+    assert_eq!(errors.0[0].field, "target.name");
+}
+
+#[test]
+fn eviction_names_the_budget_whose_status_is_unusable() {
+    let pod = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+    let budget =
+        json!({"metadata": {"name": "b"}, "spec": {"selector": {}}, "status": {"disruptionsAllowed": -1}});
+    let refusal = eviction::decide(&pod, &[&budget], false, CREATED.parse().unwrap()).unwrap_err();
+    assert_eq!(refusal.code, 403);
+    assert_eq!(refusal.details["causes"][0]["reason"], "DisruptionBudget");
+}
+
+#[test]
+fn slices_are_selected_by_pool() {
+    let slices = find("resource.k8s.io", "resourceslices").unwrap();
+    let fields = slices.selectable_fields(&created(slices, json!({})));
+    assert!(
+        fields.contains(&("spec.pool.name".into(), "n".to_owned())),
+        "{fields:?}"
+    );
+}
