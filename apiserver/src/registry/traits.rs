@@ -31,6 +31,7 @@ const KEPT_PARSED: &[&str] = &[
     "apiservices",
     "volumeattributesclasses",
     "csidrivers",
+    "deviceclasses",
 ];
 
 /// Resources whose DELETE answers with the object instead of a `Status`.

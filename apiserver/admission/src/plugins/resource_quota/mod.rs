@@ -8,7 +8,9 @@ mod limited;
 mod tests;
 
 use keelson_machinery::{GroupResource, ObjectReader, Status};
+use keelson_rules::extended_resources::ExtendedResources;
 use keelson_rules::quota;
+use keelson_rules::resources::ResourceList;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -17,6 +19,9 @@ use crate::{Admission, AdmissionAttributes, Effect, Operation};
 use limited::LimitedResource;
 
 const QUOTAS: GroupResource = GroupResource::new("", "resourcequotas");
+const PODS: GroupResource = GroupResource::new("", "pods");
+const CLAIMS: GroupResource = GroupResource::new("resource.k8s.io", "resourceclaims");
+const CLASSES: GroupResource = GroupResource::new("resource.k8s.io", "deviceclasses");
 const FORMATS: &[Format] = &[
     (API_VERSION, "ResourceQuotaConfiguration"),
     ("resourcequota.admission.k8s.io/v1beta1", "Configuration"),
@@ -73,9 +78,13 @@ impl Admission for ResourceQuota {
         for limited in &self.limited_resources {
             limited.require_quota(a, object, &quotas)?;
         }
+        let extended = match resource == CLAIMS && a.old.is_none() && !quotas.is_empty() {
+            true => extended_usage(object, a.namespace, reader),
+            false => ResourceList::new(),
+        };
         let mut effects = Vec::new();
         for quota in &quotas {
-            let charged = quota::charge(&resource, quota, object, a.old)
+            let charged = quota::charge_with(&resource, quota, object, a.old, &extended)
                 .map_err(|error| a.forbidden(object, &error.to_string()))?;
             effects.extend(charged.filter(|_| !a.dry_run).map(|object| Effect::UpdateStatus {
                 resource: QUOTAS,
@@ -84,4 +93,21 @@ impl Admission for ResourceQuota {
         }
         Ok(effects)
     }
+}
+
+/// The extended resources that a new claim uses through its device classes.
+fn extended_usage(claim: &Value, namespace: &str, reader: &dyn ObjectReader) -> ResourceList {
+    let classes = reader.list(&CLASSES, None);
+    let classes = ExtendedResources::from_json(classes.iter().map(|class| &**class));
+    let pod = quota::extended_claim_pod(claim).and_then(|(name, _)| reader.get(&PODS, Some(namespace), name));
+    let claims = match pod {
+        Some(_) => reader.list(&CLAIMS, Some(namespace)),
+        None => Vec::new(),
+    };
+    quota::extended_usage(
+        claim,
+        &classes,
+        pod.as_deref(),
+        claims.iter().map(|claim| &**claim),
+    )
 }

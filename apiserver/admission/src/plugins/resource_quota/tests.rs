@@ -138,3 +138,23 @@ fn update_into_the_terminating_scope_is_charged() {
     case.object["spec"]["activeDeadlineSeconds"] = 60.into();
     assert!(case.effects(&ResourceQuota, &[full]).1.contains("exceeded quota"));
 }
+
+#[test]
+fn claim_is_charged_for_the_extended_resource_of_its_class() {
+    let class = json!({"kind": "deviceclasses.resource.k8s.io", "metadata": {"name": "c"},
+        "spec": {"extendedResourceName": "a.b/gpu"}});
+    let quota = quota(
+        json!({}),
+        json!({"requests.a.b/gpu": "1"}),
+        json!({"requests.a.b/gpu": "0"}),
+    );
+    let claim =
+        json!({"spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "c", "count": 2}}]}}});
+    let case = Case::new(
+        Operation::Create,
+        ("resource.k8s.io", "ResourceClaim", "resourceclaims"),
+        claim,
+    );
+    let (_, message) = case.effects(&ResourceQuota, &[class, quota]);
+    assert!(message.contains("requested: requests.a.b/gpu=2"), "{message}");
+}
