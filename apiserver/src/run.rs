@@ -21,7 +21,7 @@ use crate::controllers::flow_control;
 use crate::filters::auth_files::AuthFiles;
 use crate::filters::{Filters, InFlight};
 use crate::handlers::Api;
-use crate::handlers::admission::{Configured, Waiting, setup};
+use crate::handlers::admission::{Waiting, setup};
 use crate::handlers::aggregator::Aggregator;
 use crate::handlers::discovery::Discovery;
 use crate::handlers::streams::Kubelets;
@@ -90,7 +90,7 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
 fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
     let mut auth = auth::build(options, &backend.reader)?;
     let authorizers = access::install_authorizers(options, &backend, &mut auth)?;
-    let config = setup::config(options)?;
+    let (config, configured) = setup::load(options)?;
     let admission =
         keelson_admission::chain(&config)?.each(|plugin| backend.metrics.admission.observed(plugin));
     let address = external_address(options);
@@ -106,7 +106,7 @@ fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
         auth,
         admission,
         remotes: setup::Remotes::load(&config.settings)?,
-        configured: Configured::default(),
+        configured,
         waiting: Waiting::new(options.max_mutating_requests_inflight),
         aggregator: Aggregator::new(&options.authn)?,
         tokens: TokenOptions::new(options),

@@ -19,7 +19,8 @@ use crate::plugins::pod_security::PodSecurity;
 use crate::plugins::resource_quota::ResourceQuota;
 use crate::plugins::tolerations::PodTolerationRestriction;
 use crate::plugins::{
-    IMAGE_POLICY_WEBHOOK, MUTATING_WEBHOOK, VALIDATING_WEBHOOK, event_rate_limit, image_policy,
+    IMAGE_POLICY_WEBHOOK, MUTATING_POLICY, MUTATING_WEBHOOK, VALIDATING_POLICY, VALIDATING_WEBHOOK,
+    event_rate_limit, image_policy,
 };
 use crate::value::str_of;
 
@@ -96,18 +97,46 @@ struct Section {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct WebhookSection {
     kube_config_file: String,
+    static_manifests_dir: String,
 }
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct PolicySection {
+    static_manifests_dir: String,
+}
+
+/// The `staticManifestsDir` of each plugin that has one.
+pub type ManifestDirectories = BTreeMap<String, PathBuf>;
 
 impl Settings {
     /// Reads the sections of the enabled plugins. `read` returns a file's content.
     ///
     /// # Errors
-    /// A file is unreadable or invalid.
+    /// A file is unreadable or invalid, or has a `staticManifestsDir`, which the caller would not enforce.
     pub fn load(
         path: &Path,
         read: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
         is_enabled: impl Fn(&str) -> bool,
     ) -> Result<Self, Error> {
+        let (settings, directories) = Self::load_with_manifests(path, read, is_enabled)?;
+        let Some(plugin) = directories.into_keys().next() else {
+            return Ok(settings);
+        };
+        let (field, problem) = ("staticManifestsDir".to_owned(), "is not supported");
+        Err(Error::Plugin(plugin, Box::new(Error::Invalid { field, problem })))
+    }
+
+    /// As [`Self::load`], for a caller that reads the manifests.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn load_with_manifests(
+        path: &Path,
+        read: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
+        is_enabled: impl Fn(&str) -> bool,
+    ) -> Result<(Self, ManifestDirectories), Error> {
+        let mut directories = ManifestDirectories::new();
         let document = |path: &Path| parse(&read(path).map_err(|error| Error::Read(path.to_owned(), error))?);
         let (mut settings, mut seen) = (Self::default(), Vec::new());
         for Section {
@@ -124,11 +153,11 @@ impl Settings {
                 Value::Null => document(&path.with_file_name("").join(own_file)),
                 inline => Ok(inline),
             };
-            let applied = content.and_then(|content| settings.apply(&name, content));
+            let applied = content.and_then(|content| settings.apply(&name, content, &mut directories));
             applied.map_err(|error| Error::Plugin(name.clone(), Box::new(error)))?;
             seen.push(name);
         }
-        Ok(settings)
+        Ok((settings, directories))
     }
 
     /// # Errors
@@ -144,7 +173,13 @@ impl Settings {
         missing.map_or(Ok(()), |(name, _)| Err(Error::Missing(name)))
     }
 
-    fn apply(&mut self, plugin: &str, section: Value) -> Result<(), Error> {
+    fn apply(
+        &mut self,
+        plugin: &str,
+        section: Value,
+        directories: &mut ManifestDirectories,
+    ) -> Result<(), Error> {
+        let mut directory = String::new();
         match plugin {
             "EventRateLimit" => {
                 self.event_rate_limits = event_rate_limit::LimitSettings::from_section(section)?
@@ -159,14 +194,24 @@ impl Settings {
                 self.image_policy = Some(image_policy::ImagePolicy::from_section(section)?)
             }
             MUTATING_WEBHOOK | VALIDATING_WEBHOOK => {
-                let path =
-                    PathBuf::from(versioned::<WebhookSection>(section, WEBHOOK_FORMATS)?.kube_config_file);
-                require(
-                    path.is_absolute(),
-                    "kubeConfigFile",
-                    "must be an absolute file path",
-                )?;
-                self.webhook_kubeconfigs.insert(plugin.to_owned(), path);
+                let section: WebhookSection = versioned(section, WEBHOOK_FORMATS)?;
+                directory = section.static_manifests_dir;
+                if directory.is_empty() || !section.kube_config_file.is_empty() {
+                    let path = PathBuf::from(section.kube_config_file);
+                    require(
+                        path.is_absolute(),
+                        "kubeConfigFile",
+                        "must be an absolute file path",
+                    )?;
+                    self.webhook_kubeconfigs.insert(plugin.to_owned(), path);
+                }
+            }
+            MUTATING_POLICY | VALIDATING_POLICY if !section["staticManifestsDir"].is_null() => {
+                let kind = match plugin {
+                    MUTATING_POLICY => "MutatingAdmissionPolicyConfiguration",
+                    _ => "ValidatingAdmissionPolicyConfiguration",
+                };
+                directory = versioned::<PolicySection>(section, &[(API_VERSION, kind)])?.static_manifests_dir;
             }
             _ => {
                 require(
@@ -176,6 +221,14 @@ impl Settings {
                 )?;
                 self.unused.push(plugin.to_owned());
             }
+        }
+        if !directory.is_empty() {
+            require(
+                directory.starts_with('/'),
+                "staticManifestsDir",
+                "must be an absolute file path",
+            )?;
+            directories.insert(plugin.to_owned(), directory.into());
         }
         Ok(())
     }

@@ -14,5 +14,7 @@ pub mod webhook;
 #[cfg(test)]
 mod tests;
 
-use request::is_exempt_from_policies;
-pub use request::{Form, Seen, Versions, is_exempt};
+pub use request::{Form, Seen, Versions, is_exempt, is_review};
+
+/// Ends the name of each configuration that comes from a `staticManifestsDir`.
+pub const STATIC_SUFFIX: &str = ".static.k8s.io";

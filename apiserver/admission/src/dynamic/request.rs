@@ -91,16 +91,15 @@ fn user(a: &AdmissionAttributes<'_>) -> Value {
     user
 }
 
-/// Policies also skip token and access reviews, so that a policy cannot break delegated authentication.
-pub(super) fn is_exempt_from_policies(a: &AdmissionAttributes<'_>) -> bool {
-    is_exempt(a)
-        || matches!(
-            &*a.resource.group,
-            "authentication.k8s.io" | "authorization.k8s.io"
-        )
+/// Token and access reviews skip webhooks and policies, so that none can break delegated authentication.
+pub fn is_review(a: &AdmissionAttributes<'_>) -> bool {
+    matches!(
+        &*a.resource.group,
+        "authentication.k8s.io" | "authorization.k8s.io"
+    )
 }
 
-/// Webhook and policy configurations skip dynamic admission, so that a broken one can always be fixed.
+/// Webhook and policy configurations skip those that are stored in the API, so that a broken one can always be fixed.
 pub fn is_exempt(a: &AdmissionAttributes<'_>) -> bool {
     const CONFIGURATIONS: &[&str] = &[
         "mutatingadmissionpolicies",

@@ -49,6 +49,10 @@ macro_rules! configuration {
                 e
             }
 
+            fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+                review_warnings(new)
+            }
+
             fn unconditional_update(&self) -> bool {
                 false
             }
@@ -75,6 +79,23 @@ configuration!(
     "mutatingwebhookconfigurations",
     true
 );
+
+/// Warns of rules that name a group whose requests never reach a webhook.
+fn review_warnings(configuration: &Value) -> Vec<String> {
+    let webhooks = Cursor::root(configuration).child("webhooks").items();
+    let rules = webhooks.flat_map(|webhook| webhook.child("rules").items());
+    rules
+        .flat_map(|rule| rule.child("apiGroups").items())
+        .filter(|group| matches!(group.str(), "authentication.k8s.io" | "authorization.k8s.io"))
+        .map(|group| {
+            format!(
+                "{}: webhooks are not called for the reviews of {}",
+                group.path(),
+                group.str()
+            )
+        })
+        .collect()
+}
 
 fn set_defaults(webhook: &mut Value, mutating: bool) {
     set::absent(webhook, "failurePolicy", "Fail");

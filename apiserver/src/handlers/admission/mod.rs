@@ -8,6 +8,7 @@ mod authorizer;
 mod call;
 mod configured;
 mod image_policy;
+mod manifests;
 mod mutate;
 pub mod setup;
 mod validate;
@@ -28,6 +29,7 @@ use crate::request::context::Context;
 use versions::Shown;
 
 pub use configured::Configured;
+pub(crate) use manifests::refuse_reserved_name;
 pub use mutate::mutate;
 pub use validate::validate;
 pub use waiting::Waiting;

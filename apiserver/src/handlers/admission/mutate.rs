@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use keelson_admission::dynamic::Seen;
 use keelson_admission::dynamic::policy::{self, Policy};
 use keelson_admission::dynamic::reinvocation::Reinvocation;
 use keelson_admission::dynamic::webhook::{Answer, Webhook};
-use keelson_admission::dynamic::{Seen, is_exempt};
 use keelson_admission::plugins::{MUTATING_POLICY, MUTATING_WEBHOOK};
 use keelson_machinery::{Status, Value};
 
@@ -36,21 +36,21 @@ pub async fn mutate(
     object: &mut Value,
 ) -> Result<(), Status> {
     let (reader, chain) = (&*api.reader, &api.admission);
+    let mut attributes = write.attributes(api, context);
+    let Some(all) = api.configured.for_request(&attributes) else {
+        return Ok(());
+    };
     let configured = Configured {
         policies: match chain.runs(MUTATING_POLICY) {
-            true => api.configured.mutating_policies(reader),
+            true => all.mutating_policies(reader),
             false => Arc::default(),
         },
         webhooks: match chain.runs(MUTATING_WEBHOOK) {
-            true => api.configured.mutating_webhooks(reader),
+            true => all.mutating_webhooks(reader),
             false => Arc::default(),
         },
     };
     if configured.policies.is_empty() && configured.webhooks.is_empty() {
-        return Ok(());
-    }
-    let mut attributes = write.attributes(api, context);
-    if is_exempt(&attributes) {
         return Ok(());
     }
     let options = options(context, &attributes);

@@ -4,8 +4,9 @@ use anyhow::Context;
 use keelson_admission::Config;
 use keelson_admission::plugins::default_toleration_seconds::DefaultTolerationSeconds;
 use keelson_admission::plugins::{MUTATING_WEBHOOK, PLUGINS, VALIDATING_WEBHOOK};
-use keelson_admission::settings::Settings;
+use keelson_admission::settings::{ManifestDirectories, Settings};
 
+use super::Configured;
 use super::image_policy::ImagePolicyClient;
 use crate::options::Options;
 use crate::outbound::identities::Identities;
@@ -15,6 +16,12 @@ const FLAG: &str = "--admission-control-config-file";
 /// # Errors
 /// The configuration file is invalid, or lacks the section of an enabled plugin that needs one.
 pub fn config(options: &Options) -> anyhow::Result<Config> {
+    Ok(load(options)?.0)
+}
+
+/// The configuration, and the webhooks and policies of the manifests that it names.
+pub(crate) fn load(options: &Options) -> anyhow::Result<(Config, Configured)> {
+    let mut directories = ManifestDirectories::new();
     let flags = &options.admission;
     let named =
         |names: &[String]| -> Vec<String> { names.iter().filter(|name| !name.is_empty()).cloned().collect() };
@@ -29,8 +36,9 @@ pub fn config(options: &Options) -> anyhow::Result<Config> {
         config.disable = all.filter(|name| !config.enable.contains(name)).collect();
     }
     if let Some(path) = &flags.admission_control_config_file {
-        let loaded = Settings::load(path, |path| std::fs::read(path), |name| config.is_enabled(name));
-        config.settings = loaded.with_context(|| format!("{FLAG} {}", path.display()))?;
+        let loaded =
+            Settings::load_with_manifests(path, |path| std::fs::read(path), |name| config.is_enabled(name));
+        (config.settings, directories) = loaded.with_context(|| format!("{FLAG} {}", path.display()))?;
     }
     config
         .settings
@@ -46,7 +54,7 @@ pub fn config(options: &Options) -> anyhow::Result<Config> {
         not_ready_s: flags.default_not_ready_toleration_seconds,
         unreachable_s: flags.default_unreachable_toleration_seconds,
     };
-    Ok(config)
+    Ok((config, Configured::with_manifests(&directories).context(FLAG)?))
 }
 
 /// The backends and credentials that the configuration file names.

@@ -2,9 +2,9 @@
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use keelson_admission::dynamic::Seen;
 use keelson_admission::dynamic::policy;
 use keelson_admission::dynamic::webhook::Answer;
-use keelson_admission::dynamic::{Seen, is_exempt};
 use keelson_admission::plugins::{VALIDATING_POLICY, VALIDATING_WEBHOOK};
 use keelson_machinery::{Status, Value};
 
@@ -33,17 +33,17 @@ pub async fn validate(
         Box::pin(images.admit(context, &attributes, object)).await?;
     }
     let (reader, chain) = (&*api.reader, &api.admission);
-    let policies = api.configured.validating_policies(reader);
-    let webhooks = api.configured.validating_webhooks(reader);
+    let mut attributes = write.attributes(api, context);
+    let Some(all) = api.configured.for_request(&attributes) else {
+        return Ok(());
+    };
+    let policies = all.validating_policies(reader);
+    let webhooks = all.validating_webhooks(reader);
     let (has_policies, has_webhooks) = (
         chain.runs(VALIDATING_POLICY) && !policies.is_empty(),
         chain.runs(VALIDATING_WEBHOOK) && !webhooks.is_empty(),
     );
     if !has_policies && !has_webhooks {
-        return Ok(());
-    }
-    let mut attributes = write.attributes(api, context);
-    if is_exempt(&attributes) {
         return Ok(());
     }
     let options = options(context, &attributes);

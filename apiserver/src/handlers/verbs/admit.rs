@@ -119,6 +119,9 @@ impl<'a> Write<'a> {
             let mut request = request::attributes(context);
             request.name.clone_from(&self.target.name);
             escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)?;
+            if request.group == REGISTRATION {
+                admission::refuse_reserved_name(&self.attributes(api, context), object)?;
+            }
             if request.group == pod_certificates::GROUP {
                 pod_certificates::authorize(&self.attributes(api, context), object)?;
             }

@@ -8,6 +8,7 @@ mod backend;
 mod connections;
 mod fairness;
 mod flags;
+mod manifests;
 mod nodes;
 mod page_gate;
 mod permissions;

@@ -12,7 +12,7 @@ use super::{BUDGET_UNITS, Invocation, Mutation, Policy, Refusal, denied, invocat
 use crate::dynamic::conditions::run;
 use crate::dynamic::inputs::{Composed, Inputs};
 use crate::dynamic::reinvocation::Reinvocation;
-use crate::dynamic::{Seen, is_exempt_from_policies};
+use crate::dynamic::{Seen, is_review};
 use crate::value::{items, str_of};
 
 /// The result of the mutating policies.
@@ -39,7 +39,7 @@ pub fn mutate(
         object,
         changed: false,
     };
-    if policies.is_empty() || is_exempt_from_policies(seen.attributes) || all.object.is_null() {
+    if policies.is_empty() || is_review(seen.attributes) || all.object.is_null() {
         return Ok(all);
     }
     let mut refusals: Vec<Refusal<'_>> = Vec::new();

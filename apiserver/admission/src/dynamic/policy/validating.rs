@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{BUDGET_UNITS, Binding, Invocation, Policy, Refusal, Validation, denied, invocations};
 use crate::dynamic::conditions::run;
 use crate::dynamic::inputs::{Composed, Inputs};
-use crate::dynamic::{Seen, is_exempt_from_policies};
+use crate::dynamic::{Seen, is_review};
 
 /// Bytes a computed message may have, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
@@ -75,7 +75,7 @@ pub fn validate(
     authorizer: &Arc<dyn Authorize>,
 ) -> Verdict {
     let mut verdict = Verdict::default();
-    if policies.is_empty() || is_exempt_from_policies(seen.attributes) {
+    if policies.is_empty() || is_review(seen.attributes) {
         return verdict;
     }
     let mut inputs: HashMap<usize, Inputs> = HashMap::new();
