@@ -12,8 +12,8 @@ use crate::operations::api;
 const PAGE_ITEMS: u32 = 250;
 const CALICO_NOTICE: &str = "Calico: kube-proxy will use nftables. With nftablesMode Auto, Felix restarts and follows it; \
     with an older Calico, check your network policies after the first node";
-/// The sources of volumes and of projections that the kubelet does not implement.
-const UNSUPPORTED_SOURCES: [&str; 20] = [
+/// The volume sources that the kubelet does not implement.
+const UNSUPPORTED_SOURCES: [&str; 18] = [
     "awsElasticBlockStore",
     "azureDisk",
     "azureFile",
@@ -32,8 +32,6 @@ const UNSUPPORTED_SOURCES: [&str; 20] = [
     "scaleIO",
     "storageos",
     "vsphereVolume",
-    "clusterTrustBundle",
-    "podCertificate",
 ];
 /// The collections with pod specs, and where their items have them.
 const POD_SPECS: [(&str, &str); 6] = [
@@ -248,9 +246,7 @@ pub(super) async fn check_cluster(client: &Client, findings: &mut Findings) -> a
 
 fn check_volumes(name: &str, spec: &Value, findings: &mut Findings) {
     for volume in items(&spec["volumes"]) {
-        for source in items(&volume["projected"]["sources"]).chain([volume]) {
-            check_source(name, source, findings);
-        }
+        check_source(name, volume, findings);
     }
 }
 
@@ -281,7 +277,7 @@ fn corefile_additions(corefile: &str) -> Vec<&str> {
 pub(super) async fn check_node(
     client: &Client,
     node: &str,
-    has_exclusive_cpus: bool,
+    pins_guaranteed_pods: bool,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let running = ListParams::default().fields(&format!(
@@ -296,7 +292,7 @@ pub(super) async fn check_node(
         if pod["metadata"]["labels"]["k8s-app"] == "calico-node" {
             findings.change(CALICO_NOTICE);
         }
-        let mut held = held_resources(pod, has_exclusive_cpus);
+        let mut held = held_resources(pod, pins_guaranteed_pods);
         for volume in items(&pod["spec"]["volumes"]) {
             if volume["iscsi"].is_object()
                 || bound_volume(client, pod, volume).await?["spec"]["iscsi"].is_object()
@@ -335,7 +331,7 @@ async fn bound_volume(client: &Client, pod: &Value, volume: &Value) -> anyhow::R
     }
 }
 
-fn held_resources(pod: &Value, has_exclusive_cpus: bool) -> Vec<&'static str> {
+fn held_resources(pod: &Value, pins_guaranteed_pods: bool) -> Vec<&'static str> {
     let spec = &pod["spec"];
     let containers = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
     let mut limits = containers()
@@ -352,8 +348,8 @@ fn held_resources(pod: &Value, has_exclusive_cpus: bool) -> Vec<&'static str> {
         ),
         ("a user namespace", spec["hostUsers"] == false),
         (
-            "guaranteed CPUs",
-            has_exclusive_cpus && pod["status"]["qosClass"] == "Guaranteed",
+            "guaranteed CPUs or memory",
+            pins_guaranteed_pods && pod["status"]["qosClass"] == "Guaranteed",
         ),
     ];
     checks
@@ -392,7 +388,7 @@ mod tests {
         assert!(held_resources(&pod(json!({"cpu": "1"})), false).is_empty());
         assert_eq!(
             held_resources(&pod(json!({"example.test/gpu": "1"})), true),
-            ["devices", "guaranteed CPUs"]
+            ["devices", "guaranteed CPUs or memory"]
         );
     }
 }

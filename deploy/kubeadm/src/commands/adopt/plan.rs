@@ -68,9 +68,10 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
     check_installation(&found, &layout, &mut findings)?;
     check_proxy(&settings, &mut findings);
     components::check(&settings, units::ALL, &found.default_file_flags, &mut findings)?;
-    let has_exclusive_cpus =
-        found.kubelet_setting("cpu-manager-policy", "cpuManagerPolicy") == Some("static");
-    inventory::check_node(&client, &name, has_exclusive_cpus, &mut findings).await?;
+    let pins_guaranteed_pods = found.kubelet_setting("cpu-manager-policy", "cpuManagerPolicy")
+        == Some("static")
+        || found.kubelet_setting("memory-manager-policy", "memoryManagerPolicy") == Some("Static");
+    inventory::check_node(&client, &name, pins_guaranteed_pods, &mut findings).await?;
     if is_control {
         let local = api::admin_at(&settings, settings.api_address())
             .await?
