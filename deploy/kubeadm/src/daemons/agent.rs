@@ -18,6 +18,7 @@ mod owned;
 mod packages;
 mod registries;
 mod signer;
+mod version;
 mod virtual_ip;
 
 use std::cell::RefCell;
@@ -237,9 +238,9 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
             legacy::revoke_when_unused(client, settings).await
         })
         .boxed_local(),
-        repeat("record the cluster's version", RETRY_DELAY * 5, async || {
-            let raise = async |found| versions::raise_after_last_node(client, found).await;
-            on_change(client, versions::CONFIG_MAP, raise).await
+        repeat("complete the minor upgrade", RETRY_DELAY * 5, async || {
+            let complete = async |found| version::complete_upgrade(client, settings, found).await;
+            on_change(client, versions::CONFIG_MAP, complete).await
         })
         .boxed_local(),
     ];

@@ -13,7 +13,7 @@ const FIRST_MINOR: u32 = 36;
 pub(crate) struct Unsupported(String);
 
 /// The minor version in text such as `v1.36.2` or `1.37`.
-pub(crate) fn minor(version: &str) -> Option<u32> {
+fn minor(version: &str) -> Option<u32> {
     let rest = version.trim_start_matches('v').strip_prefix("1.")?;
     rest.split('.').next()?.parse().ok()
 }

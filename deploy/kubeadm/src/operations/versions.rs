@@ -19,19 +19,35 @@ use crate::model::versions;
 
 pub(crate) const CONFIG_MAP: &str = "kubeadm-config";
 
-/// Writes the cluster's settings to `kubeadm-config`, in a form that the kubeadm of every node can read.
+/// Writes the cluster's settings to `kubeadm-config`, in a form that the kubeadm of every node can read. Only [`raise`]
+/// states a later version than before.
 pub(crate) async fn upload(client: &Client, cluster: &Cluster, endpoint: &str) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(client.clone()).list(&Default::default()).await;
-    let oldest = nodes.context("list the nodes")?.iter().map(minor_of).min();
-    api::ensure(client, &cluster.config_map_at(endpoint, oldest.unwrap_or(MINOR))).await
+    let stated = fetch(client).await?;
+    let oldest = nodes
+        .context("list the nodes")?
+        .iter()
+        .map(minor_of)
+        .fold(stated, u32::min);
+    api::ensure(client, &cluster.config_map_at(endpoint, oldest)).await
 }
 
-/// If the ConfigMap states an earlier version, waits until every node is upgraded, and then states this one.
-pub(crate) async fn raise_after_last_node(client: &Client, found: Option<ConfigMap>) -> anyhow::Result<()> {
-    if found.as_ref().and_then(raising_patch).is_none() {
-        return Ok(());
-    }
-    wait_for_all_nodes(client).await?;
+/// The minor version that every node is known to have.
+pub(crate) async fn fetch(client: &Client) -> anyhow::Result<u32> {
+    let found = cluster::config_maps(client).get_opt(CONFIG_MAP).await;
+    let found = found.context("read the cluster's version")?;
+    Ok(found
+        .as_ref()
+        .and_then(outdated)
+        .map_or(MINOR, |(minor, _)| minor))
+}
+
+pub(crate) fn is_outdated(config_map: &ConfigMap) -> bool {
+    outdated(config_map).is_some()
+}
+
+/// States this build's version.
+pub(crate) async fn raise(client: &Client) -> anyhow::Result<()> {
     let maps = cluster::config_maps(client);
     let Some(patch) = maps.get_opt(CONFIG_MAP).await?.as_ref().and_then(raising_patch) else {
         return Ok(());
@@ -46,7 +62,8 @@ pub(crate) async fn raise_after_last_node(client: &Client, found: Option<ConfigM
     }
 }
 
-async fn wait_for_all_nodes(client: &Client) -> anyhow::Result<()> {
+/// Waits until no node runs an earlier minor version or can return to one.
+pub(crate) async fn wait_for_all_nodes(client: &Client) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     let mut events = std::pin::pin!(watcher::watcher(nodes, watcher::Config::default()));
     let (mut pending, mut is_listed) = (BTreeSet::new(), false);
@@ -78,14 +95,19 @@ fn is_upgraded(node: &Node) -> bool {
     minor_of(node) == MINOR && !receipt.is_some_and(|receipt| receipt.history.running)
 }
 
-/// `None` if the version is current, or the ConfigMap is still upstream's during an adoption.
-fn raising_patch(config_map: &ConfigMap) -> Option<Value> {
+/// The stated minor version and its document. `None` if the version is current, or the ConfigMap is still upstream's
+/// during an adoption.
+fn outdated(config_map: &ConfigMap) -> Option<(u32, Value)> {
     let data = config_map.data.as_ref()?;
     data.get("KeelsonConfiguration")?;
-    let mut config: Value = yaml::parse(data.get("ClusterConfiguration")?).ok()?;
-    let stated = config.get_mut("kubernetesVersion")?;
-    versions::minor(stated.as_str()?).filter(|minor| *minor < MINOR)?;
-    *stated = versions::spelled(MINOR).into();
+    let config: Value = yaml::parse(data.get("ClusterConfiguration")?).ok()?;
+    let minor = versions::requested(config["kubernetesVersion"].as_str()?).ok()?;
+    (minor < MINOR).then_some((minor, config))
+}
+
+fn raising_patch(config_map: &ConfigMap) -> Option<Value> {
+    let (_, mut config) = outdated(config_map)?;
+    config["kubernetesVersion"] = versions::spelled(MINOR).into();
     Some(json!({
         "metadata": {"resourceVersion": config_map.metadata.resource_version},
         "data": {"ClusterConfiguration": yaml::render(&config)},
@@ -127,7 +149,7 @@ mod tests {
         assert_eq!(raising_patch(&at(MINOR)), None);
         assert_eq!(raising_patch(&at(MINOR + 1)), None);
 
-        let mut upstreams = at(34);
+        let mut upstreams = at(36);
         upstreams.data.as_mut().unwrap().remove("KeelsonConfiguration");
         assert_eq!(raising_patch(&upstreams), None);
     }

@@ -12,11 +12,13 @@ use crate::io::files;
 use crate::model::addons::optional::Optional;
 use crate::model::configuration;
 use crate::model::settings::Settings;
-use crate::operations::api;
+use crate::operations::{api, versions};
 
 pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
 /// Operators may edit objects of these kinds, so they are only created.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
+/// APIServices that add-ons serve only since a minor version. Discovery would fail while an older one still runs.
+const FIRST_MINORS: [(&str, u32); 1] = [("v1.metrics.k8s.io", 37)];
 /// How long an object that was just disabled may take to be deleted.
 const DELETION_LIMIT: Duration = Duration::from_secs(120);
 
@@ -25,6 +27,17 @@ pub(crate) fn objects_of(addon: &Optional) -> anyhow::Result<Vec<Value>> {
     for object in &mut objects {
         object["metadata"]["labels"][OWNER_LABEL] = addon.name.into();
     }
+    Ok(objects)
+}
+
+/// The objects for a cluster whose oldest node has this minor version.
+fn objects_at(addon: &Optional, minor: u32) -> anyhow::Result<Vec<Value>> {
+    let mut objects = objects_of(addon)?;
+    objects.retain(|object| {
+        FIRST_MINORS
+            .iter()
+            .all(|(later, first)| name(object) != *later || *first <= minor)
+    });
     Ok(objects)
 }
 
@@ -66,8 +79,18 @@ pub async fn check(client: &Client, addon: &Optional) -> anyhow::Result<()> {
 
 /// Creates or updates the add-on's objects.
 pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
+    apply_at(client, settings, addon, versions::fetch(client).await?).await
+}
+
+/// As [`apply`], for a cluster whose oldest node has this minor version.
+pub(crate) async fn apply_at(
+    client: &Client,
+    settings: &Settings,
+    addon: &Optional,
+    minor: u32,
+) -> anyhow::Result<()> {
     let placement = super::placement::fetch(client).await?;
-    for mut object in objects_of(addon)? {
+    for mut object in objects_at(addon, minor)? {
         placement.limit(&mut object);
         let settled = async || {
             let found = read(client, &object).await?;
@@ -135,8 +158,9 @@ pub async fn delete(client: &Client, addon: &Optional, selected: fn(&Value) -> b
 
 /// Waits until the API server serves the APIs that the add-ons register.
 pub async fn wait_for_apis(client: &Client, addons: &[Optional], limit: Duration) -> anyhow::Result<()> {
+    let minor = versions::fetch(client).await?;
     for addon in addons {
-        for service in objects_of(addon)?
+        for service in objects_at(addon, minor)?
             .iter()
             .filter(|object| object["kind"] == "APIService")
         {
@@ -175,6 +199,17 @@ mod tests {
                 "{role}"
             );
         }
+    }
+
+    #[test]
+    fn registers_a_new_api_version_only_once_every_node_serves_it() {
+        let services = |minor| {
+            let mut objects = objects_at(&METRICS, minor).unwrap();
+            objects.retain(|object| object["kind"] == "APIService");
+            Vec::from_iter(objects.iter().map(|object| name(object).to_owned()))
+        };
+        assert_eq!(services(36), ["v1beta1.metrics.k8s.io"]);
+        assert_eq!(services(37), ["v1beta1.metrics.k8s.io", "v1.metrics.k8s.io"]);
     }
 
     #[test]
