@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests which kubectl ends up on the PATH, and that a download with another checksum is refused. Needs no network.
+# Tests which kubectl is downloaded and which ends up on the PATH. Needs no network.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=tests/system/machines/assert.sh
@@ -37,8 +37,39 @@ link remove
 chosen 1.20.2 2> /dev/null
 say "the newer kubectl wins, and the administrator's own file stays"
 
-read -r _ _ _ path <<< "$(grep '^amd64 ' "$here/pins")"
-install -D "$0" "$work/channel/$path"
-CARGO_TARGET_DIR=$work/target KEELSON_CONDA_CHANNEL=file://$work/channel fails_with 'pinned checksum' "$here/fetch.sh" amd64
+server=$(sed -n '/^macro_rules! kubernetes_minor/,/^}/s/^ *\([0-9]\+\)$/\1/p' "$here/../../lib/base/src/version.rs")
+for arch in amd64 arm64; do
+    client=$(awk -v arch=$arch '$1 == arch { split($2, parts, "."); print parts[2] }' "$here/pins")
+    (((${server:?} - client) ** 2 <= 1)) || { echo "kubectl 1.$client for $arch is not supported with 1.$server" >&2; exit 1; }
+done
+say "the pins are within one minor version of the server"
+
+# pin NAME VERSION: a package in the mirror, and its row for the copy of fetch.sh.
+pin() {
+    install -D /dev/stdin "$work/package/usr/bin/kubectl" <<< "$2"
+    printf 'Package: kubectl\nVersion: %s\nArchitecture: all\n' "$2" | install -D /dev/stdin "$work/package/DEBIAN/control"
+    dpkg-deb --build "$work/package" "$work/mirror/$2.deb" > /dev/null 2>&1
+    echo "$1 $2 $(sha256sum < "$work/mirror/$2.deb" | cut -d' ' -f1) $2.deb" >> "$work/pins"
+}
+fetch() { CARGO_TARGET_DIR=$work/target KEELSON_DEBIAN_MIRROR=file://$work/mirror "$work/fetch.sh" amd64; }
+mkdir "$work/mirror"
+cp "$here/fetch.sh" "$work/"
+pin amd64 1.2.0
+pin amd64-fallback 1.0.0
+
+mv "$work/mirror/1.2.0.deb" "$work/"
+cp "$0" "$work/mirror/1.2.0.deb"
+fails_with 'pinned checksum' fetch
 equals '' find "$work/target" -type f
 say "a false download is refused"
+
+rm "$work/mirror/1.2.0.deb"
+shows 'using kubectl 1.0.0' fetch
+equals 1.0.0 cat "$(fetch 2> /dev/null)"
+mv "$work/1.2.0.deb" "$work/mirror/"
+equals 1.2.0 cat "$(fetch)"
+rm "$work"/mirror/*
+equals 1.2.0 cat "$(fetch)"
+rm -r "$work/target"
+fails_with 'cannot download' fetch
+say "the fallback is used with a warning, and only while the pinned version is unavailable"
