@@ -8,6 +8,7 @@
 #     --portable             fail, instead of warning, if the programs need a glibc newer than RHEL 9's
 #     --no-compress          faster, for tests
 #     --no-kubectl           leave out kubectl, which is otherwise downloaded once
+# The packages include the crates' licence texts and an SBOM if cargo and jq are installed.
 set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
@@ -19,7 +20,7 @@ export CARGO_TARGET_DIR=$target
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
-arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes portable=no
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no
 glibc_floor=2.34
 while [ $# -gt 0 ]; do
     case $1 in
@@ -31,7 +32,7 @@ while [ $# -gt 0 ]; do
         --no-compress) compression=none tar_suffix='' ;;
         --portable) portable=yes ;;
         --no-kubectl) kubectl=no ;;
-        -h | --help) sed -n '2,10s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,11s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -114,6 +115,7 @@ stage_kubectl() {
     local program
     program=$("$repo/deploy/kubectl/fetch.sh" "$arch") || { echo "warning: packaging without kubectl" >&2; return 0; }
     install -m 755 "$program" "$lib/bin/kubectl"
+    kubectl_version=$(grep -F "$(basename "${program%/*}")" "$repo/deploy/kubectl/pins" | cut -d' ' -f2)
     install -m 755 "$repo/deploy/kubectl/link.sh" "$lib/link-kubectl"
 }
 
@@ -131,13 +133,23 @@ stage_documentation() {
     run kubeadm completion bash > "$share/bash-completion/completions/kubeadm"
     run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
-    install -D -m 644 -t "$share/doc/keelson" "$repo"/docs/*.{md,png}
-    for name in start tasks concepts reference internals decisions; do
-        install -D -m 644 -t "$share/doc/keelson/$name" "$repo/docs/$name"/*.md
-    done
+    mkdir -p "$share/doc/keelson"
+    (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' \) -exec cp --parents --no-preserve=mode -t "$share/doc/keelson" {} +)
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
     install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"
+}
+
+# Packaging programs that were built elsewhere needs no Rust toolchain. deploy/release.sh insists on these files.
+stage_notices() {
+    local doc=$root/usr/share/doc/keelson
+    if "$here/crates.sh" "$cpu-unknown-linux-gnu" > "$work/crates.json" &&
+        "$here/licenses.sh" "$work/crates.json" > "$work/third-party-licenses.txt" &&
+        "$here/sbom.sh" "$work/crates.json" "$version" "$arch" "$kubectl_version" > "$work/sbom.cdx.json"; then
+        install -m 644 "$work"/{third-party-licenses.txt,sbom.cdx.json} "$doc/"
+    else
+        echo "warning: packaging without the crates' licence texts and the SBOM" >&2
+    fi
 }
 
 build_tarball() {
@@ -182,6 +194,7 @@ stage_programs
 check_glibc
 [ $kubectl = no ] || stage_kubectl
 stage_documentation
+stage_notices
 case $format in
     all) build_tarball; build_rpm; build_deb ;;
     tar) build_tarball ;;
