@@ -2,10 +2,17 @@
 # Builds a release and runs the long tests on the programs that it ships. Needs root, and one run of tests/run.sh.
 #   deploy/release.sh [OPTION...]
 #     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
+#     --older DIR       those of the release before it, for the test upgrade-older (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --out DIR         output directory (default: target/dist)
-#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, rollouts, offsite, adopt, edge, or none
-# SHA256SUMS is written last, and only if all tests have passed.
+#     --cross ARCH      also compile and package for amd64 or arm64; no test runs those programs
+#     --only TEST,...   run only these tests: swaps, upgrade, upgrade-older, restore, stock-host, first-steps, download, rollouts,
+#                       offsite, adopt, edge, or none
+#     --url URL         publish: the address under which users will reach the download site
+#     --key KEY         publish: the signing key in GnuPG's keyring
+#     --site DIR        publish: the site's directory, new or with earlier releases (default: target/site)
+#     --valid-days N    publish: how long clients accept the site's indexes (default: 30)
+# SHA256SUMS and then the site are written last, and only if all tests have passed. See also deploy/release/publish.sh --help.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
@@ -13,16 +20,20 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
-all_tests=(swaps upgrade restore stock-host first-steps rollouts offsite adopt edge)
-tests=("${all_tests[@]}") previous='' bin=() out=$target/dist
+all_tests=(swaps upgrade upgrade-older restore stock-host first-steps download rollouts offsite adopt edge)
+tests=("${all_tests[@]}") previous='' older='' cross='' bin=() out=$target/dist publish=()
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
         --previous) previous=$(realpath -e "${2:?--previous needs a directory}"); shift ;;
+        --older) older=$(realpath -e "${2:?--older needs a directory}"); shift ;;
+        --cross) cross=${2:?--cross needs an architecture}; shift ;;
+        --url | --key | --valid-days) publish+=("$1" "${2:?$1 needs a value}"); shift ;;
+        --site) publish+=(--site "$(realpath -m "${2:?--site needs a directory}")"); shift ;;
         --bin-dir) bin=(--bin-dir "$(realpath -e "${2:?--bin-dir needs a directory}")"); shift ;;
         --out) out=$(realpath -m "${2:?--out needs a directory}"); shift ;;
         --only) IFS=, read -ra tests <<< "${2:?--only needs a list}"; shift ;;
-        -h | --help) sed -n '2,8s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,15s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -35,6 +46,18 @@ cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"
 [ ${#bin[@]} != 0 ] || command -v rpmbuild > /dev/null || fail "rpmbuild is missing: install rpm"
 [ -z "$(ls -A "$out" 2> /dev/null)" ] || fail "$out is not empty"
+command -v jq > /dev/null || fail "jq is missing: install jq"
+host=$(dpkg --print-architecture)
+case $cross in
+    '') ;;
+    "$host") fail "--cross needs another architecture than this machine's" ;;
+    amd64 | arm64) [ ${#bin[@]} = 0 ] || fail "--cross compiles, so it cannot be combined with --bin-dir" ;;
+    *) fail "unknown architecture $cross: use amd64 or arm64" ;;
+esac
+if [ ${#publish[@]} != 0 ]; then
+    publish=(deploy/release/publish.sh --site "$target/site" "${publish[@]}")
+    "${publish[@]}" --check
+fi
 
 # Prints the name, version and licence of each third-party crate in the programs.
 list_dependencies() {
@@ -46,25 +69,35 @@ list_dependencies() {
 # The packaged programs. Links become hard links, because some tests copy single programs.
 unpack_programs() {
     local program
-    dpkg-deb --extract "$out"/keelson_*.deb "$work/package"
+    dpkg-deb --extract "$out"/keelson_*_"$host".deb "$work/package"
+    [ -e "$work/package/usr/share/doc/keelson/sbom.cdx.json" ] || fail "the package lacks the licence texts and the SBOM"
     mkdir "$shipped"
     for program in "$work"/package/usr/lib/keelson/bin/*; do ln -L "$program" "$shipped/"; done
 }
 
-build_previous_release() {
-    previous=$target/previous/$last_release/debug
-    [ ! -e "$previous/.done" ] || return 0
-    mkdir "$work/previous"
-    git archive "$last_release" | tar -x -C "$work/previous"
-    cargo build --locked --workspace --bins --manifest-path "$work/previous/Cargo.toml" --target-dir "${previous%/*}" &&
-        touch "$previous/.done"
+# build_earlier_release COMMIT: prints the directory of its programs.
+build_earlier_release() {
+    local programs=$target/previous/$1/debug
+    if [ ! -e "$programs/.done" ]; then
+        mkdir -p "$work/$1" && git archive "$1" | tar -x -C "$work/$1" &&
+            cargo build --locked --workspace --bins --manifest-path "$work/$1/Cargo.toml" --target-dir "${programs%/*}" >&2 &&
+            touch "$programs/.done" || return
+    fi
+    echo "$programs"
+}
+
+# test_from SCRIPT COMMIT [DIR]: a machine test that starts with the programs in DIR, or else with those of the commit.
+test_from() {
+    local old
+    old=${3:-$(build_earlier_release "$2")} && "tests/system/machines/$1.sh" "$old" "$shipped"
 }
 
 run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/differential/swaps.sh ;;
-        upgrade | rollouts | edge) { [ -n "$previous" ] || build_previous_release; } && "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
-        offsite | adopt) "tests/system/machines/$1.sh" "$shipped" ;;
+        upgrade | rollouts | edge) test_from "$1" "$last_release" "$previous" ;;
+        upgrade-older) test_from upgrade "$older_release" "$older" ;;
+        offsite | adopt | download) "tests/system/machines/$1.sh" "$shipped" ;;
         restore) tests/system/machines/ha.sh "$shipped" ;;
         stock-host) tests/system/vm/run.sh "$shipped" ;;
         first-steps) tests/system/vm/run.sh --blank "$shipped" ;;
@@ -86,6 +119,7 @@ trap 'rm -rf "$work"' EXIT
 chmod 755 "$work"
 shipped=$work/programs
 deploy/package/build.sh --portable --out "$out" "${bin[@]}"
+[ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross"
 list_dependencies > "$out/dependencies.tsv"
 unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"
@@ -98,10 +132,10 @@ if [ ${#tests[@]} != 0 ]; then
 fi
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
 run_group swaps stock-host first-steps &
-run_group rollouts adopt offsite restore edge
+run_group rollouts adopt offsite restore edge download
 wait
-# This one checks latencies, so it needs the machine to itself.
-run_group upgrade
+# These check latencies, so they need the machine to themselves.
+run_group upgrade upgrade-older
 failed=()
 for name in "${tests[@]}"; do [ -e "$work/$name.passed" ] || failed+=("$name"); done
 [ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
@@ -111,3 +145,8 @@ done
 (cd "$out" && sha256sum -- * > "$work/SHA256SUMS")
 mv "$work/SHA256SUMS" "$out/"
 echo "the release is in $out"
+if [ ${#publish[@]} = 0 ]; then
+    echo "no download site was written: deploy/release/publish.sh adds this release to one"
+else
+    "${publish[@]}" "$out" || fail "the release passed, but is not published: run ${publish[*]} $out"
+fi

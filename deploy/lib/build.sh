@@ -7,6 +7,9 @@ shipped_packages=(kube-store kube-apiserver kube-controller-manager kube-schedul
 # The commit that compatibility is checked against.
 # shellcheck disable=SC2034
 last_release=340b7d2a
+# The release before it. Upgrades are tested from both.
+# shellcheck disable=SC2034
+older_release=08b4fc4
 
 # Prints the name of each program under addons/, which is also its crate's name.
 addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'"' -f2; }
