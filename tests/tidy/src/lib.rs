@@ -3,6 +3,7 @@
 pub mod flags;
 pub mod imports;
 pub mod names;
+pub mod public;
 pub mod source;
 
 /// Each program and the directory of its crates.
