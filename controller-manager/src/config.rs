@@ -105,6 +105,15 @@ impl std::fmt::Debug for TokenKey {
     }
 }
 
+/// DER certificates as PEM.
+pub(crate) fn pem_bundle(certificates: &[Vec<u8>]) -> String {
+    let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    certificates
+        .iter()
+        .map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_slice()), format))
+        .collect()
+}
+
 /// A CA's files.
 #[derive(Clone, Debug)]
 pub struct SigningFiles {

@@ -6,11 +6,12 @@ use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
 use keelson_base::version::KUBERNETES;
+use keelson_base::zpages::{Pages, flag_values};
 use keelson_client::{Informers, Recorder, election};
 use keelson_controller::Metrics;
 use keelson_serving::Component;
 
-use crate::config::{COMPONENT, Config};
+use crate::config::{COMPONENT, Config, pem_bundle};
 use crate::context::Context;
 use crate::credentials::Credentials;
 use crate::flags::Flags;
@@ -19,6 +20,8 @@ use crate::table;
 /// Runs until shutdown is set or the lease is lost.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let downscale_stabilization = flags.downscale_stabilization;
+    let given = flag_values::<Flags>(std::env::args_os());
+    let pages = Arc::new(Pages::new(COMPONENT, given, keelson_serving::PATHS).gated(flags.unused.gates()));
     let mut config = Config::try_from(flags)?;
     if keelson_base::settings::is_check_only() {
         return Ok(());
@@ -40,7 +43,14 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         tolerates_lookup_failure: false,
     };
     let (flags, checks) = (config.serving.clone(), checks(&informers));
-    let listening = keelson_serving::listen(&component, flags, checks, registry.clone(), shutdown.clone());
+    let listening = keelson_serving::listen_with(
+        &component,
+        flags,
+        checks,
+        registry.clone(),
+        pages,
+        shutdown.clone(),
+    );
     let serving = tokio::spawn(listening.await?);
     let recorder = Recorder::new(client.clone(), COMPONENT, None);
     let mut context = Context::new(
@@ -69,14 +79,6 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     shutdown.set();
     serving.await?;
     Ok(())
-}
-
-fn pem_bundle(certificates: &[Vec<u8>]) -> String {
-    let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    certificates
-        .iter()
-        .map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_slice()), format))
-        .collect()
 }
 
 fn checks(informers: &Informers) -> Checks {

@@ -1,6 +1,7 @@
 //! Upstream flags that are accepted and have no effect.
 
-use keelson_base::settings::{COMMON, Flag, Table, switch, valued};
+use keelson_base::settings::{COMMON, Flag, Gate, Table, switch, valued};
+use keelson_base::zpages;
 
 /// To be flattened into the flags.
 #[derive(Clone, Debug)]
@@ -8,6 +9,7 @@ pub struct Unneeded;
 
 impl Table for Unneeded {
     const FLAGS: &'static [&'static [Flag]] = &[COMMON, keelson_serving::UNUSED, OWN];
+    const GATES: &'static [Gate] = &[zpages::FLAGZ, zpages::STATUSZ];
 }
 
 const CLOUD: &str = "run an external cloud-controller-manager instead";

@@ -132,6 +132,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             (&service(&[], 53), &both, "10.96.0.10"),
             (&both, &service(&["10.0.0.2"], 53), "10.0.0.1 10.96.0.10"),
             (&both, &service(&["10.0.0.1", "10.0.0.2"], 54), all),
+            (&both, &service(&[], 53), all),
             (&both, &none, all),
         ] {
             let flows = stale(LISTING, &changed(old, new));

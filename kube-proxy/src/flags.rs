@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Parser};
 use ipnet::IpNet;
-use keelson_base::settings::{COMMON, Flag, Table, Unused, switch, valued};
+use keelson_base::settings::{COMMON, Flag, Gate, Table, Unused, switch, valued};
+use keelson_base::zpages;
 
 use crate::unimplemented::{BIND, LOCAL, LOOPBACK, MODES, OBSOLETE, OOM, RESYNC};
 
@@ -147,6 +148,7 @@ impl Table for Unneeded {
             valued("ipvs-udp-timeout", MODES),
         ],
     ];
+    const GATES: &'static [Gate] = &[zpages::FLAGZ, zpages::STATUSZ];
 }
 
 /// An address to listen on; `None` is nowhere.

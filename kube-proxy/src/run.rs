@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
+use keelson_base::zpages::{Pages, flag_values};
 use keelson_client::Recorder;
 use keelson_hostnet::loopback;
 use keelson_machinery::time::parse_std_duration;
@@ -94,7 +95,10 @@ async fn serve(flags: &Flags, health: &Health, registry: &Registry, shutdown: &S
             "/healthz" => Answer::text("ok"),
             _ => Answer::not_found(),
         });
-        server::serve(address, handler, shutdown.clone()).await?;
+        let given = flag_values::<Flags>(std::env::args_os());
+        let pages = Pages::new("kube-proxy", given, &["/healthz", "/metrics", "/proxyMode"]);
+        let pages = Arc::new(pages.gated(flags.unused.gates()));
+        server::serve_with_pages(address, handler, Some(pages), shutdown.clone()).await?;
     }
     Ok(())
 }

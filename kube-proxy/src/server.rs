@@ -10,6 +10,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use keelson_base::Shutdown;
 use keelson_base::listener::{self, Connection, Policy};
+use keelson_base::zpages::Pages;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::CONNECTIONS_MAX;
@@ -63,16 +64,46 @@ pub async fn serve(
     handler: Handler,
     shutdown: Shutdown,
 ) -> Result<tokio::task::JoinHandle<()>> {
+    serve_with_pages(address, handler, None, shutdown).await
+}
+
+/// Like [`serve`], with `/statusz` and `/flagz`.
+pub(crate) async fn serve_with_pages(
+    address: SocketAddr,
+    handler: Handler,
+    pages: Option<Arc<Pages>>,
+    shutdown: Shutdown,
+) -> Result<tokio::task::JoinHandle<()>> {
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
-    let serve = move |stream, connection| serve_connection(stream, connection, handler.clone());
+    let serve =
+        move |stream, connection| serve_connection(stream, connection, handler.clone(), pages.clone());
     let policy = Policy::new(CONNECTIONS_MAX);
     Ok(tokio::spawn(listener::accept(listener, policy, shutdown, serve)))
 }
 
-async fn serve_connection(stream: TcpStream, connection: Connection, handler: Handler) {
-    let respond = |request: Request<Incoming>| std::future::ready(response(handler(request.uri().path())));
+async fn serve_connection(
+    stream: TcpStream,
+    connection: Connection,
+    handler: Handler,
+    pages: Option<Arc<Pages>>,
+) {
+    let respond = |request: Request<Incoming>| {
+        let path = request.uri().path();
+        let answer = match pages
+            .as_ref()
+            .and_then(|pages| pages.respond(path, request.headers()))
+        {
+            Some(Ok(page)) => Answer {
+                content_type: page.content_type,
+                ..Answer::text(page.body)
+            },
+            Some(Err(status)) => Answer::json(StatusCode::NOT_ACCEPTABLE, &status.to_value()),
+            None => handler(path),
+        };
+        std::future::ready(response(answer))
+    };
     connection.serve_http(stream, respond).await;
 }
 

@@ -23,7 +23,7 @@ pub(crate) const UNIMPLEMENTED: &[Setting] = &[
     valued("configSyncPeriod", RESYNC),
     valued("detectLocal", LOCAL),
     valued("enableProfiling", "profiling endpoints are not served"),
-    valued("featureGates", "this program has no switchable features"),
+    valued("featureGates", "use --feature-gates"),
     valued("iptables.localhostNodePorts", LOOPBACK),
     valued("iptables.syncPeriod", RESYNC),
     valued("ipvs", MODES),

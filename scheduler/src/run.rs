@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result};
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
+use keelson_base::zpages::{Pages, flag_values};
 use keelson_base::{Shutdown, runtime};
 use keelson_client::election;
 use keelson_rules::time::parse_std_duration as duration;
@@ -118,10 +119,10 @@ async fn serve(
         port: flags.secure_port,
         tolerates_lookup_failure: true,
     };
-    let (serving, routes) = (
-        flags.serving.clone(),
-        Arc::new(ResourceMetrics::new(client.clone())),
-    );
+    let given = flag_values::<Flags>(std::env::args_os());
+    let pages = Pages::new("kube-scheduler", given, keelson_serving::PATHS).gated(flags.unused.gates());
+    let routes = Arc::new((ResourceMetrics::new(client.clone()), pages));
+    let serving = flags.serving.clone();
     let listening =
         keelson_serving::listen_with(&component, serving, checks, registry, routes, shutdown.clone());
     tokio::spawn(listening.await?);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, ValueEnum};
 use ipnet::IpNet;
-use keelson_base::settings::{COMMON, Flag, Table, Unused, switch, valued};
+use keelson_base::settings::{COMMON, Flag, Gate, Table, Unused, switch, valued};
+use keelson_base::zpages;
 use keelson_machinery::time::parse_std_duration;
 use keelson_serving::leader::LeaderFlags;
 
@@ -92,6 +93,7 @@ pub struct Unimplemented;
 
 impl Table for Unimplemented {
     const FLAGS: &'static [&'static [Flag]] = &[COMMON, keelson_serving::UNUSED, OWN];
+    const GATES: &'static [Gate] = &[zpages::FLAGZ, zpages::STATUSZ];
 }
 
 const NO_CLOUD: &str = "the bare-metal provider has no cloud API";

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
+use keelson_base::zpages::{Pages, flag_values};
 use keelson_client::{Informers, Recorder, election};
 use keelson_controller::{Executor, Metrics};
 
@@ -37,12 +38,15 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
             Some(kind) => Err(format!("waiting for the list of {kind} objects")),
             None => Ok(()),
         });
+    let given = flag_values::<Flags>(std::env::args_os());
+    let pages = Pages::new(COMPONENT, given, keelson_serving::PATHS).gated(flags.unused.gates());
     tokio::spawn(
-        keelson_serving::listen(
+        keelson_serving::listen_with(
             &component,
             flags.serving.clone(),
             checks,
             registry.clone(),
+            Arc::new(pages),
             shutdown.clone(),
         )
         .await?,

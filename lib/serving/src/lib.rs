@@ -17,6 +17,6 @@ mod routes;
 pub use flags::{Flags, UNUSED};
 pub use port::{Component, listen, listen_with};
 pub use reviews::{Lifetimes, Reviews};
-pub use routes::{Reply, Routes, ok_response};
+pub use routes::{PATHS, Reply, Routes, ok_response};
 
 pub use keelson_identity::{Attributes, UserInfo};

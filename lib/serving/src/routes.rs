@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Response, header};
 use http_body_util::Full;
+use keelson_base::zpages::Pages;
 use keelson_identity::Attributes;
 use keelson_machinery::Status;
 
@@ -29,6 +30,28 @@ impl Routes for () {
         None
     }
 }
+
+/// `/statusz` and `/flagz`.
+impl Routes for Pages {
+    fn respond(&self, request: &Parts) -> Option<Reply<'_>> {
+        let page = Pages::respond(self, request.uri.path(), &request.headers)?;
+        Some(Box::pin(std::future::ready(page.map(Response::from))))
+    }
+}
+
+/// The routes of both.
+impl<A: Routes, B: Routes> Routes for (A, B) {
+    fn attributes(&self, request: &Parts) -> Option<Attributes> {
+        self.0.attributes(request).or_else(|| self.1.attributes(request))
+    }
+
+    fn respond(&self, request: &Parts) -> Option<Reply<'_>> {
+        self.0.respond(request).or_else(|| self.1.respond(request))
+    }
+}
+
+/// The paths that every secure port serves, for `/statusz`.
+pub const PATHS: &[&str] = &["/healthz", "/livez", "/metrics", "/readyz", "/version"];
 
 /// A response with status 200.
 pub fn ok_response(content_type: &'static str, body: String) -> Response<Full<Bytes>> {

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{ArgAction, Parser};
-use keelson_base::settings::{COMMON, Flag, Table, Unused};
+use keelson_base::settings::{COMMON, Flag, Gate, Table, Unused};
+use keelson_base::zpages;
 use serde_json::{Value, json};
 
 /// Assigns pods to nodes.
@@ -65,6 +66,7 @@ pub struct Unneeded;
 
 impl Table for Unneeded {
     const FLAGS: &'static [&'static [Flag]] = &[COMMON, keelson_serving::UNUSED];
+    const GATES: &'static [Gate] = &[zpages::FLAGZ, zpages::STATUSZ];
 }
 
 impl Flags {
