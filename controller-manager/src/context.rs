@@ -85,6 +85,26 @@ impl Context {
         informer
     }
 
+    /// Like [`Self::informer`], for a kind that one controller reads. `trim` drops the fields that it does not need.
+    pub(crate) fn trimmed_informer<K: Object>(&self, trim: fn(&mut K)) -> Informer<K> {
+        let informer = self.informers.get_trimmed(trim);
+        self.needs.lock().push(informer.follow());
+        informer
+    }
+
+    /// Calls `start` once the API server serves a kind that older servers lack. Until then it has no cache, so
+    /// readiness does not wait for it.
+    pub(crate) fn once_served<K: Object>(&self, start: impl FnOnce(&Self) + Send + 'static) {
+        let context = self.of_controller(self.client.clone());
+        self.spawn_synced(async move {
+            let client = context.watch_client();
+            tokio::select! {
+                () = keelson_controller::until_served::<K>(&client, async {}) => start(&context),
+                () = context.shutdown.wait() => {}
+            }
+        });
+    }
+
     /// The cache of pods that the built-in controllers share.
     pub(crate) fn cached_pods(&self) -> Informer<CachedPod> {
         let informer = self.informers.get_with_decoding_thread();

@@ -289,6 +289,24 @@ pub static CONTROLLERS: &[Entry] = &[
         "device-taint-eviction-controller",
         c::device_taint_eviction::start,
     ),
+    entry(
+        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        &[],
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        c::trust_bundle::start,
+    ),
+    entry(
+        "podcertificaterequest-cleaner-controller",
+        &[],
+        "podcertificaterequestcleaner",
+        c::pod_certificate_cleaner::start,
+    ),
+    entry(
+        "storage-version-migrator-controller",
+        &[],
+        "storage-version-migrator-controller",
+        c::storage_migration::start,
+    ),
 ];
 
 impl Entry {
@@ -314,16 +332,13 @@ impl Entry {
 const ABSENT: &[&str] = &[
     "cloud-node-lifecycle",
     "cloud-node-lifecycle-controller",
-    "kube-apiserver-serving-clustertrustbundle-publisher-controller",
     "node-route-controller",
-    "podcertificaterequest-cleaner-controller",
     "podgroup-protection-controller",
     "resourcepoolstatusrequest-controller",
     "route",
     "selinux-warning-controller",
     "service",
     "service-lb-controller",
-    "storage-version-migrator-controller",
     "storageversion-garbage-collector-controller",
     "storage-version-gc",
 ];
@@ -404,7 +419,7 @@ mod tests {
 
     #[test]
     fn every_controller_has_a_row() {
-        let modules = include_str!("controllers/mod.rs").matches("pub mod ").count();
+        let modules = include_str!("controllers/mod.rs").matches("mod ").count();
         // certificates has three rows, bootstrap and serviceaccount_token two.
         assert_eq!(CONTROLLERS.len(), modules + 4);
     }

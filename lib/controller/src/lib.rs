@@ -15,6 +15,7 @@ mod outage_tests;
 pub mod plan;
 pub mod queue;
 pub mod runtime;
+mod served;
 mod unseen;
 
 pub use action::{Action, Guard, Note, Target, Verb};
@@ -23,3 +24,4 @@ pub use metrics::Metrics;
 pub use plan::{Plan, Report};
 pub use queue::Queue;
 pub use runtime::{Controller, drive, run};
+pub use served::until_served;
