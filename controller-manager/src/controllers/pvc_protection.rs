@@ -1,4 +1,4 @@
-//! PVC protection: keeps a deleted claim, by a finalizer, until no pod uses it.
+//! PVC protection: keeps a deleted claim, by a finalizer, until no pod uses it. Sets the condition `Unused`.
 //!
 //! The cache may lag, so pods are listed live before a finalizer is removed. One list serves all claims of the namespace
 //! that were already being deleted: kubelets start no later pod on such a claim.
@@ -6,19 +6,22 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Event, Informer, Key};
 
-use keelson_controller::{Plan, Queue};
+use keelson_controller::{Action, Plan, Queue};
 use kube::api::ListParams;
 use kube::{Api, Client};
 
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
-use crate::{claims, owner, protection, triggers};
+use crate::{claims, conditions, owner, protection, triggers};
 
 const NAME: &str = "persistentvolumeclaim-protection-controller";
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
+const UNUSED: &str = "Unused";
 
 /// Index of claims that are being deleted, by namespace.
 const DELETING: &str = "deleting";
@@ -41,7 +44,7 @@ pub fn start(context: &Context) {
     let own = queue.clone();
     pods.on(move |event| {
         let pod = event.object();
-        if matches!(event, Event::Deleted(_)) || crate::pods::is_finished(pod) {
+        if !matches!(event, Event::Modified { .. }) || crate::pods::is_finished(pod) {
             claims::of_pod(pod).into_iter().for_each(|claim| own.add(claim));
         }
     });
@@ -78,7 +81,12 @@ impl Protection {
             FINALIZER,
             known.iter().any(|pod| uses(pod, &claim)),
         );
-        if plan.actions.is_empty() || claim.metadata.deletion_timestamp.is_none() {
+        if plan.actions.is_empty() {
+            let is_unused = known.iter().all(|pod| crate::pods::is_finished(pod));
+            let status = report_use(&claim, is_unused, Timestamp::now());
+            return Ok(Plan { status, ..plan });
+        }
+        if claim.metadata.deletion_timestamp.is_none() {
             return Ok(plan);
         }
         let mut unused: HashMap<Key, _> = self
@@ -105,6 +113,33 @@ impl Protection {
             releases.map(|release| release.tolerating(&[404, 409])).collect(),
         ))
     }
+}
+
+/// Updates the condition `Unused` of a bound claim.
+fn report_use(claim: &PersistentVolumeClaim, is_unused: bool, now: Timestamp) -> Option<Action> {
+    let status = claim.status.as_ref()?;
+    let mut all = status.conditions.iter().flatten();
+    let is_current = all.any(|one| one.type_ == UNUSED && one.status == conditions::status(is_unused));
+    if is_current || status.phase.as_deref() != Some("Bound") || claim.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let (reason, message) = match is_unused {
+        true => ("NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+        false => ("PodUsingPVC", "A pod is currently referencing this PVC"),
+    };
+    let mut updated = claim.clone();
+    let all = updated.status.as_mut()?.conditions.get_or_insert_default();
+    all.retain(|one| one.type_ != UNUSED);
+    all.push(PersistentVolumeClaimCondition {
+        type_: UNUSED.to_owned(),
+        status: conditions::status(is_unused).to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(Time(now)),
+        last_probe_time: None,
+    });
+    // 403: the roles of an older API server do not allow this write.
+    Some(Action::update_status(&updated).tolerating(&[403, 404]))
 }
 
 /// Whether a pod blocks a claim's deletion. An unscheduled pod does not, because kubelets start no pod on a deleted
@@ -158,5 +193,24 @@ mod tests {
                 claim.metadata.name
             );
         }
+    }
+
+    #[test]
+    fn bound_claim_reports_each_change_of_use() {
+        let report = |status: &Value, is_unused| {
+            let claim = crate::testing::object(json!({"status": status}));
+            report_use(&claim, is_unused, Timestamp::UNIX_EPOCH)
+                .map(|mut action| action.body["status"].take())
+        };
+        assert_eq!(report(&json!({"phase": "Pending"}), true), None);
+        let resizing = json!({"type": "Resizing", "status": "True"});
+        let unused = report(&json!({"phase": "Bound", "conditions": [resizing]}), true).unwrap();
+        assert_eq!(unused["conditions"][1]["reason"], "NoPodsUsingPVC");
+        assert_eq!(report(&unused, true), None);
+        let used = report(&unused, false).unwrap();
+        assert_eq!(
+            (&used["conditions"][0], &used["conditions"][1]["status"]),
+            (&resizing, &json!("False"))
+        );
     }
 }
