@@ -4,6 +4,7 @@
 //! `behavior` limits the rate of change. Without metrics the scale stays, and conditions and events give the reason.
 
 mod behavior;
+mod cached;
 mod metrics_api;
 mod read;
 mod reading;
@@ -22,12 +23,13 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, HorizontalPodAutoscaler};
 use keelson_client::{Event, Informer, Key, path_segment};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Action, Executor, Note, Plan, Queue};
+use keelson_controller::{Executor, Note, Plan, Queue};
 use keelson_machinery::labels::Selector;
 use kube::Client;
 use parking_lot::Mutex;
 
 use self::behavior::History;
+use self::cached::CachedAutoscaler;
 use self::read::ScaleTarget;
 use self::reading::Reading;
 use self::status::Outcome;
@@ -51,13 +53,13 @@ const SCALED: [(&str, &str, &str); 4] = [
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let scalers = context.informer::<HorizontalPodAutoscaler>();
+    let scalers = context.informer::<CachedAutoscaler>();
     let pods = context.cached_pods();
     let queue = Queue::default();
     let own = queue.clone();
     scalers.on(move |event| match event {
         // Status updates need no sync.
-        Event::Modified { old, new } if old.metadata.generation == new.metadata.generation => {}
+        Event::Modified { old, new } if old.object.spec == new.object.spec => {}
         event => own.add(Key::of(event.object().as_ref())),
     });
     let autoscaler = Arc::new(Autoscaler {
@@ -85,7 +87,7 @@ struct Autoscaler {
     settings: crate::config::Autoscaling,
     downscale_stabilization: Duration,
     discovery: discovery::Cached,
-    scalers: Informer<HorizontalPodAutoscaler>,
+    scalers: Informer<CachedAutoscaler>,
     pods: Informer<CachedPod>,
     client: Client,
     executor: Executor,
@@ -95,26 +97,31 @@ struct Autoscaler {
 
 impl Autoscaler {
     async fn sync(&self, key: &Key) -> Result<Option<Duration>, WorkError> {
-        let Some(scaler) = self.scalers.get_key(key) else {
+        let Some(cached) = self.scalers.get_key(key) else {
             self.histories.lock().remove(key);
             return Ok(None);
         };
+        let scaler = &cached.object;
         let (outcome, notes) = match self.scale(&scaler.spec.scale_target_ref, &key.namespace).await {
-            Ok((scale, path)) => self.evaluate(&scaler, key, scale, path).await,
+            Ok((scale, path)) => self.evaluate(scaler, key, scale, path).await,
             Err(error) => {
-                let note = Note::warning(scaler.as_ref(), "FailedGetScale", &error);
+                let note = Note::warning(scaler, "FailedGetScale", &error);
                 (Outcome::no_scale(error), vec![note])
             }
         };
-        let mut updated = scaler.as_ref().clone();
-        updated.status = Some(status::next(&scaler, outcome, Timestamp::now()));
-        let mut plan = Plan::default();
+        let evaluated = outcome.condition_types(scaler);
+        let is_scaling_pending = outcome.wants_zero && outcome.set.is_none();
+        let mut plan = Plan {
+            status: cached.write_status(status::next(scaler, outcome, Timestamp::now()), &evaluated),
+            ..Plan::default()
+        };
         plan.report.notes = notes;
-        if updated.status != scaler.status {
-            plan.status = Some(Action::update_status(&updated));
-        }
         self.executor.execute(plan).await?;
-        Ok(Some(self.settings.sync_period))
+        Ok(Some(if is_scaling_pending {
+            Duration::ZERO
+        } else {
+            self.settings.sync_period
+        }))
     }
 
     /// The target's scale, and its path.
@@ -167,21 +174,9 @@ impl Autoscaler {
     ) -> (Outcome, Vec<Note>) {
         let (spec, now) = (&scaler.spec, Timestamp::now());
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
-        let new_history = || {
-            Arc::new(Mutex::new(History::new(
-                self.downscale_stabilization,
-                current,
-                now,
-            )))
-        };
-        let history = self
-            .histories
-            .lock()
-            .entry(key.clone())
-            .or_insert_with(new_history)
-            .clone();
+        let history = self.history(key, current, now);
         let (mut outcome, mut notes) = (Outcome::new(current), Vec::new());
-        let (wanted, why) = match status::check_bounds(spec, current) {
+        let (wanted, why) = match status::check_bounds(scaler, current) {
             Some(status::WithoutMetrics::Off) => {
                 outcome.is_off = true;
                 return (outcome, notes);
@@ -212,7 +207,9 @@ impl Autoscaler {
                 (allowed.replicas, why)
             }
         };
-        if wanted == current {
+        outcome.wants_zero = wanted == 0 && current > 0;
+        // The condition is stored first. Without it, a target at zero would never be woken.
+        if wanted == current || (outcome.wants_zero && !status::is_scaled_to_zero(scaler)) {
             return (outcome, notes);
         }
         let result = self.set(scale, &path, wanted).await;
@@ -226,6 +223,21 @@ impl Autoscaler {
         });
         outcome.set = Some(result.map(|()| wanted));
         (outcome, notes)
+    }
+
+    fn history(&self, key: &Key, current: i32, now: Timestamp) -> Arc<Mutex<History>> {
+        let new = || {
+            Arc::new(Mutex::new(History::new(
+                self.downscale_stabilization,
+                current,
+                now,
+            )))
+        };
+        self.histories
+            .lock()
+            .entry(key.clone())
+            .or_insert_with(new)
+            .clone()
     }
 
     async fn set(&self, mut scale: Scale, path: &str, replicas: i32) -> Result<(), String> {

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerCondition,
-    HorizontalPodAutoscalerSpec, HorizontalPodAutoscalerStatus, MetricStatus,
+    HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_machinery::quantity::Quantity;
@@ -13,6 +13,8 @@ use keelson_machinery::quantity::Quantity;
 use super::behavior::Allowed;
 use super::reading::Reading;
 use super::usage::Tolerances;
+
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// The tolerances for scaling down and up.
 pub fn tolerances(behavior: Option<&HorizontalPodAutoscalerBehavior>, default: f64) -> Tolerances {
@@ -28,16 +30,26 @@ pub fn tolerances(behavior: Option<&HorizontalPodAutoscalerBehavior>, default: f
 /// A replica count that is decided without metrics.
 #[derive(Debug, PartialEq)]
 pub enum WithoutMetrics {
-    /// The target was scaled to zero, which disables autoscaling.
+    /// Somebody else scaled the target to zero, which disables autoscaling.
     Off,
     /// The nearest bound, and the reason for the event.
     Bound(i32, &'static str),
 }
 
+/// Whether it was the autoscaler that scaled the target to zero.
+pub fn is_scaled_to_zero(scaler: &HorizontalPodAutoscaler) -> bool {
+    let mut all = scaler
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    all.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
+}
+
 /// Checks the target's replicas against the bounds.
-pub fn check_bounds(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Option<WithoutMetrics> {
+pub fn check_bounds(scaler: &HorizontalPodAutoscaler, current: i32) -> Option<WithoutMetrics> {
+    let spec = &scaler.spec;
     let least = spec.min_replicas.unwrap_or(1);
-    if current == 0 && least != 0 {
+    if current == 0 && !is_scaled_to_zero(scaler) {
         Some(WithoutMetrics::Off)
     } else if current > spec.max_replicas {
         Some(WithoutMetrics::Bound(
@@ -103,6 +115,8 @@ pub struct Outcome {
     /// The target's `spec.replicas` before this sync.
     replicas: i32,
     pub is_off: bool,
+    /// The target has replicas and should have none.
+    pub wants_zero: bool,
     pub readings: Vec<Reading>,
     pub allowed: Option<Allowed>,
     /// The scale that was set, or why it could not be.
@@ -116,6 +130,7 @@ impl Outcome {
             no_scale: None,
             replicas,
             is_off: false,
+            wants_zero: false,
             readings: Vec::new(),
             allowed: None,
             set: None,
@@ -130,8 +145,19 @@ impl Outcome {
         }
     }
 
+    /// The types of the conditions that this sync sets.
+    pub fn condition_types(&self, scaler: &HorizontalPodAutoscaler) -> Vec<&'static str> {
+        self.conditions(scaler)
+            .into_iter()
+            .map(|(type_, ..)| type_)
+            .collect()
+    }
+
     /// The type, status, reason and message of each condition that this sync sets.
-    fn conditions(&self) -> Vec<(&'static str, bool, &'static str, String)> {
+    fn conditions(
+        &self,
+        scaler: &HorizontalPodAutoscaler,
+    ) -> Vec<(&'static str, bool, &'static str, String)> {
         if let Some(error) = &self.no_scale {
             let text = format!("the HPA controller was unable to get the target's current scale: {error}");
             return vec![("AbleToScale", false, "FailedGetScale", text)];
@@ -182,6 +208,13 @@ impl Outcome {
             let (is_limited, (reason, text)) = allowed.limited;
             all.push(("ScalingLimited", is_limited, reason, text.to_owned()));
         }
+        if self.wants_zero {
+            let text = "the HPA controller scaled the workload to zero";
+            all.push((SCALED_TO_ZERO, true, SCALED_TO_ZERO, text.to_owned()));
+        } else if matches!(self.set, Some(Ok(_))) || (self.replicas > 0 && is_scaled_to_zero(scaler)) {
+            let text = "the HPA controller did not scale the workload to zero";
+            all.push((SCALED_TO_ZERO, false, "NotScaledToZero", text.to_owned()));
+        }
         all
     }
 }
@@ -194,12 +227,13 @@ pub fn next(
 ) -> HorizontalPodAutoscalerStatus {
     let before = scaler.status.clone().unwrap_or_default();
     let mut conditions = before.conditions.unwrap_or_default();
-    for (type_, status, reason, message) in outcome.conditions() {
+    for (type_, status, reason, message) in outcome.conditions(scaler) {
         set_condition(&mut conditions, type_, status, reason, message, now);
     }
     if outcome.no_scale.is_some() {
         return HorizontalPodAutoscalerStatus {
             conditions: Some(conditions),
+            observed_generation: scaler.metadata.generation,
             ..before
         };
     }
@@ -235,7 +269,7 @@ fn set_condition(
     message: String,
     now: Timestamp,
 ) {
-    let status = if status { "True" } else { "False" };
+    let status = crate::conditions::status(status);
     let known = all.iter().position(|condition| condition.type_ == type_);
     let since = known.filter(|at| all[*at].status == status);
     let condition = HorizontalPodAutoscalerCondition {

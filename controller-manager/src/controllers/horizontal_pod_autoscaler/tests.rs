@@ -165,11 +165,14 @@ fn missing_metrics_are_reported_without_scaling() {
 
 #[test]
 fn bounds_apply_without_metrics() {
-    let spec = scaler().spec;
-    assert_eq!(status::check_bounds(&spec, 3), None);
-    assert_eq!(status::check_bounds(&spec, 0), Some(status::WithoutMetrics::Off));
+    let scaler = scaler();
+    assert_eq!(status::check_bounds(&scaler, 3), None);
+    assert_eq!(
+        status::check_bounds(&scaler, 0),
+        Some(status::WithoutMetrics::Off)
+    );
     assert!(matches!(
-        status::check_bounds(&spec, 9),
+        status::check_bounds(&scaler, 9),
         Some(status::WithoutMetrics::Bound(5, _))
     ));
 }
@@ -277,4 +280,46 @@ fn memory_is_reported_with_binary_suffixes() {
     ] {
         assert_eq!(usage::to_quantity(resource, milli).0, expected);
     }
+}
+
+#[test]
+fn wakes_only_a_target_that_it_scaled_to_zero() {
+    let mut scaler = scaler();
+    scaler.spec.min_replicas = Some(0);
+    assert_eq!(
+        status::check_bounds(&scaler, 0),
+        Some(status::WithoutMetrics::Off)
+    );
+    let mut outcome = Outcome::new(1);
+    outcome.wants_zero = true;
+    scaler.status = Some(status::next(&scaler, outcome, Timestamp::UNIX_EPOCH));
+    scaler.status = Some(status::next(&scaler, Outcome::new(0), Timestamp::UNIX_EPOCH));
+    assert_eq!(status::check_bounds(&scaler, 0), None);
+    scaler.spec.min_replicas = Some(2);
+    assert!(matches!(
+        status::check_bounds(&scaler, 0),
+        Some(status::WithoutMetrics::Bound(2, _))
+    ));
+    // Somebody scales it up, and then to zero.
+    scaler.status = Some(status::next(&scaler, Outcome::new(3), Timestamp::UNIX_EPOCH));
+    assert_eq!(
+        status::check_bounds(&scaler, 0),
+        Some(status::WithoutMetrics::Off)
+    );
+}
+
+#[test]
+fn conditions_keep_the_generation_at_which_they_were_evaluated() {
+    let limited = json!({"type": "ScalingLimited", "status": "False", "observedGeneration": 1});
+    let cached: CachedAutoscaler =
+        crate::testing::object(json!({"metadata": {"generation": 2}, "status": {"conditions": [limited]}}));
+    let outcome = Outcome::no_scale("gone".to_owned());
+    let evaluated = outcome.condition_types(&cached.object);
+    let next = status::next(&cached.object, outcome, Timestamp::UNIX_EPOCH);
+    let status = cached.write_status(next, &evaluated).unwrap().body["status"].take();
+    let generations = [&status, &status["conditions"][0], &status["conditions"][1]];
+    assert_eq!(
+        generations.map(|part| part["observedGeneration"].clone()),
+        [2, 1, 2]
+    );
 }
