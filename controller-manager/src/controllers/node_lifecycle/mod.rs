@@ -6,6 +6,7 @@
 //! fault.
 
 mod health;
+mod lease_check;
 mod zones;
 
 use std::collections::{HashMap, HashSet};
@@ -32,6 +33,7 @@ use crate::{pods, triggers};
 const NAME: &str = "node-lifecycle-controller";
 /// Source of its events.
 pub const SOURCE: &str = "node-controller";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Index of pods by node.
 pub const BY_NODE: &str = "node";
 
@@ -40,8 +42,8 @@ pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
     let pods = context.cached_pods();
     pods.add_index(BY_NODE, pods::by_node);
-    let leases: Api<Lease> = Api::namespaced(context.watch_client(), "kube-node-lease");
-    let leases = context.filtered(leases, watcher::Config::default());
+    let lease_api: Api<Lease> = Api::namespaced(context.watch_client(), LEASE_NAMESPACE);
+    let leases = context.filtered(lease_api.clone(), watcher::Config::default());
     let heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>> = Arc::default();
     let queue = Queue::default();
     let zones: Arc<Mutex<Zones>> = Arc::default();
@@ -67,6 +69,7 @@ pub fn start(context: &Context) {
     let controller = Nodes {
         nodes,
         pods,
+        lease_checks: lease_check::start(context, lease_api, leases, heartbeats.clone(), queue.clone()),
         heartbeats,
         timeouts: Timeouts {
             grace_s: config.node_monitor_grace_period.as_secs() as i64,
@@ -85,10 +88,20 @@ pub fn start(context: &Context) {
 }
 
 /// A node's last heartbeat, by this process's clock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Heartbeat {
     since: Timestamp,
     at: Timestamp,
+    /// The `at` after which the API server has confirmed that no renewal came.
+    confirmed_last: Option<Timestamp>,
+    /// The Lease's `renewTime` at the last check.
+    checked_renewal: Option<Timestamp>,
+}
+
+impl Heartbeat {
+    fn is_confirmed_last(&self) -> bool {
+        self.confirmed_last == Some(self.at)
+    }
 }
 
 /// Records heartbeats, and events for added and removed nodes.
@@ -104,9 +117,12 @@ fn follow_nodes(
         let now = Timestamp::now();
         match event {
             Event::Added(_) => {
-                heartbeats
-                    .lock()
-                    .insert(name.clone(), Heartbeat { since: now, at: now });
+                let heartbeat = Heartbeat {
+                    since: now,
+                    at: now,
+                    ..Heartbeat::default()
+                };
+                heartbeats.lock().insert(name.clone(), heartbeat);
                 let message = format!("Node {name} event: Registered Node {name} in Controller");
                 recorder.event_on(reference(node), EventType::Normal, "RegisteredNode", message);
             }
@@ -137,6 +153,7 @@ struct Nodes {
     pods: Informer<CachedPod>,
     /// The last heartbeat of each node.
     heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>>,
+    lease_checks: Queue<Key>,
     timeouts: Timeouts,
     /// The state of the eviction rate limits.
     zones: Arc<Mutex<Zones>>,
@@ -158,6 +175,13 @@ impl Controller for Nodes {
         let Some(heartbeat) = self.heartbeats.lock().get(&key.name).copied() else {
             return Plan::nothing();
         };
+        if self.timeouts.left_s(&node, heartbeat.since, heartbeat.at, now) <= 0
+            && !heartbeat.is_confirmed_last()
+            && health::with_unknown_conditions(&node, now).is_some()
+        {
+            self.lease_checks.add(key.clone());
+            return Plan::waiting("its Lease is being read");
+        }
         let is_not_ready = health::ready(&node) == "False";
         if is_not_ready {
             self.not_ready.lock().insert(key.name.clone());
@@ -362,6 +386,7 @@ mod tests {
             heartbeat: Heartbeat {
                 since: at(0),
                 at: at(heard_s),
+                ..Heartbeat::default()
             },
             pause_s,
         };
@@ -471,6 +496,7 @@ mod tests {
                 heartbeat: Heartbeat {
                     since: at(0),
                     at: at(100),
+                    ..Heartbeat::default()
                 },
                 turned_not_ready,
                 pause_s: Some(0),

@@ -1,0 +1,85 @@
+//! Reads a node's Lease from the API server before the node is marked unhealthy, because the cache may be behind.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use keelson_client::{Informer, Key};
+use keelson_controller::Queue;
+use kube::Api;
+use kube::api::ListParams;
+use parking_lot::Mutex;
+
+use super::Heartbeat;
+use crate::context::Context;
+
+/// Leases that are read at once.
+const WORKERS: usize = 8;
+
+/// Returns the queue of nodes to check. Each is added to `nodes` afterwards.
+pub(super) fn start(
+    context: &Context,
+    api: Api<Lease>,
+    cache: Informer<Lease>,
+    heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>>,
+    nodes: Queue<Key>,
+) -> Queue<Key> {
+    let queue = Queue::default();
+    context.drive("node_lease_check", queue.clone(), WORKERS, move |node: Key| {
+        let (api, cache, heartbeats, nodes) = (api.clone(), cache.clone(), heartbeats.clone(), nodes.clone());
+        async move {
+            let expired = heartbeats.lock().get(&node.name).map(|heartbeat| heartbeat.at);
+            // The controller manager may list all Leases, but get only its own.
+            let named = ListParams::default().fields(&format!("metadata.name={}", node.name));
+            let live = api.list(&named).await?.items.first().and_then(renewal);
+            let cached = cache
+                .get(super::LEASE_NAMESPACE, &node.name)
+                .and_then(|lease| renewal(&lease));
+            if let Some(heartbeat) = heartbeats.lock().get_mut(&node.name)
+                && Some(heartbeat.at) == expired
+            {
+                *heartbeat = checked(*heartbeat, live, cached, Timestamp::now());
+            }
+            nodes.add(node);
+            Ok(None)
+        }
+    });
+    queue
+}
+
+fn renewal(lease: &Lease) -> Option<Timestamp> {
+    Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
+}
+
+/// A renewal that neither the cache nor the last check has shown is a heartbeat.
+fn checked(
+    before: Heartbeat,
+    live: Option<Timestamp>,
+    cached: Option<Timestamp>,
+    now: Timestamp,
+) -> Heartbeat {
+    let is_renewed = live.is_some() && live != cached && live != before.checked_renewal;
+    Heartbeat {
+        at: if is_renewed { now } else { before.at },
+        confirmed_last: (!is_renewed).then_some(before.at),
+        checked_renewal: live,
+        ..before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::at;
+
+    #[test]
+    fn renewal_that_the_cache_lacks_counts_once() {
+        let (cached, live) = (Some(at(1)), Some(at(40)));
+        assert!(checked(Heartbeat::default(), cached, cached, at(50)).is_confirmed_last());
+        assert!(checked(Heartbeat::default(), None, cached, at(50)).is_confirmed_last());
+        let renewed = checked(Heartbeat::default(), live, cached, at(50));
+        assert_eq!((renewed.at, renewed.is_confirmed_last()), (at(50), false));
+        assert!(checked(renewed, live, cached, at(100)).is_confirmed_last());
+    }
+}
