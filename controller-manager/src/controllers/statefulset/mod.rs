@@ -295,7 +295,7 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
     let finished = status.updated_replicas.or(Some(0)) == all
         && status.ready_replicas.or(Some(0)) == all
         && status.replicas == wanted(spec);
-    if !is_on_delete(spec) && finished {
+    if finished {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }

@@ -326,3 +326,33 @@ fn parallel_creation_stops_after_the_batch_with_a_taken_name() {
         assert_eq!(writes(&plan).join(" "), expected, "{taken}");
     }
 }
+
+#[test]
+fn on_delete_update_completes_once_all_pods_are_replaced() {
+    let mut set = set(1, "OrderedReady");
+    set.spec.as_mut().unwrap().update_strategy = object(json!({"type": "OnDelete"}));
+    let revisions = Revisions {
+        current: "old".to_owned(),
+        update: "new".to_owned(),
+        current_template: PodTemplateSpec::default(),
+    };
+    for revision in ["old", "new"] {
+        let seen = Observed {
+            set: &set,
+            pods: &[pod(0, revision, "Running", true)],
+            revisions: &[],
+            name_taken: &|_| false,
+            pod_exists: &|_| false,
+            claim: &|_| None,
+        };
+        let mut plan = Plan::nothing();
+        status(
+            &seen,
+            set.spec.as_ref().unwrap(),
+            &revisions,
+            &mut plan,
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(plan.status.unwrap().body["status"]["currentRevision"], revision);
+    }
+}
