@@ -20,6 +20,9 @@ use crate::pod_cache::CachedPod;
 /// How long to wait for an unready node to unmount a volume before it is force-detached.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
 
+/// The interval of the events about an attachment that its attacher has not answered.
+const ATTACH_TIMEOUT_S: i64 = 120;
+
 /// A node with pods that want the volume.
 pub struct Wanted {
     pub node: Arc<Node>,
@@ -59,12 +62,15 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         attach(seen, source, &mut plan);
     }
     for attachment in &seen.attachments {
-        let is_wanted = (seen.wanted.iter()).any(|wanted| name(&wanted.node) == node_of(attachment));
+        let wanted = (seen.wanted.iter()).find(|wanted| name(&wanted.node) == node_of(attachment));
         match (
-            &attachment.node,
+            attachment.node.as_ref().zip(wanted),
             attachment.object.metadata.deletion_timestamp.is_some(),
         ) {
-            (Some(node), false) if is_wanted => plan.actions.extend(report_attached(seen, attachment, node)),
+            (Some((node, wanted)), false) => {
+                plan.actions.extend(report_attached(seen, attachment, node));
+                report_timeout(seen, &attachment.object, wanted, now, &mut plan);
+            }
             (_, true) => {}
             _ => detach(seen, attachment, now, &mut plan),
         }
@@ -151,6 +157,56 @@ fn report_attached(seen: &Observed, attachment: &Attachment, node: &Node) -> Opt
     }
     attached.push(volume);
     Some(write(node, attached))
+}
+
+/// Records an event on each pod while the attacher reports neither success nor failure.
+fn report_timeout(
+    seen: &Observed,
+    attachment: &VolumeAttachment,
+    wanted: &Wanted,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
+    let (Some(source), Some(created)) = (seen.source(), &attachment.metadata.creation_timestamp) else {
+        return;
+    };
+    if (attachment.status.iter()).any(|status| status.attached || status.attach_error.is_some()) {
+        return;
+    }
+    let age_s = (now.as_second() - created.0.as_second()).max(0);
+    let next_s = ATTACH_TIMEOUT_S - age_s % ATTACH_TIMEOUT_S;
+    plan.again_after(Duration::from_secs(next_s.unsigned_abs()));
+    if age_s >= ATTACH_TIMEOUT_S {
+        let why = format!(
+            "timed out waiting for external-attacher of {} CSI driver to attach volume {}",
+            source.driver, source.volume_handle
+        );
+        let notes = wanted
+            .pods
+            .iter()
+            .map(|pod| attach_failure(attachment, pod, &why));
+        plan.report.notes.extend(notes);
+    }
+}
+
+fn attach_failure(attachment: &VolumeAttachment, pod: &CachedPod, why: &str) -> Note {
+    let volume = attachment.spec.source.persistent_volume_name.as_deref();
+    let text = format!(
+        "AttachVolume.Attach failed for volume \"{}\" : {why}",
+        volume.unwrap_or_default()
+    );
+    Note::warning(pod, "FailedAttachVolume", text)
+}
+
+/// Removes the CSI volumes whose attachment is gone from the node's status. Their volume objects may be gone too.
+pub fn prune(node: &Node, attachment_exists: impl Fn(&str) -> bool) -> Plan {
+    let mut attached = attached(node);
+    let before = attached.len();
+    attached
+        .retain(|volume| names::attachment_of(volume, name(node)).is_none_or(|one| attachment_exists(&one)));
+    Plan::of(Vec::from_iter(
+        (attached.len() < before).then(|| write(node, attached)),
+    ))
 }
 
 fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut Plan) {
@@ -262,10 +318,7 @@ pub fn attachment_events(attachment: &VolumeAttachment, pods: &[Arc<CachedPod>])
             let text = format!("AttachVolume.Attach succeeded for volume \"{volume}\" ");
             Some(Note::normal(pod.as_ref(), "SuccessfulAttachVolume", text))
         }
-        (false, Some(why)) => {
-            let text = format!("AttachVolume.Attach failed for volume \"{volume}\" : {why}");
-            Some(Note::warning(pod.as_ref(), "FailedAttachVolume", text))
-        }
+        (false, Some(why)) => Some(attach_failure(attachment, pod, why)),
         (false, None) => None,
     };
     pods.iter().filter_map(note).collect()
@@ -451,5 +504,26 @@ pub(super) mod tests {
             "AttachVolume.Attach succeeded for volume \"pv\" "
         );
         assert_eq!(about(json!({"attached": false})), None);
+    }
+
+    #[test]
+    fn reports_an_attacher_that_does_not_answer() {
+        let node = node("a", "True", &[], &[]);
+        let after = |seconds| {
+            let mut silent = attachment(&node, false);
+            Arc::make_mut(&mut silent.object).metadata.creation_timestamp =
+                Some(Timestamp::UNIX_EPOCH.into());
+            plan("ReadWriteOnce", vec![wanted(&node)], vec![silent], seconds)
+        };
+        assert_eq!(after(100), Plan::after(Duration::from_secs(20)));
+        assert_eq!(events(&after(120)), ["FailedAttachVolume"]);
+    }
+
+    #[test]
+    fn node_stops_listing_a_volume_whose_attachment_is_gone() {
+        let node = node("a", "True", &[], &["kubernetes.io/iscsi/x", VOLUME]);
+        let own = names::attachment_of(VOLUME, "a").unwrap();
+        assert_eq!(prune(&node, |name| name == own), Plan::nothing());
+        assert_eq!(events(&prune(&node, |_| false)), ["tell a 1"]);
     }
 }

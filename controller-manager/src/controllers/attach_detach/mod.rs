@@ -34,6 +34,8 @@ const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
 /// A pseudo-namespace for queue keys that name a changed attachment instead of a volume.
 const ATTACHMENT_CHANGED: &str = "volumeattachments";
+/// A pseudo-namespace for nodes whose status may list a volume that is not attached.
+const NODE: &str = "nodes";
 
 /// Starts the controller. Its keys are persistent volumes, and attachments with news.
 pub fn start(context: &Context) {
@@ -104,6 +106,9 @@ impl Attacher {
             if let Some(volume) = volume_of(attachment) {
                 own.add(Key::new("", volume));
             }
+            if matches!(event, Event::Deleted(_)) {
+                own.add(Key::new(NODE, &attachment.spec.node_name));
+            }
             if matches!(event, Event::Modified { old, new } if attachment_result_changed(old, new)) {
                 own.add(Key::new(
                     ATTACHMENT_CHANGED,
@@ -117,6 +122,7 @@ impl Attacher {
                 return;
             }
             let node = event.object().metadata.name.as_deref().unwrap_or_default();
+            own.add(Key::new(NODE, node));
             for attachment in attachments.by_index(BY_NODE, node) {
                 own.add(Key::new("", volume_of(&attachment).unwrap_or_default()));
             }
@@ -287,6 +293,9 @@ impl Controller for Attacher {
         match key.namespace.as_str() {
             iscsi::INDEX => self.plan_iscsi(&key.name, now),
             ATTACHMENT_CHANGED => self.record_on_pods(&key.name),
+            NODE => self.nodes.get("", &key.name).map_or_else(Plan::nothing, |node| {
+                decide::prune(&node, |name| self.attachments.get("", name).is_some())
+            }),
             _ => decide::reconcile(&self.observe(&key.name, now), now),
         }
     }

@@ -3,6 +3,8 @@
 use k8s_openapi::api::core::v1::CSIPersistentVolumeSource;
 use sha2::{Digest, Sha256};
 
+const PREFIX: &str = "kubernetes.io/csi/";
+
 /// A volume in a node's status.
 pub fn volume(source: &CSIPersistentVolumeSource) -> String {
     format!("{}{}", volumes_of(&source.driver), source.volume_handle)
@@ -10,12 +12,22 @@ pub fn volume(source: &CSIPersistentVolumeSource) -> String {
 
 /// The prefix of a driver's volume names.
 pub fn volumes_of(driver: &str) -> String {
-    format!("kubernetes.io/csi/{driver}^")
+    format!("{PREFIX}{driver}^")
 }
 
 /// The VolumeAttachment of a volume and a node.
 pub fn attachment(source: &CSIPersistentVolumeSource, node: &str) -> String {
-    let digest = Sha256::digest([&source.volume_handle, &source.driver, node].concat());
+    hashed(&source.volume_handle, &source.driver, node)
+}
+
+/// The VolumeAttachment of a volume in a node's status, if it is a CSI volume.
+pub fn attachment_of(volume: &str, node: &str) -> Option<String> {
+    let (driver, handle) = volume.strip_prefix(PREFIX)?.split_once('^')?;
+    Some(hashed(handle, driver, node))
+}
+
+fn hashed(handle: &str, driver: &str, node: &str) -> String {
+    let digest = Sha256::digest([handle, driver, node].concat());
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("csi-{hex}")
 }
@@ -38,6 +50,10 @@ mod tests {
             ..CSIPersistentVolumeSource::default()
         };
         assert_eq!(volume(&source), "kubernetes.io/csi/hostpath.csi.k8s.io^vol-1");
+        assert_eq!(
+            attachment_of(&volume(&source), "n1"),
+            Some(attachment(&source, "n1"))
+        );
         assert_eq!(
             attachment(&source, "n1"),
             "csi-ffffc29a669717b61299488392f67014c84daf009b3c45d06bb6627113f72dbe"
