@@ -7,6 +7,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Plan, Queue};
 use keelson_rules::devices::{self, FINALIZER};
+use keelson_rules::extended_resources;
 
 use super::pod_claim_name;
 use crate::context::Context;
@@ -71,7 +72,8 @@ fn reconcile(claim: &ResourceClaim, cached_pod: impl Fn(&Key) -> Option<Arc<Cach
     if claim.metadata.deletion_timestamp.is_some() {
         return protection::reconcile(claim, FINALIZER, false);
     }
-    let generated_for = pod_claim_name(claim).and(owner::controller_of(&claim.metadata));
+    let is_generated = pod_claim_name(claim).is_some() || extended_resources::pod_of(claim).is_some();
+    let generated_for = owner::controller_of(&claim.metadata).filter(|_| is_generated);
     let is_obsolete = generated_for
         .and_then(|owner| pod(&owner.name, &owner.uid))
         .is_some_and(|pod| is_done(&pod));
@@ -109,5 +111,23 @@ mod tests {
             reconcile(&claim, |_| None).actions[0].guard.is_some(),
             "the cache may lag"
         );
+    }
+
+    #[test]
+    fn claim_for_extended_resources_is_deleted_when_its_pod_has_finished() {
+        let owner = json!({"kind": "Pod", "name": "p", "uid": "u", "controller": true});
+        let pod = Arc::new(object(
+            json!({"metadata": {"uid": "u"}, "status": {"phase": "Succeeded"}}),
+        ));
+        for (annotations, deletions) in [
+            (json!({extended_resources::CLAIM_ANNOTATION: "true"}), 1),
+            (json!({}), 0),
+        ] {
+            let claim = object(json!({"metadata": {"annotations": annotations, "ownerReferences": [owner]}}));
+            assert_eq!(
+                reconcile(&claim, |_| Some(Arc::clone(&pod))).actions.len(),
+                deletions
+            );
+        }
     }
 }

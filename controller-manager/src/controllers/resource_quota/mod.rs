@@ -12,14 +12,18 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, ResourceQuotaStatus, Service};
+use k8s_openapi::api::resource::v1::DeviceClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_client::{Event, Informer, Key};
+use keelson_rules::extended_resources::ExtendedResources;
 use keelson_rules::quota;
+use keelson_rules::resources::{self, ResourceList};
 
 use keelson_controller::{Action, Plan, Queue};
 use keelson_machinery::GroupResource;
 use keelson_machinery::quantity::Quantity;
-use kube::Client;
+use kube::api::ListParams;
+use kube::{Api, Client};
 use serde_json::Value;
 use tokio::sync::Notify;
 
@@ -74,7 +78,8 @@ pub fn start(context: &Context) {
                 return Ok(None);
             };
             let objects = counter.objects(&quota).await?;
-            let plan = reconcile(&quota, objects, Timestamp::now());
+            let devices = counter.extended_usage(&quota).await?;
+            let plan = reconcile(&quota, objects, devices, Timestamp::now());
             let was_enforced = quota
                 .status
                 .as_ref()
@@ -183,6 +188,38 @@ impl Counter {
         Ok(Box::new(objects.into_iter().flatten()))
     }
 
+    /// What the namespace's ResourceClaims use of the extended resources that device classes provide.
+    async fn extended_usage(&self, quota: &ResourceQuota) -> Result<ResourceList, kube::Error> {
+        let (mut total, namespace) = (ResourceList::new(), Key::of(quota).namespace);
+        if !limits_extended_resources(quota) {
+            return Ok(total);
+        }
+        let mut claims = self.list(&RESOURCE_CLAIMS, &namespace).await?;
+        let scopes = serde_json::json!(quota);
+        claims.retain(|claim| quota::in_scopes(&RESOURCE_CLAIMS, &scopes, claim));
+        if claims.is_empty() {
+            return Ok(total);
+        }
+        let classes = Api::<DeviceClass>::all(self.client.clone());
+        let classes = ExtendedResources::new(&classes.list(&ListParams::default()).await?.items);
+        let mut by_pod: BTreeMap<_, Vec<&Value>> = BTreeMap::new();
+        for claim in &claims {
+            by_pod
+                .entry(quota::extended_claim_pod(claim))
+                .or_default()
+                .push(claim);
+        }
+        for (pod, claims) in by_pod {
+            let pod = pod.and_then(|(name, _)| self.pods.get(&namespace, name));
+            let pod = pod.map(|pod| serde_json::json!(*pod));
+            for claim in &claims {
+                let more = quota::extended_usage(claim, &classes, pod.as_ref(), claims.iter().copied());
+                resources::add(&mut total, &more);
+            }
+        }
+        Ok(total)
+    }
+
     /// A resource that is not served in namespaces has no objects.
     async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Value>, kube::Error> {
         let served = self
@@ -233,6 +270,12 @@ fn hard(quota: &ResourceQuota) -> BTreeMap<String, ApiQuantity> {
     spec.and_then(|spec| spec.hard.clone()).unwrap_or_default()
 }
 
+fn limits_extended_resources(quota: &ResourceQuota) -> bool {
+    hard(quota)
+        .keys()
+        .any(|name| name.starts_with("requests.") && name.contains('/'))
+}
+
 /// The resources whose objects may count against the quota.
 fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
     let hard = hard(quota);
@@ -257,6 +300,7 @@ fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
 fn reconcile(
     quota: &ResourceQuota,
     objects: impl IntoIterator<Item = (GroupResource, Value)>,
+    mut devices: ResourceList,
     now: Timestamp,
 ) -> Plan {
     if quota.metadata.deletion_timestamp.is_some() {
@@ -268,7 +312,12 @@ fn reconcile(
     };
     let mut used: BTreeMap<String, Quantity> = hard
         .keys()
-        .map(|name| (name.clone(), Quantity::from_i64(0)))
+        .map(|name| {
+            (
+                name.clone(),
+                devices.remove(name).unwrap_or(Quantity::from_i64(0)),
+            )
+        })
         .collect();
     let concerned = objects
         .into_iter()
@@ -331,7 +380,12 @@ mod tests {
         ];
         let hard = json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "1", "secrets": "3"});
         let mut quota = quota(hard.clone(), json!([]));
-        let plan = reconcile(&quota, objects.clone(), Timestamp::UNIX_EPOCH);
+        let plan = reconcile(
+            &quota,
+            objects.clone(),
+            ResourceList::new(),
+            Timestamp::UNIX_EPOCH,
+        );
         let status = plan.actions[0].body["status"].clone();
         assert_eq!(status["hard"], hard);
         let used =
@@ -339,7 +393,12 @@ mod tests {
         assert_eq!(status["used"], used);
         quota.status = serde_json::from_value(status).unwrap();
         assert_eq!(
-            reconcile(&quota, objects.clone(), Timestamp::UNIX_EPOCH),
+            reconcile(
+                &quota,
+                objects.clone(),
+                ResourceList::new(),
+                Timestamp::UNIX_EPOCH
+            ),
             Plan::nothing()
         );
     }
@@ -350,6 +409,7 @@ mod tests {
         let plan = reconcile(
             &quota,
             [pod("Running", Some("1")), pod("Running", None)],
+            ResourceList::new(),
             Timestamp::UNIX_EPOCH,
         );
         assert_eq!(plan.actions[0].body["status"]["used"], json!({"pods": "1"}));

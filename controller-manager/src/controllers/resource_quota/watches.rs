@@ -17,7 +17,7 @@ use kube::runtime::watcher;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::counted;
+use super::{RESOURCE_CLAIMS, counted, limits_extended_resources};
 use crate::discovery::{self, Resource};
 use crate::limits::DISCOVERY_PERIOD;
 
@@ -82,7 +82,11 @@ pub(super) async fn follow(
 /// The resources to watch for these quotas.
 fn wanted<'a>(quotas: impl Iterator<Item = &'a ResourceQuota>) -> BTreeSet<GroupResource> {
     let cached = |one: &GroupResource| one.group.is_empty() && CACHED.contains(&one.resource.as_ref());
-    quotas.flat_map(counted).filter(|one| !cached(one)).collect()
+    let of_quota = |quota: &ResourceQuota| {
+        let claims = limits_extended_resources(quota).then_some(RESOURCE_CLAIMS);
+        counted(quota).into_iter().chain(claims)
+    };
+    quotas.flat_map(of_quota).filter(|one| !cached(one)).collect()
 }
 
 fn served<'a>(resources: &'a [Resource], wanted: &GroupResource) -> Option<&'a Resource> {
