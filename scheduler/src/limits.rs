@@ -30,6 +30,14 @@ pub const ASSUMED_DEVICES_HOLD: Duration = Duration::from_secs(120);
 pub const DEVICE_SEARCH_STEPS_MAX: usize = 10_000;
 /// The API's limit on the devices of one claim.
 pub const DEVICES_PER_CLAIM_MAX: usize = 32;
+/// The API's limit on the entries of `firstAvailable`.
+pub(crate) const ALTERNATIVES_MAX: usize = 8;
+/// Pauses between the tries of a binding that the API server could not process.
+pub(crate) const BIND_RETRY_PAUSES: [Duration; 3] = [
+    Duration::from_millis(100),
+    Duration::from_millis(200),
+    Duration::from_millis(400),
+];
 /// Devices allocated for one pod; this bounds the depth of the search.
 pub const DEVICES_PER_POD_MAX: usize = 256;
 /// The default `httpTimeout` of an extender.

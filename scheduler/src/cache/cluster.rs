@@ -10,6 +10,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use crate::cache::details::Details;
 use crate::cache::objects::Objects;
 use crate::model::class::{ClassId, NodeCounts, Placement};
 use crate::model::node::Node;
@@ -68,6 +69,7 @@ pub struct Cluster {
     topologies: HashMap<Box<str>, Topology>,
     image_nodes: HashMap<Box<str>, u32>,
     pub objects: Objects,
+    pub(crate) details: Details,
 }
 
 impl Cluster {
@@ -117,6 +119,11 @@ impl Cluster {
     /// Changes when every node must be looked at anew.
     pub fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// Has every node looked at anew.
+    pub(crate) fn next_epoch(&mut self) {
+        self.epoch += 1;
     }
 
     /// Classes of a namespace that have pods on nodes.

@@ -1,6 +1,7 @@
 //! The state of the cluster that decisions read, and what they have reserved in it.
 
 pub mod cluster;
+pub(crate) mod details;
 pub mod devices;
 pub mod objects;
 pub mod observed;

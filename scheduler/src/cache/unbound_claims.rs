@@ -1,11 +1,13 @@
 //! Chooses storage for `WaitForFirstConsumer` claims: an existing volume that the node reaches, or else provisioning.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use keelson_rules::volumes::{self, SELECTED_NODE};
 
-use crate::cache::objects::Objects;
+use crate::cache::details::Details;
+use crate::cache::objects::{ObjectKey, Objects};
 use crate::model::class::Requirements;
 use crate::model::node::Node;
 use crate::model::volume::{BoundVolume, Capacity, Class};
@@ -36,7 +38,7 @@ struct Unbound<'a> {
     /// The class, if a volume may be provisioned.
     provisioning: Option<&'a Class>,
     /// The topology segments with room for the claim, if its driver reports capacity.
-    segments: Option<Vec<&'a Capacity>>,
+    segments: Option<Vec<(&'a ObjectKey, &'a Capacity)>>,
 }
 
 /// The unbound claims of one pod with their candidates, smallest claim first.
@@ -90,6 +92,34 @@ impl<'a> UnboundClaims<'a> {
         }
         Ok(choices)
     }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// For each storage class, the percentage of the node's storage that the claims take. If any claim gets an existing
+    /// volume, only such volumes count; otherwise the capacity that drivers report does.
+    pub(crate) fn utilization(&self, node: &Node, details: &Details) -> Vec<i64> {
+        let choices = self.choose(node).unwrap_or_default();
+        let binds = choices.iter().any(|choice| choice.volume.is_some());
+        let mut classes: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
+        for (unbound, choice) in self.0.iter().zip(&choices) {
+            let bytes = match &choice.volume {
+                Some(name) => unbound.volume_bytes(name),
+                None if binds => None,
+                None => unbound.free_bytes(node, details),
+            };
+            if let Some(bytes) = bytes.map(i128::from) {
+                let (requested, capacity) = classes.entry(volumes::claim_class(unbound.claim)).or_default();
+                *requested += i128::from(volumes::requested(unbound.claim).value());
+                *capacity = if binds { *capacity + bytes } else { bytes };
+            }
+        }
+        let percent = |(requested, capacity): (i128, i128)| (requested * 100).checked_div(capacity);
+        let all = classes.into_values().map(percent);
+        all.map(|percent| percent.map_or(100, |percent| percent.clamp(0, 100) as i64))
+            .collect()
+    }
 }
 
 impl<'a> Unbound<'a> {
@@ -142,8 +172,8 @@ impl<'a> Unbound<'a> {
                 .is_some_and(|class| objects.reports_capacity.get(&class.provisioner) == Some(&true));
         let roomy = objects
             .capacities
-            .values()
-            .filter(|segment| *segment.class == *class_name && segment.largest_volume >= Some(size));
+            .iter()
+            .filter(|(_, segment)| *segment.class == *class_name && segment.largest_volume >= Some(size));
         Self {
             claim,
             selected_node,
@@ -153,14 +183,29 @@ impl<'a> Unbound<'a> {
         }
     }
 
+    fn volume_bytes(&self, name: &str) -> Option<i64> {
+        let (_, volume) = self.volumes.iter().find(|(candidate, _)| *candidate == name)?;
+        Some(volumes::capacity(volume.unbound.as_ref()?.spec.as_ref()?)?.value())
+    }
+
+    fn free_bytes(&self, node: &Node, details: &Details) -> Option<i64> {
+        let segments = self.segments.iter().flatten();
+        let reachable = segments.filter(|(_, segment)| segment.nodes.matches(&node.labels));
+        reachable
+            .filter_map(|(key, _)| details.free_storage_bytes.get(*key))
+            .max()
+            .copied()
+    }
+
     fn check_provisioning(&self, node: &Node) -> Result<(), NoStorage> {
         if !self.provisioning.is_some_and(|class| class.allows(&node.labels)) {
             return Err(NoStorage::Volume);
         }
-        let has_room = self
-            .segments
-            .as_ref()
-            .is_none_or(|segments| segments.iter().any(|segment| segment.nodes.matches(&node.labels)));
+        let has_room = self.segments.as_ref().is_none_or(|segments| {
+            segments
+                .iter()
+                .any(|(_, segment)| segment.nodes.matches(&node.labels))
+        });
         has_room.then_some(()).ok_or(NoStorage::Capacity)
     }
 }

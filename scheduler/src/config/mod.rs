@@ -13,9 +13,10 @@ use keelson_rules::yaml;
 use serde::Deserialize;
 
 pub use self::extender::{ExtenderConfig, ManagedResource};
-use self::plugin_args::set_args;
+use self::plugin_args::{set_args, storage_shape};
 pub use self::unimplemented::help;
 use crate::framework::args::Args;
+use crate::framework::plugins::volume_binding::{self, StorageScore};
 use crate::framework::plugins::{PLUGINS, Row};
 use crate::framework::profile::{Choice, Profile};
 use crate::queue::Backoff;
@@ -263,11 +264,14 @@ impl File {
                     "profiles[{at}]: {unknown} does not exist in the plugin registry"
                 )));
             }
-            let mut args = Args::default();
+            let (mut args, mut shape) = (Args::default(), None);
             for config in &file.plugin_config {
-                set_args(&mut args, &config.name, config.args.clone()).map_err(|reason| {
-                    invalid(format!("profiles[{at}].pluginConfig {}: {reason}", config.name))
-                })?;
+                let refused =
+                    |reason| invalid(format!("profiles[{at}].pluginConfig {}: {reason}", config.name));
+                set_args(&mut args, &config.name, config.args.clone()).map_err(refused)?;
+                if config.name == volume_binding::ROW.name {
+                    shape = storage_shape(&config.args).map_err(refused)?;
+                }
             }
             let managed = self
                 .extenders
@@ -278,7 +282,13 @@ impl File {
                     .filter(|r| r.ignored_by_scheduler)
                     .map(|r| r.name.as_str().into()),
             );
-            profiles.push(Profile::new(name, &file.plugins, args));
+            let mut profile = Profile::new(name, &file.plugins, args);
+            let mut scores = profile.cluster_scores.iter_mut();
+            let storage = scores.find(|enabled| PLUGINS[enabled.row].name == volume_binding::ROW.name);
+            if let Some((enabled, shape)) = storage.zip(shape) {
+                enabled.score = Box::new(StorageScore(shape));
+            }
+            profiles.push(profile);
         }
         Ok(profiles)
     }

@@ -70,7 +70,11 @@ pub(super) fn set_args(args: &mut Args, plugin: &str, value: serde_json::Value) 
                     "LeastAllocated" => ScoringStrategy::LeastAllocated,
                     "MostAllocated" => ScoringStrategy::MostAllocated,
                     "RequestedToCapacityRatio" => ScoringStrategy::RequestedToCapacityRatio(shape(
-                        strategy.requested_to_capacity_ratio,
+                        "requestedToCapacityRatio.shape",
+                        strategy
+                            .requested_to_capacity_ratio
+                            .map(|ratio| ratio.shape)
+                            .unwrap_or_default(),
                     )?),
                     other => return Err(format!("scoringStrategy.type: Unsupported value: \"{other}\"")),
                 };
@@ -120,8 +124,14 @@ pub(super) fn set_args(args: &mut Args, plugin: &str, value: serde_json::Value) 
     Ok(())
 }
 
-fn shape(ratio: Option<RatioFile>) -> Result<Vec<(i64, i64)>, String> {
-    let points = ratio.map(|r| r.shape).unwrap_or_default();
+/// The `shape` in the arguments of VolumeBinding, for which the released `Args` has no field.
+pub(super) fn storage_shape(args: &serde_json::Value) -> Result<Option<Vec<(i64, i64)>>, String> {
+    let points = Option::<Vec<PointFile>>::deserialize(&args["shape"]).map_err(|e| e.to_string())?;
+    let points = points.filter(|points| !points.is_empty());
+    points.map(|points| shape("shape", points)).transpose()
+}
+
+fn shape(field: &str, points: Vec<PointFile>) -> Result<Vec<(i64, i64)>, String> {
     // Scores are given as 0..=10 and kept as 0..=100.
     let points: Vec<_> = points
         .into_iter()
@@ -132,9 +142,9 @@ fn shape(ratio: Option<RatioFile>) -> Result<Vec<(i64, i64)>, String> {
         .iter()
         .all(|(u, s)| (0..=100).contains(u) && (0..=100).contains(s));
     if points.is_empty() || !sorted || !inside {
-        return Err(
-            "requestedToCapacityRatio.shape: needs points with increasing utilization (0 to 100) and scores from 0 to 10".into(),
-        );
+        return Err(format!(
+            "{field}: needs points with increasing utilization (0 to 100) and scores from 0 to 10"
+        ));
     }
     Ok(points)
 }

@@ -21,14 +21,11 @@ const TOP_LEVEL: &[Setting] = &[
     valued("clientConnection.acceptContentTypes", JSON).harmless(&["application/json"]),
     valued("leaderElection.resourceLock", "the lock is always a lease").harmless(&["leases"]),
 ];
-const PLUGIN_CONFIG: &[Setting] = &[
-    valued("args.shape", "nodes are not scored by storage capacity"),
-    valued(
-        "args.filterTimeout",
-        "the device search is limited by steps, not by time",
-    )
-    .harmless(&["10s"]),
-];
+const PLUGIN_CONFIG: &[Setting] = &[valued(
+    "args.filterTimeout",
+    "the device search is limited by steps, not by time",
+)
+.harmless(&["10s"])];
 const EXTENDER: &[Setting] = &[valued(
     "preemptVerb",
     "extenders are not consulted during preemption",

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use crate::cache::cluster::{Cluster, NodeIndex};
+use crate::cache::devices::Allocator;
 use crate::decision::diagnosis::{Diagnosis, Refusal};
 use crate::decision::nominations::Nominations;
 use crate::extenders::Advice;
 use crate::framework::columns::Columns;
-use crate::framework::plugins::{Cycle, EXTENDERS_ROW, NodeView, Verdict};
+use crate::framework::plugins::{Cycle, EXTENDERS_ROW, NodeView, PLUGINS, Verdict, dynamic_resources};
 use crate::framework::profile::{EnabledFilter, EnabledScore, Profile};
 use crate::model::class::Class;
 use crate::model::node::Node;
@@ -49,6 +50,17 @@ pub fn evaluate(input: Input, pod: &Pod) -> Result<NodeIndex, Diagnosis> {
         if check(input, &mut cycle, pod, &active, index).0.fits() {
             feasible.push(index);
         }
+    }
+    if let Some(error) = cycle.devices.as_ref().and_then(Allocator::selector_error) {
+        let row = PLUGINS
+            .iter()
+            .position(|row| row.name == dynamic_resources::ROW.name);
+        let verdict = Verdict::unresolvable(error.to_owned());
+        return Err(Diagnosis::for_all_nodes(
+            total,
+            verdict,
+            row.unwrap_or(EXTENDERS_ROW),
+        ));
     }
     match feasible.len() {
         // Reasons are computed only when they are reported.

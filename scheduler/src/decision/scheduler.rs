@@ -12,8 +12,9 @@ use std::sync::Arc;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::cache::cluster::Cluster;
-use crate::cache::devices::Allocator;
-use crate::cache::observed::Observed;
+use crate::cache::details::Detail;
+use crate::cache::devices::{Allocator, ClaimRef, DeviceChange};
+use crate::cache::observed::{ObjectChange, Observed};
 use crate::cache::reservation::Reservation;
 use crate::decision::diagnosis::Diagnosis;
 use crate::decision::evaluate::{self, Input};
@@ -44,7 +45,8 @@ pub enum Decision {
         message: String,
         nomination: Nomination,
         victims: Vec<Arc<Pod>>,
-        /// The new state of a claim whose allocation keeps the pod off nodes that would fit.
+        /// The new state of a claim whose allocation keeps the pod off nodes that would fit, or a claim for
+        /// extended resources that is to be deleted.
         deallocation: Option<Box<ResourceClaim>>,
     },
 }
@@ -115,10 +117,33 @@ impl Scheduler {
                 }
             }
             Observed::Object(change) => {
+                let is_class = matches!(change, ObjectChange::Devices(DeviceChange::Class(..)));
                 if let Some(change) = change.apply(&mut self.cluster.objects) {
                     self.queue.notice(change, now);
                 }
+                if is_class {
+                    self.extended_resources_changed(now);
+                }
             }
+        }
+    }
+
+    /// Like [`Self::observe`].
+    pub(crate) fn observe_detail(&mut self, detail: Detail, now: Millis) {
+        if let Some(change) = detail.apply(&mut self.cluster.objects, &mut self.cluster.details) {
+            self.queue.notice(change, now);
+        }
+    }
+
+    /// The verdicts of NodeResourcesFit depend on which resources the device classes provide.
+    fn extended_resources_changed(&mut self, now: Millis) {
+        self.cluster.next_epoch();
+        let users = self
+            .queue
+            .pods()
+            .filter(|pod| !pod.class.request.scalars.is_empty());
+        for uid in Vec::from_iter(users.map(|pod| pod.uid.clone())) {
+            self.queue.activate(&uid, now);
         }
     }
 
@@ -205,7 +230,9 @@ impl Scheduler {
         if pod.nominated_node.is_some() || self.nominations.node_of(&pod.uid).is_none() {
             self.nominations.set(&pod, pod.nominated_node.as_deref());
         }
-        let gated = profile.gates && !pod.gates.is_empty();
+        let awaits_claim = pod.class.device_claims.contains(&ClaimRef::Pending)
+            && profile.has_cluster_filter(dynamic_resources::ROW.name);
+        let gated = awaits_claim || (profile.gates && !pod.gates.is_empty());
         self.queue.upsert(pod, gated, now);
     }
 
@@ -213,6 +240,9 @@ impl Scheduler {
         self.queue.remove(uid);
         self.nominations.remove(uid);
         self.assumed.remove(uid);
+        if self.cluster.objects.devices.release_planned(&uid.0) {
+            self.queue.notice(Change::Devices, now);
+        }
         let removed = self
             .node_of
             .remove(uid)
@@ -273,6 +303,20 @@ impl Scheduler {
     pub fn decide_on(&mut self, popped: Popped, advice: Option<&Advice>, now: Millis) -> Decision {
         let pod = popped.pod.clone();
         self.decisions += 1;
+        if let Some(claim) = self.cluster.objects.devices.leftover_claim(&pod) {
+            let deallocation = Some(Box::new(claim.clone()));
+            self.queue.requeue(popped, Failure::Error, now);
+            return Decision::Refuse {
+                pod,
+                message: "deleting the ResourceClaim of an earlier attempt".to_owned(),
+                nomination: Nomination::Keep,
+                victims: Vec::new(),
+                deallocation,
+            };
+        }
+        if self.cluster.objects.devices.release_planned(&pod.uid.0) {
+            self.queue.notice(Change::Devices, now);
+        }
         let (at, id, columns) = self.take_columns(&pod);
         let input = self.input(at, &columns, advice);
         let result = evaluate::evaluate(input, &pod);
@@ -285,7 +329,13 @@ impl Scheduler {
                     &pod.class,
                     self.cluster.node(index),
                 )
-                .map(Arc::new);
+                .map(|mut reservation| {
+                    reservation
+                        .devices
+                        .iter_mut()
+                        .for_each(|claim| claim.assign_to(&pod));
+                    Arc::new(reservation)
+                });
                 if let Some(reservation) = &reservation {
                     let objects = &mut self.cluster.objects;
                     objects.devices.assume(&reservation.devices);
@@ -351,7 +401,12 @@ impl Scheduler {
                 }
                 self.nominations.set(&pod, Some(&node));
                 victims = candidate.victims;
-                (diagnosis.message(None), Nomination::Node(node))
+                let message = format!(
+                    "{} preemption: found a potential placement for pod on node {node}, preempting {} victims",
+                    diagnosis.message(None),
+                    victims.len()
+                );
+                (message, Nomination::Node(node))
             }
             Some(Err(why)) => {
                 // The first half is the answer of DynamicResources, which has nothing to give back.

@@ -24,8 +24,9 @@ use tokio::sync::{Semaphore, mpsc};
 use self::metrics::{Attempt, Metrics};
 use self::prebind::waits::{Waiter, Waits};
 use self::recorder::{Occurrence, Recorder};
-use self::watches::Message;
+use self::watches::{Input, Message};
 use self::writes::BindError;
+use crate::cache::details::Detail;
 use crate::cache::reservation::Reservation;
 use crate::decision::scheduler::{Decision, Nomination, Scheduler};
 use crate::extenders::Extenders;
@@ -52,7 +53,7 @@ pub struct Context {
 struct Driver {
     scheduler: Scheduler,
     context: Context,
-    sender: mpsc::Sender<Message>,
+    sender: mpsc::Sender<Input>,
     started: Instant,
     unsynced: usize,
     writes: usize,
@@ -66,7 +67,7 @@ struct Driver {
 /// Runs the loop until shutdown. Decisions start when `lead` resolves.
 pub async fn run(scheduler: Scheduler, context: Context, lead: impl Future<Output = ()>, shutdown: Shutdown) {
     let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
-    watches::start(&context.client, &sender);
+    watches::start_all(&context.client, &sender);
     let mut driver = Driver {
         scheduler,
         context,
@@ -79,6 +80,7 @@ pub async fn run(scheduler: Scheduler, context: Context, lead: impl Future<Outpu
         leading: false,
     };
     let mut lead = std::pin::pin!(lead);
+    driver.take_in(Input::Detail(Detail::TaintRulesKnown(false)));
     loop {
         for _ in 0..EVENTS_PER_TURN {
             let Ok(message) = receiver.try_recv() else { break };
@@ -125,8 +127,12 @@ impl Driver {
         Some(Duration::from_millis(due.saturating_sub(self.now()).max(1)))
     }
 
-    fn take_in(&mut self, message: Message) {
+    fn take_in(&mut self, input: Input) {
         let now = self.now();
+        let message = match input {
+            Input::Message(message) => message,
+            Input::Detail(detail) => return self.scheduler.observe_detail(detail, now),
+        };
         match message {
             Message::Observed(observed) => {
                 self.waits.observe(&observed);
@@ -217,7 +223,7 @@ impl Driver {
             let message = write.await;
             drop(ends);
             // The loop may be gone at shutdown.
-            _ = sender.send(message).await;
+            _ = sender.send(Input::Message(message)).await;
         });
     }
 }

@@ -12,17 +12,21 @@ use keelson_client::changes::{Change, Changes, changes, namespaced_key};
 use keelson_client::projection::{
     CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projected, Projection,
 };
+use keelson_rules::kinds::DeviceTaintRule;
+use keelson_rules::quantity::Quantity;
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
 
+use crate::cache::details::Detail;
 use crate::cache::devices::DeviceChange;
 use crate::cache::objects::{Budget, ObjectKey, SelectorKind};
 use crate::cache::observed::{ObjectChange, Observed};
+use crate::limits::EVENTS_MAX;
 use crate::model::labels::{Labels, Selector};
 use crate::model::node::Node;
 use crate::model::pod::Uid;
-use crate::model::volume::{BoundVolume, Capacity, Claim, Class, volume_limits};
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class, installed_drivers};
 
 /// What the loop's channel carries.
 #[derive(Debug)]
@@ -37,6 +41,16 @@ pub enum Message {
     },
     /// The status of an unschedulable pod has been written.
     Written(Uid),
+}
+
+/// What the loop receives. `Message` is a released type and cannot gain a variant.
+pub(crate) enum Input {
+    Message(Message),
+    Detail(Detail),
+}
+
+fn observed(event: Observed) -> [Input; 1] {
+    [Input::Message(Message::Observed(event))]
 }
 
 /// Kinds watched: the loop decides nothing before each of them is synced.
@@ -65,19 +79,34 @@ impl Projection for SchedulingFields {
     }
 }
 
-/// Starts all watches.
+/// Starts all watches, and forwards the events that a `Message` can hold.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
+    let ((inputs, mut receiver), sender) = (mpsc::channel(EVENTS_MAX), sender.clone());
+    start_all(client, &inputs);
+    tokio::spawn(async move {
+        while let Some(input) = receiver.recv().await {
+            if let Input::Message(message) = input
+                && sender.send(message).await.is_err()
+            {
+                return;
+            }
+        }
+    });
+}
+
+/// Starts all watches.
+pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
     let client = &keelson_client::without_managed_fields(client.clone());
     let pods = Api::all(client.clone());
     let unfinished = watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
     let uid = |pod: &Projected<SchedulingFields>| pod.uid().unwrap_or_default();
-    let gone = |uid: String| Observed::PodGone(Uid(uid.into()));
+    let gone = |uid: String| observed(Observed::PodGone(Uid(uid.into())));
     follow(
         changes(pods, unfinished, uid),
         sender,
-        |pod| Observed::Pod(Box::new(pod.0)),
+        |pod| observed(Observed::Pod(Box::new(pod.0))),
         gone,
-        || Message::Synced,
+        Input::Message(Message::Synced),
     );
 
     let nodes = changes(
@@ -85,13 +114,13 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
         watcher::Config::default(),
         |n| n.name_any(),
     );
-    let gone = |name: String| Observed::NodeGone(name.into());
+    let gone = |name: String| observed(Observed::NodeGone(name.into()));
     follow(
         nodes,
         sender,
-        |n| Observed::Node(Box::new(Node::new(&n))),
+        |n| observed(Observed::Node(Box::new(Node::new(&n)))),
         gone,
-        || Message::Synced,
+        Input::Message(Message::Synced),
     );
 
     objects::<api::Namespace>(client, sender, |key, object| {
@@ -101,6 +130,7 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
     devices(client, sender, DeviceChange::Claim);
     devices(client, sender, |key, slice| DeviceChange::Slice(key.1, slice));
     devices(client, sender, |key, class| DeviceChange::Class(key.1, class));
+    taint_rules(client.clone(), sender.clone());
     objects::<PodDisruptionBudget>(client, sender, |key, object| {
         ObjectChange::Budget(key, object.map(budget))
     });
@@ -118,7 +148,7 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
     });
 }
 
-fn storage(client: &Client, sender: &mpsc::Sender<Message>) {
+fn storage(client: &Client, sender: &mpsc::Sender<Input>) {
     objects::<api::PersistentVolumeClaim>(client, sender, |key, object| {
         ObjectChange::Claim(key, object.map(Claim::new))
     });
@@ -129,24 +159,52 @@ fn storage(client: &Client, sender: &mpsc::Sender<Message>) {
         ObjectChange::StorageClass(key.1, object.map(Class::new))
     });
     objects::<CSINode>(client, sender, |key, object| {
-        let limits = object.map(volume_limits).filter(|limits| !limits.is_empty());
+        let limits = object.map(installed_drivers).filter(|limits| !limits.is_empty());
         ObjectChange::VolumeLimits(key.1, limits)
     });
-    objects::<CSIDriver>(client, sender, |key, object| {
-        ObjectChange::ReportsCapacity(key.1, object.and_then(|driver| driver.spec.storage_capacity))
+    detailed::<CSIDriver>(client, sender, |(_, name), driver| {
+        let spec = driver.map(|driver| &driver.spec);
+        let is_required = spec.is_some_and(|spec| spec.prevent_pod_scheduling_if_missing == Some(true));
+        let reports =
+            ObjectChange::ReportsCapacity(name.clone(), spec.and_then(|spec| spec.storage_capacity));
+        (reports, Some(Detail::RequiresInstallation(name, is_required)))
     });
-    objects::<CSIStorageCapacity>(client, sender, |key, object| {
-        ObjectChange::Capacity(key, object.map(Capacity::new))
+    detailed::<CSIStorageCapacity>(client, sender, |key, object| {
+        let free =
+            object.and_then(|object| Some(Quantity::parse_or_zero(&object.capacity.as_ref()?.0).value()));
+        let capacity = ObjectChange::Capacity(key.clone(), object.map(Capacity::new));
+        (capacity, Some(Detail::FreeStorage(key, free)))
+    });
+}
+
+/// An API server of an earlier version has no rules, and may start to serve them at any time.
+fn taint_rules(client: Client, sender: mpsc::Sender<Input>) {
+    let known = |is_known| Input::Detail(Detail::TaintRulesKnown(is_known));
+    tokio::spawn(async move {
+        let missing = async { _ = sender.send(known(true)).await };
+        tokio::select! {
+            () = keelson_controller::until_served::<DeviceTaintRule>(&client, missing) => {}
+            () = sender.closed() => return,
+        }
+        _ = sender.send(known(false)).await;
+        let all = changes(
+            Api::all(client),
+            watcher::Config::default(),
+            DeviceTaintRule::name_any,
+        );
+        let event = |name: String, rule| [Input::Detail(Detail::TaintRule(name.into(), rule))];
+        let apply = move |rule: DeviceTaintRule| event(rule.name_any(), Some(Arc::new(rule)));
+        follow(all, &sender, apply, move |name| event(name, None), known(true));
     });
 }
 
 /// Only pods with ResourceClaims wait for these kinds, because their API group can be disabled.
 fn devices<K: keelson_client::Object>(
     client: &Client,
-    sender: &mpsc::Sender<Message>,
+    sender: &mpsc::Sender<Input>,
     change: fn(ObjectKey, Option<Arc<K>>) -> DeviceChange,
 ) {
-    fn observed(change: DeviceChange) -> Observed {
+    fn event(change: DeviceChange) -> Observed {
         Observed::Object(ObjectChange::Devices(change))
     }
     let all = changes::<K>(
@@ -156,12 +214,14 @@ fn devices<K: keelson_client::Object>(
     );
     let apply = move |mut object: K| {
         object.meta_mut().managed_fields = None;
-        observed(change(split(&namespaced_key(&object)), Some(Arc::new(object))))
+        observed(event(change(
+            split(&namespaced_key(&object)),
+            Some(Arc::new(object)),
+        )))
     };
-    let gone = move |key: String| observed(change(split(&key), None));
-    follow(all, sender, apply, gone, || {
-        Message::Observed(observed(DeviceChange::Synced))
-    });
+    let gone = move |key: String| observed(event(change(split(&key), None)));
+    let [synced] = observed(event(DeviceChange::Synced));
+    follow(all, sender, apply, gone, synced);
 }
 
 fn split(key: &str) -> ObjectKey {
@@ -184,7 +244,7 @@ fn budget(budget: &PodDisruptionBudget) -> Budget {
 
 fn selectors<K>(
     client: &Client,
-    sender: &mpsc::Sender<Message>,
+    sender: &mpsc::Sender<Input>,
     kind: SelectorKind,
     selector: impl Fn(&K) -> Selector + Copy + Send + 'static,
 ) where
@@ -195,41 +255,55 @@ fn selectors<K>(
     });
 }
 
-fn objects<K>(
+fn objects<K: keelson_client::Object>(
     client: &Client,
-    sender: &mpsc::Sender<Message>,
+    sender: &mpsc::Sender<Input>,
     change: impl Fn(ObjectKey, Option<&K>) -> ObjectChange + Copy + Send + 'static,
-) where
-    K: keelson_client::Object,
-{
+) {
+    detailed::<K>(client, sender, move |key, object| (change(key, object), None));
+}
+
+fn detailed<K: keelson_client::Object>(
+    client: &Client,
+    sender: &mpsc::Sender<Input>,
+    change: impl Fn(ObjectKey, Option<&K>) -> (ObjectChange, Option<Detail>) + Copy + Send + 'static,
+) {
     let all = changes::<K>(
         Api::all(client.clone()),
         watcher::Config::default(),
         namespaced_key,
     );
-    let apply = move |object: K| Observed::Object(change(split(&namespaced_key(&object)), Some(&object)));
-    let gone = move |key: String| Observed::Object(change(split(&key), None));
-    follow(all, sender, apply, gone, || Message::Synced);
+    let inputs = |(change, detail): (ObjectChange, Option<Detail>)| {
+        detail
+            .map(Input::Detail)
+            .into_iter()
+            .chain(observed(Observed::Object(change)))
+    };
+    let apply = move |object: K| inputs(change(split(&namespaced_key(&object)), Some(&object)));
+    let gone = move |key: String| inputs(change(split(&key), None));
+    follow(all, sender, apply, gone, Input::Message(Message::Synced));
 }
 
 /// Watches one kind until the loop is gone.
-fn follow<K: keelson_client::Object>(
+fn follow<K: keelson_client::Object, I: IntoIterator<Item = Input>>(
     mut changes: Changes<K>,
-    sender: &mpsc::Sender<Message>,
-    apply: impl Fn(K) -> Observed + Send + 'static,
-    gone: impl Fn(String) -> Observed + Send + 'static,
-    synced: fn() -> Message,
+    sender: &mpsc::Sender<Input>,
+    apply: impl Fn(K) -> I + Send + 'static,
+    gone: impl Fn(String) -> I + Send + 'static,
+    synced: Input,
 ) {
-    let sender = sender.clone();
+    let (sender, mut synced) = (sender.clone(), Some(synced));
     tokio::spawn(async move {
         while let Some(change) = changes.next().await {
-            let message = match change {
-                Change::Applied(object) => Message::Observed(apply(object)),
-                Change::Gone(key) => Message::Observed(gone(key)),
-                Change::Synced => synced(),
+            let inputs = match change {
+                Change::Applied(object) => Vec::from_iter(apply(object)),
+                Change::Gone(key) => Vec::from_iter(gone(key)),
+                Change::Synced => Vec::from_iter(synced.take()),
             };
-            if sender.send(message).await.is_err() {
-                return;
+            for input in inputs {
+                if sender.send(input).await.is_err() {
+                    return;
+                }
             }
         }
     });

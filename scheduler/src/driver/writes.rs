@@ -10,8 +10,9 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use crate::decision::scheduler::Nomination;
-use crate::driver::prebind::PrebindError;
+use crate::driver::prebind::{PrebindError, extended};
 use crate::extenders::ExtenderError;
+use crate::limits::BIND_RETRY_PAUSES;
 use crate::model::pod::Pod;
 
 /// Why a pod could not be bound.
@@ -34,14 +35,30 @@ pub async fn bind(client: &Client, pod: &Pod, node: &str) -> Result<(), BindErro
         "target": {"kind": "Node", "name": node},
     });
     let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
-    let created = pods
-        .create_subresource("binding", &pod.name, &PostParams::default(), &binding)
-        .await;
-    created.map(|_: Value| ()).map_err(BindError::Binding)
+    let mut pauses = BIND_RETRY_PAUSES.into_iter();
+    loop {
+        let created = pods
+            .create_subresource("binding", &pod.name, &PostParams::default(), &binding)
+            .await;
+        match (&created, pauses.next()) {
+            (Err(error), Some(pause)) if is_transient(error) => tokio::time::sleep(pause).await,
+            _ => return created.map(|_: Value| ()).map_err(BindError::Binding),
+        }
+    }
 }
 
-/// Stores a claim's status without its allocation. Fails if the claim has changed.
+fn is_transient(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 429 | 500 | 503 | 504),
+        other => matches!(other, kube::Error::HyperError(_) | kube::Error::Service(_)),
+    }
+}
+
+/// Stores a claim's status without its allocation, or deletes one for extended resources. Fails if the claim has changed.
 pub async fn deallocate(client: &Client, claim: &ResourceClaim) -> Result<(), kube::Error> {
+    if keelson_rules::extended_resources::pod_of(claim).is_some() {
+        return ignore_missing(extended::delete(client, claim).await);
+    }
     let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
     claims
         .replace_status(&claim.name_any(), &PostParams::default(), claim)

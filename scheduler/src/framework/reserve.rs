@@ -21,7 +21,7 @@ impl Reservation {
                 .choose(node)
                 .expect("the node passed VolumeBinding");
         }
-        if !pod.device_claims.is_empty() && profile.has_cluster_filter(dynamic_resources::ROW.name) {
+        if objects.devices.are_needed_by(pod) && profile.has_cluster_filter(dynamic_resources::ROW.name) {
             devices = Allocator::new(&objects.devices, pod)
                 .and_then(|allocator| allocator.allocate(node))
                 .expect("the node passed DynamicResources");

@@ -197,10 +197,22 @@ impl Capacity {
     }
 }
 
-/// How many volumes each CSI driver can have on a node; those that do not say are left out.
+/// How many volumes each CSI driver can have on a node; one that does not say has `usize::MAX` or is left out.
 pub type VolumeLimits = BTreeMap<Box<str>, usize>;
 
-/// From the API's form.
+/// The limit of a driver that has none.
+pub(crate) const UNLIMITED: usize = usize::MAX;
+
+/// Like [`volume_limits`], with an entry for each installed driver.
+pub(crate) fn installed_drivers(node: &CSINode) -> VolumeLimits {
+    let all = node.spec.drivers.iter();
+    let unlimited = all.map(|driver| (driver.name.as_str().into(), UNLIMITED));
+    let mut drivers: VolumeLimits = unlimited.collect();
+    drivers.extend(volume_limits(node));
+    drivers
+}
+
+/// The limits of the drivers that have one.
 pub fn volume_limits(node: &CSINode) -> VolumeLimits {
     let limit = |driver: &CSINodeDriver| {
         let most = driver.allocatable.as_ref()?.count?;

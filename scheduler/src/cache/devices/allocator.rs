@@ -1,18 +1,20 @@
 //! Resolves a pod's claims once, then computes their allocations node by node.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
-    ResourceClaim,
+    DeviceSubRequest, ResourceClaim,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_rules::devices as rules;
 
 use super::inventory::{Inventory, is_reachable};
+use super::request::Alternative;
 use super::search::{self, Pick, Request};
-use super::{ClaimAllocation, ClaimRef, Devices, KINDS, key_of, request};
+use super::{ClaimAllocation, ClaimRef, Devices, KINDS, extended, key_of, request};
+use crate::limits::ALTERNATIVES_MAX;
 use crate::model::class::Requirements;
 use crate::model::node::Node;
 use crate::model::pod::Uid;
@@ -50,14 +52,18 @@ pub enum AllocationError {
 pub struct Allocator<'a> {
     claims: Vec<&'a Arc<ResourceClaim>>,
     requests: Vec<Request<'a>>,
+    /// One for each extended resource that a class provides. They belong to a claim after the others.
+    extended: Vec<Request<'a>>,
     inventory: Inventory<'a>,
+    /// The first error of a selector on any node.
+    selector_error: OnceLock<String>,
 }
 
 impl<'a> Allocator<'a> {
     /// # Errors
     /// A reason that holds for every node.
     pub fn new(state: &'a Devices, pod: &Requirements) -> Result<Self, AllocationError> {
-        if state.synced_kinds < KINDS {
+        if state.synced_kinds < KINDS || state.awaits_rules {
             return Err(AllocationError::NotSynced);
         }
         let claims = pod
@@ -94,10 +100,52 @@ impl<'a> Allocator<'a> {
             allocated.chain(assumed.flat_map(|(_, assumed)| &assumed.devices)),
         );
         Ok(Self {
+            extended: extended_requests(state, pod, claims.len())?,
             claims,
             requests,
             inventory,
+            selector_error: OnceLock::new(),
         })
+    }
+
+    /// A node that has an extended resource itself gets it from a device plugin.
+    fn extended_on(&self, node: &Node) -> Vec<&Request<'a>> {
+        let is_missing = |request: &&Request| node.allocatable.get(&request.alternatives[0].name) == 0;
+        self.extended.iter().filter(is_missing).collect()
+    }
+
+    fn search(&self, node: &Node) -> Result<Vec<Pick<'_>>, AllocationError> {
+        let requests = self.requests.iter().chain(self.extended_on(node));
+        search::find(requests, &self.inventory, node).inspect_err(|error| {
+            if matches!(error, AllocationError::Evaluate(_)) {
+                self.selector_error.get_or_init(|| error.to_string());
+            }
+        })
+    }
+
+    /// A selector that failed on one of the nodes tried so far. It is a mistake in the claim or class.
+    pub(crate) fn selector_error(&self) -> Option<&str> {
+        self.selector_error.get().map(String::as_str)
+    }
+
+    /// Whether nodes can differ in [`Self::preference`].
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.requests.iter().any(|request| request.alternatives.len() > 1)
+    }
+
+    /// Is higher the earlier the node's devices come in the requests' `firstAvailable`.
+    pub(crate) fn preference(&self, node: &Node) -> i64 {
+        let picked = self.search(node).unwrap_or_default();
+        let is_picked =
+            |one: &Alternative| picked.iter().any(|pick| std::ptr::addr_eq(pick.alternative, one));
+        let listed = self
+            .requests
+            .iter()
+            .filter(|request| request.alternatives.len() > 1);
+        let positions = listed.filter_map(|request| request.alternatives.iter().position(is_picked));
+        positions
+            .map(|position| ALTERNATIVES_MAX.saturating_sub(position) as i64)
+            .sum()
     }
 
     /// The allocation of each claim if the pod runs on this node.
@@ -109,8 +157,10 @@ impl<'a> Allocator<'a> {
         if !existing.all(|allocation| is_reachable(allocation.node_selector.as_ref(), node)) {
             return Err(AllocationError::Unreachable);
         }
-        let picked = search::find(&self.requests, &self.inventory, node)?;
-        let allocations = self.claims.iter().enumerate().map(|(position, &claim)| {
+        let (picked, extended) = (self.search(node)?, self.extended_on(node));
+        let planned = (!extended.is_empty()).then(|| Arc::new(extended::planned_claim(&extended)));
+        let claims = self.claims.iter().copied().chain(&planned);
+        let allocations = claims.enumerate().map(|(position, claim)| {
             let picks: Vec<_> = picked
                 .iter()
                 .filter(|pick| pick.request.claim == position)
@@ -134,6 +184,29 @@ impl<'a> Allocator<'a> {
             rules::allocation(&released).is_none().then_some(released)
         })
     }
+}
+
+fn extended_requests<'a>(
+    state: &'a Devices,
+    pod: &Requirements,
+    claim: usize,
+) -> Result<Vec<Request<'a>>, AllocationError> {
+    let mut requests = Vec::new();
+    for (resource, count) in pod.request.scalars.iter().filter(|(_, count)| *count > 0) {
+        if let Some(class) = state.extended.class_of(resource) {
+            let spec = DeviceSubRequest {
+                device_class_name: class.to_owned(),
+                count: Some(*count),
+                ..DeviceSubRequest::default()
+            };
+            requests.push(Request {
+                claim,
+                constraints: &[],
+                alternatives: vec![Alternative::new(state, resource.to_string(), spec, &None, false)?],
+            });
+        }
+    }
+    Ok(requests)
 }
 
 fn resolve<'a>(
@@ -174,39 +247,43 @@ fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }
 
-fn allocation(claim: &ResourceClaim, picks: &[&Pick], node: &Node) -> AllocationResult {
-    let mut chosen: Vec<_> = picks.iter().map(|pick| pick.alternative).collect();
-    chosen.dedup_by(|a, b| a.name == b.name);
+/// The configuration of each class once, then the claim's own. An entry for all requests lists none.
+fn configuration(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAllocationConfiguration> {
+    let entry =
+        |source: &str, requests: Option<Vec<String>>, opaque: &Option<_>| DeviceAllocationConfiguration {
+            source: source.to_owned(),
+            requests: requests.filter(|names| !chosen.iter().all(|one| one.is_among(Some(names)))),
+            opaque: opaque.clone(),
+        };
     let mut config = Vec::new();
-    for alternative in &chosen {
-        config.extend(
-            alternative
-                .class
-                .config
-                .iter()
-                .flatten()
-                .map(|entry| DeviceAllocationConfiguration {
-                    source: "FromClass".to_owned(),
-                    requests: Some(vec![alternative.name.clone()]),
-                    opaque: entry.opaque.clone(),
-                }),
-        );
+    for alternative in chosen {
+        let users = chosen
+            .iter()
+            .filter(|other| std::ptr::eq(other.class, alternative.class));
+        let names: Vec<String> = users.map(|user| user.name.clone()).collect();
+        if names[0] == alternative.name {
+            let all = alternative.class.config.iter().flatten();
+            config.extend(all.map(|one| entry("FromClass", Some(names.clone()), &one.opaque)));
+        }
     }
     let own = claim
         .spec
         .devices
         .iter()
         .flat_map(|devices| devices.config.iter().flatten());
-    let own = own.filter(|entry| {
+    let own = own.filter(|one| {
         chosen
             .iter()
-            .any(|alternative| alternative.is_among(entry.requests.as_deref()))
+            .any(|alternative| alternative.is_among(one.requests.as_deref()))
     });
-    config.extend(own.map(|entry| DeviceAllocationConfiguration {
-        source: "FromClaim".to_owned(),
-        requests: entry.requests.clone(),
-        opaque: entry.opaque.clone(),
-    }));
+    config.extend(own.map(|one| entry("FromClaim", one.requests.clone(), &one.opaque)));
+    config
+}
+
+fn allocation(claim: &ResourceClaim, picks: &[&Pick], node: &Node) -> AllocationResult {
+    let mut chosen: Vec<_> = picks.iter().map(|pick| pick.alternative).collect();
+    chosen.dedup_by(|a, b| a.name == b.name);
+    let config = configuration(claim, &chosen);
     AllocationResult {
         devices: Some(DeviceAllocationResult {
             results: non_empty(picks.iter().map(|pick| result(pick)).collect()),

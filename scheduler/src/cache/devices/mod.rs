@@ -3,6 +3,7 @@
 //! Invariant: a device chosen for a claim counts as in use from the decision on, before the watch shows the allocation.
 
 mod allocator;
+mod extended;
 mod inventory;
 mod request;
 mod search;
@@ -18,6 +19,8 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequestAllocationResult, ResourceClaim, ResourceSlice,
 };
 use keelson_rules::devices::{self as rules};
+use keelson_rules::extended_resources::ExtendedResources;
+use keelson_rules::kinds::DeviceTaintRule;
 
 use super::set;
 use crate::limits::ASSUMED_DEVICES_HOLD;
@@ -62,6 +65,13 @@ pub struct Devices {
     classes: HashMap<Box<str>, Arc<DeviceClass>>,
     assumed: HashMap<ObjectKey, Assumed>,
     synced_kinds: usize,
+    rules: HashMap<Box<str>, Arc<DeviceTaintRule>>,
+    /// Nothing is allocated while rules may be missing from the cache.
+    pub(super) awaits_rules: bool,
+    /// Derived from `classes`.
+    extended: ExtendedResources,
+    /// The claims for extended resources, by the namespace and uid of their pod.
+    extended_claims: HashMap<ObjectKey, ObjectKey>,
 }
 
 fn key_of(claim: &ResourceClaim) -> ObjectKey {
@@ -80,15 +90,25 @@ impl Devices {
                 {
                     self.assumed.remove(&key);
                 }
+                self.index_extended(&key, claim.as_deref());
                 set(&mut self.claims, key, claim)
             }
             DeviceChange::Slice(name, slice) => set(&mut self.slices, name, slice),
-            DeviceChange::Class(name, class) => set(&mut self.classes, name, class),
+            DeviceChange::Class(name, class) => {
+                let changed = set(&mut self.classes, name, class);
+                self.extended = ExtendedResources::new(self.classes.values().map(AsRef::as_ref));
+                changed
+            }
             DeviceChange::Synced => {
                 self.synced_kinds += 1;
                 true
             }
         }
+    }
+
+    /// Returns whether anything changed.
+    pub(super) fn set_rule(&mut self, name: Box<str>, rule: Option<Arc<DeviceTaintRule>>) -> bool {
+        set(&mut self.rules, name, rule)
     }
 
     /// Counts new allocations as made.

@@ -18,6 +18,7 @@ pub(super) struct Alternative<'a> {
     pub admin_access: bool,
     pub class: &'a DeviceClassSpec,
     selectors: Vec<Selector<'a>>,
+    state: &'a Devices,
 }
 
 /// The alternatives of a request, best first.
@@ -25,32 +26,7 @@ pub(super) fn alternatives<'a>(
     request: &'a DeviceRequest,
     state: &'a Devices,
 ) -> Result<Vec<Alternative<'a>>, AllocationError> {
-    let resolve =
-        |name: String, spec: DeviceSubRequest, own: &'a Option<Vec<DeviceSelector>>, admin_access| {
-            let Some(class) = state.classes.get(spec.device_class_name.as_str()) else {
-                return Err(AllocationError::NoClass {
-                    request: name,
-                    class: spec.device_class_name,
-                });
-            };
-            let expressions = class
-                .spec
-                .selectors
-                .iter()
-                .chain(own)
-                .flatten()
-                .filter_map(|selector| selector.cel.as_ref());
-            let selectors = expressions
-                .map(|cel| Selector::compile(&cel.expression))
-                .collect::<Result<_, _>>()?;
-            Ok(Alternative {
-                name,
-                spec,
-                admin_access,
-                class: &class.spec,
-                selectors,
-            })
-        };
+    let resolve = |name, spec, own, admin_access| Alternative::new(state, name, spec, own, admin_access);
     let exact = request.exactly.iter().map(|exact| {
         let spec = DeviceSubRequest {
             allocation_mode: exact.allocation_mode.clone(),
@@ -80,7 +56,36 @@ pub(super) fn alternatives<'a>(
         .collect()
 }
 
-impl Alternative<'_> {
+impl<'a> Alternative<'a> {
+    /// `own` are the selectors of the request.
+    pub(super) fn new(
+        state: &'a Devices,
+        name: String,
+        spec: DeviceSubRequest,
+        own: &'a Option<Vec<DeviceSelector>>,
+        admin_access: bool,
+    ) -> Result<Self, AllocationError> {
+        let Some(class) = state.classes.get(spec.device_class_name.as_str()) else {
+            return Err(AllocationError::NoClass {
+                request: name,
+                class: spec.device_class_name,
+            });
+        };
+        let all = class.spec.selectors.iter().chain(own).flatten();
+        let selectors = all
+            .filter_map(|selector| selector.cel.as_ref())
+            .map(|cel| Selector::compile(&cel.expression))
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            name,
+            spec,
+            admin_access,
+            class: &class.spec,
+            selectors,
+            state,
+        })
+    }
+
     /// Whether a constraint or configuration for these requests applies. An empty list means all.
     pub(super) fn is_among(&self, requests: Option<&[String]>) -> bool {
         let parent = self.name.split('/').next();
@@ -102,18 +107,19 @@ impl Alternative<'_> {
     }
 
     pub(super) fn tolerates(&self, offered: Offered) -> bool {
-        let mut blocking = offered
-            .device
-            .taints
-            .iter()
-            .flatten()
+        let Offered { slice, device } = offered;
+        let all_rules = self.state.rules.values();
+        let of_rules = all_rules
+            .filter_map(|rule| rules::rule_taint(rule, &slice.driver, &slice.pool.name, &device.name));
+        let mut blocking = of_rules
+            .chain(device.taints.iter().flatten().cloned())
             .filter(|taint| matches!(taint.effect.as_str(), taints::NO_SCHEDULE | taints::NO_EXECUTE));
         blocking.all(|taint| {
             self.spec
                 .tolerations
                 .iter()
                 .flatten()
-                .any(|toleration| rules::tolerates(toleration, taint))
+                .any(|toleration| rules::tolerates(toleration, &taint))
         })
     }
 

@@ -42,7 +42,7 @@ struct Search<'a> {
 
 /// The first combination that fits, preferring earlier alternatives and devices.
 pub(super) fn find<'a>(
-    requests: &'a [Request<'a>],
+    requests: impl Iterator<Item = &'a Request<'a>>,
     inventory: &'a Inventory<'a>,
     node: &Node,
 ) -> Result<Vec<Pick<'a>>, AllocationError> {

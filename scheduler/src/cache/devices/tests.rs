@@ -159,3 +159,27 @@ fn hopeless_search_is_cut_off() {
         AllocationError::TooComplex.to_string()
     );
 }
+
+#[test]
+fn configuration_for_all_requests_lists_none() {
+    let mut state = cluster(json!([{"name": "a"}, {"name": "b"}]));
+    state
+        .classes
+        .insert("".into(), Arc::new(object(json!({"spec": {"config": [{}]}}))));
+    let devices = json!({
+        "requests": [{"name": "x", "exactly": {}}, {"name": "y", "exactly": {}}],
+        "config": [{"requests": ["x", "y"]}, {"requests": ["y"]}],
+    });
+    let claim = object(json!({"spec": {"devices": devices}}));
+    state
+        .claims
+        .insert(("default".into(), "c".into()), Arc::new(claim));
+    let pod = pod("p", r#"{"resourceClaims": [{"resourceClaimName": "c"}]}"#);
+    let allocations = Allocator::new(&state, &pod.class)
+        .unwrap()
+        .allocate(&node("n", "{}"));
+    assert_eq!(
+        json!(allocations.unwrap()[0].allocation)["devices"]["config"],
+        json!([{"source": "FromClass"}, {"source": "FromClaim"}, {"source": "FromClaim", "requests": ["y"]}])
+    );
+}

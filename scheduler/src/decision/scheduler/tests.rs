@@ -1,5 +1,6 @@
 //! Scheduling decisions for sequences of events.
 
+mod devices;
 mod storage;
 
 use serde_json::{Value, json};
@@ -291,7 +292,8 @@ fn preemption_takes_the_least_and_spares_budgets() {
     world.pod("vip", json!({}), with(cpu("2"), "priority", json!(100)));
     assert_eq!(
         world.decide().unwrap(),
-        "0/2 nodes are available: 2 Insufficient cpu. takes [\"large\"] from n2"
+        "0/2 nodes are available: 2 Insufficient cpu. preemption: found a potential placement for pod on node n2, \
+         preempting 1 victims takes [\"large\"] from n2"
     );
     world.see(Observed::PodGone(Uid("large".into())));
     world.pod("late", json!({}), with(cpu("3"), "priority", json!(50)));

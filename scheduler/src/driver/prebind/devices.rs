@@ -23,7 +23,11 @@ pub(super) async fn reserve(
     let api = Api::namespaced(client.clone(), &pod.class.namespace);
     let mut stored = Vec::new();
     for wanted in &reservation.devices {
-        stored.push(store_with_retries(&api, pod, wanted).await?);
+        let created = match wanted.is_planned() {
+            true => Some(super::extended::create(client, pod, wanted).await?),
+            false => None,
+        };
+        stored.push(store_with_retries(&api, pod, created.as_ref().unwrap_or(wanted)).await?);
     }
     for claim in stored.iter().filter(|claim| readiness(claim) != Some(true)) {
         let name = claim.name_any();

@@ -3,6 +3,7 @@
 //! Each object is read live and updated at that version, so a decision made on a stale cache fails and is retried.
 
 mod devices;
+pub(super) mod extended;
 mod volumes;
 pub(super) mod waits;
 

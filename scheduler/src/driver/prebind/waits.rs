@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use keelson_rules::extended_resources;
 use kube::{Api, ResourceExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -73,6 +74,11 @@ impl Waits {
     /// Wakes the pods that an event concerns.
     pub(crate) fn observe(&self, event: &Observed) {
         let signals = |uid: &Uid| self.pods.get(uid).map(|(_, signals)| signals);
+        if let Observed::Object(ObjectChange::Devices(DeviceChange::Claim(_, Some(claim)))) = event
+            && let Some(pod) = extended_resources::pod_of(claim).and_then(|uid| signals(&Uid(uid.into())))
+        {
+            pod.claim_changed.notify_one();
+        }
         match event {
             Observed::PodGone(uid) => signals(uid).into_iter().for_each(|pod| pod.pod_gone.notify_one()),
             Observed::Object(

@@ -27,10 +27,8 @@ pub(super) const ROW: Row = Row {
         }
     },
     hint: |change, pod| match change {
-        Change::NodeAdded(node) => insufficient(pod, node, |_| false).is_empty(),
-        Change::NodeUpdated { before, after } => {
-            grew(before, after) && insufficient(pod, after, |_| false).is_empty()
-        }
+        Change::NodeAdded(node) => may_fit(pod, node),
+        Change::NodeUpdated { before, after } => grew(before, after) && may_fit(pod, after),
         // A finished or deleted pod frees its place in the count of pods at least.
         Change::PodRemoved { .. } => true,
         _ => false,
@@ -108,6 +106,14 @@ fn insufficient(pod: &Requirements, node: &Node, ignored: impl Fn(&str) -> bool)
     lacks
 }
 
+/// A DeviceClass may provide an extended resource that the node lacks.
+fn may_fit(pod: &Requirements, node: &Node) -> bool {
+    insufficient(pod, node, |name| {
+        name.contains('/') && node.allocatable.get(name) == 0
+    })
+    .is_empty()
+}
+
 fn grew(before: &Node, after: &Node) -> bool {
     let (b, a) = (&before.allocatable, &after.allocatable);
     after.pods_allowed > before.pods_allowed
@@ -118,8 +124,10 @@ fn grew(before: &Node, after: &Node) -> bool {
 }
 
 impl Filter for Fit {
-    fn filter(&self, _: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
-        let lacks = insufficient(pod, at.node, |name| self.ignores(name));
+    fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
+        let devices = &cycle.cluster.objects.devices;
+        let is_from_class = |name: &str| at.node.allocatable.get(name) == 0 && devices.provides(name);
+        let lacks = insufficient(pod, at.node, |name| self.ignores(name) || is_from_class(name));
         if lacks.is_empty() {
             return Verdict::Fit;
         }
@@ -187,7 +195,7 @@ fn use_after(pod: &Requirements, node: &Node, resource: &str) -> Option<(i64, i6
 }
 
 /// The value of a piecewise linear function (utilization, score) at a utilization.
-fn along(shape: &[(i64, i64)], at: i64) -> i64 {
+pub(super) fn along(shape: &[(i64, i64)], at: i64) -> i64 {
     let Some(next) = shape.iter().position(|(u, _)| at <= *u) else {
         return shape.last().map_or(0, |(_, s)| *s);
     };

@@ -1,6 +1,7 @@
 //! NodeVolumeLimits: a CSI driver's volumes on a node are no more than the driver says it can have there.
 //!
 //! A volume counts once, however many pods use it. Claims that have no volume yet count for the driver that will make it.
+//! A driver can also demand that it is installed on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
 use crate::cache::objects::Objects;
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
-use crate::model::volume::Volume;
+use crate::model::volume::{UNLIMITED, Volume};
 
 pub(super) const ROW: Row = Row {
     name: "NodeVolumeLimits",
@@ -58,17 +59,27 @@ fn collect<'a>(objects: &'a Objects, pod: &'a Requirements, into: &mut ByDriver<
 
 impl Filter for NodeVolumeLimits {
     fn active(&self, cycle: &Cycle, pod: &Requirements) -> bool {
-        !pod.volumes.is_empty() && !cycle.cluster.objects.volume_limits.is_empty()
+        let cluster = cycle.cluster;
+        let is_restricted =
+            !cluster.objects.volume_limits.is_empty() || !cluster.details.required_drivers.is_empty();
+        is_restricted && !pod.volumes.is_empty()
     }
 
     fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
         let objects = &cycle.cluster.objects;
-        let Some(limits) = objects.volume_limits.get(&at.node.name) else {
-            return Verdict::Fit;
-        };
+        let limits = objects.volume_limits.get(&at.node.name);
+        let limit = |driver: &str| limits?.get(driver).copied();
         let mut wanted = ByDriver::new();
         collect(objects, pod, &mut wanted);
-        if !wanted.keys().any(|driver| limits.contains_key(*driver)) {
+        let required = &cycle.cluster.details.required_drivers;
+        let mut missing = wanted.keys().copied().filter(|driver| limit(driver).is_none());
+        if let Some(driver) = missing.find(|driver| required.contains_key(*driver)) {
+            return Verdict::unschedulable(format!("{driver} CSI driver is not installed on the node"));
+        }
+        if wanted
+            .keys()
+            .all(|driver| limit(driver).is_none_or(|most| most == UNLIMITED))
+        {
             return Verdict::Fit;
         }
         let mut there = ByDriver::new();
@@ -81,7 +92,7 @@ impl Filter for NodeVolumeLimits {
             let is_new = volumes.iter().any(|volume| !there.contains(volume));
             there.extend(volumes);
             // What is over the limit already does not keep a pod from sharing it.
-            if is_new && limits.get(driver).is_some_and(|most| there.len() > *most) {
+            if is_new && limit(driver).is_some_and(|most| there.len() > most) {
                 return Verdict::unschedulable("node(s) exceed max volume count");
             }
         }

@@ -1,6 +1,8 @@
 //! VolumeBinding: the node reaches the volumes of the pod's bound claims, and can serve its unbound ones.
+//! Prefers the nodes where those use the smallest share of the storage, unless a shape says otherwise.
 
-use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
+use super::node_resources_fit::along;
+use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score, Verdict};
 use crate::cache::objects::Objects;
 use crate::cache::unbound_claims::UnboundClaims;
 use crate::model::class::{Class, Requirements};
@@ -9,11 +11,11 @@ use crate::model::volume::{Claim, Volume};
 
 pub(crate) const ROW: Row = Row {
     name: "VolumeBinding",
-    weight: 0,
+    weight: 1,
     scope: Scope::Cluster,
     make: |_| Made {
         filter: Some(Box::new(VolumeBinding)),
-        score: None,
+        score: Some(Box::new(StorageScore(vec![(0, MAX_NODE_SCORE), (100, 0)]))),
     },
     hint: |change, _| matches!(change, Change::Storage) || change.offers_new_labels(),
 };
@@ -86,5 +88,22 @@ impl Filter for VolumeBinding {
             Ok(_) => Verdict::Fit,
             Err(reason) => Verdict::unresolvable(reason.to_string()),
         }
+    }
+}
+
+/// Points (utilization 0..=100, score 0..=100), by utilization.
+pub(crate) struct StorageScore(pub Vec<(i64, i64)>);
+
+impl Score for StorageScore {
+    fn active(&self, cycle: &Cycle, _: &Requirements) -> bool {
+        !cycle.unbound_claims.is_empty()
+    }
+
+    /// The rounded mean over the storage classes.
+    fn score(&self, cycle: &Cycle, _: &Requirements, at: NodeView) -> i64 {
+        let percentages = cycle.unbound_claims.utilization(at.node, &cycle.cluster.details);
+        let sum: i64 = percentages.iter().map(|percent| along(&self.0, *percent)).sum();
+        let count = percentages.len().max(1) as i64;
+        (sum + count / 2) / count
     }
 }

@@ -124,3 +124,50 @@ fn zone_labels_of_a_volume_restrict_the_node() {
     world.volume("v", json!({"metadata": {"labels": {ZONE: "c__b"}}}));
     assert_eq!(world.decide().unwrap(), "b");
 }
+
+#[test]
+fn prefers_the_node_with_more_free_storage() {
+    for (roomy, tight) in [("a", "b"), ("b", "a")] {
+        let mut world = World::with_class(json!({"provisioner": "d"}));
+        world.see(Observed::Object(ObjectChange::ReportsCapacity(
+            "d".into(),
+            Some(true),
+        )));
+        for (zone, free_gib) in [(roomy, 100), (tight, 4)] {
+            let topology = json!({"matchLabels": {ZONE: zone}});
+            let capacity =
+                json!({"storageClassName": "s", "maximumVolumeSize": "3Gi", "nodeTopology": topology});
+            let key = || ("n".into(), zone.into());
+            world.see(Observed::Object(ObjectChange::Capacity(
+                key(),
+                Some(Capacity::new(&object(capacity))),
+            )));
+            world
+                .scheduler
+                .observe_detail(Detail::FreeStorage(key(), Some(free_gib << 30)), 0);
+        }
+        world.claim("data", json!({}), "");
+        assert_eq!(world.schedule_user("p", "data"), roomy);
+    }
+}
+
+#[test]
+fn driver_can_keep_pods_off_the_nodes_that_lack_it() {
+    let mut world = World::with_class(json!({"provisioner": "d"}));
+    world
+        .scheduler
+        .observe_detail(Detail::RequiresInstallation("d".into(), true), 0);
+    world.claim("data", json!({}), "");
+    let message = world.schedule_user("p", "data");
+    assert!(
+        message.contains("2 d CSI driver is not installed on the node"),
+        "{message}"
+    );
+    let drivers =
+        crate::model::volume::installed_drivers(&object(json!({"spec": {"drivers": [{"name": "d"}]}})));
+    world.see(Observed::Object(ObjectChange::VolumeLimits(
+        "b".into(),
+        Some(drivers),
+    )));
+    assert_eq!(world.decide().unwrap(), "b");
+}

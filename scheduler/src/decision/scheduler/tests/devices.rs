@@ -1,0 +1,156 @@
+//! Pods with devices, on nodes `a` and `b`. Each has one device, whose attribute `model` is the node's name.
+
+use super::*;
+use crate::cache::devices::DeviceChange;
+use crate::testing::object;
+
+const GPU: &str = "example.com/gpu";
+
+impl World {
+    fn with_devices() -> Self {
+        let mut world = Self::new(&[node("a", "{}"), node("b", "{}")]);
+        for node in ["a", "b"] {
+            let device =
+                json!({"name": "gpu", "attributes": {"model": {"string": node}, node: {"bool": true}}});
+            let pool = json!({"name": node, "resourceSliceCount": 1});
+            let slice =
+                object(json!({"spec": {"driver": "d", "nodeName": node, "pool": pool, "devices": [device]}}));
+            world.device_change(DeviceChange::Slice(node.into(), Some(Arc::new(slice))));
+        }
+        world.class(Value::Null);
+        (0..3).for_each(|_| world.device_change(DeviceChange::Synced));
+        world
+    }
+
+    fn device_change(&mut self, change: DeviceChange) {
+        self.see(Observed::Object(ObjectChange::Devices(change)));
+    }
+
+    fn class(&mut self, resource: Value) {
+        let class = object(json!({"metadata": {"name": "c"}, "spec": {"extendedResourceName": resource}}));
+        self.device_change(DeviceChange::Class("c".into(), Some(Arc::new(class))));
+    }
+
+    fn schedule_request(&mut self, request: Value) -> String {
+        let meta = json!({"name": "claim", "namespace": "default"});
+        let claim = object(json!({"metadata": meta, "spec": {"devices": {"requests": [request]}}}));
+        self.device_change(DeviceChange::Claim(
+            ("default".into(), "claim".into()),
+            Some(Arc::new(claim)),
+        ));
+        self.pod(
+            "p",
+            json!({}),
+            json!({"resourceClaims": [{"resourceClaimName": "claim"}]}),
+        );
+        self.decide().unwrap()
+    }
+
+    fn schedule_gpu_user(&mut self, name: &str) -> String {
+        self.pod(
+            name,
+            json!({}),
+            json!({"containers": [{"resources": {"requests": {GPU: "1"}}}]}),
+        );
+        self.decide().unwrap()
+    }
+}
+
+fn selecting(condition: &str) -> Value {
+    let expression = format!("device.attributes['d'].{condition}");
+    json!({"deviceClassName": "c", "selectors": [{"cel": {"expression": expression}}]})
+}
+
+#[test]
+fn prefers_the_node_with_the_earlier_alternative() {
+    for order in [["a", "b"], ["b", "a"]] {
+        let alternatives = order.map(|model| selecting(&format!("model == '{model}'")));
+        assert_eq!(
+            World::with_devices().schedule_request(json!({"firstAvailable": alternatives})),
+            order[0]
+        );
+    }
+}
+
+#[test]
+fn selector_error_on_one_node_keeps_the_pod_pending() {
+    let message = World::with_devices().schedule_request(json!({"exactly": selecting("a")}));
+    assert!(message.contains("CEL runtime error: no such key: a"), "{message}");
+}
+
+#[test]
+fn taint_rule_keeps_a_pod_off_a_device_until_it_is_deleted() {
+    let mut world = World::with_devices();
+    let rule = object(json!({"spec": {"deviceSelector": {"pool": "a"}, "taint": {"effect": "NoSchedule"}}}));
+    world
+        .scheduler
+        .observe_detail(Detail::TaintRule("r".into(), Some(Arc::new(rule))), 0);
+    let message = world.schedule_request(json!({"exactly": selecting("model == 'a'")}));
+    assert!(message.contains("2 cannot allocate all claims"), "{message}");
+    world
+        .scheduler
+        .observe_detail(Detail::TaintRule("r".into(), None), 0);
+    assert_eq!(world.decide().unwrap(), "a");
+}
+
+#[test]
+fn pod_waits_silently_for_its_generated_claim() {
+    let mut world = World::with_devices();
+    world.pod(
+        "p",
+        json!({}),
+        json!({"resourceClaims": [{"resourceClaimTemplateName": "t"}]}),
+    );
+    assert_eq!(world.decide(), None);
+}
+
+#[test]
+fn class_provides_an_extended_resource_where_no_device_plugin_does() {
+    let mut world = World::with_devices();
+    assert!(
+        world
+            .schedule_gpu_user("first")
+            .contains("2 Insufficient example.com/gpu")
+    );
+    world.class(GPU.into());
+    let first = world.decide().unwrap();
+    assert_ne!(world.schedule_gpu_user("second"), first);
+    world.scheduler.bound(&Uid("first".into()), false, 0);
+    world.now = 60_000;
+    assert_eq!(
+        world.decide().unwrap(),
+        first,
+        "a retry may use the devices of its failed attempt"
+    );
+    assert!(
+        world
+            .schedule_gpu_user("third")
+            .contains("2 cannot allocate all claims")
+    );
+    let plugin = node_with("plugin", json!({"status": {"allocatable": {GPU: "1"}}}));
+    world.see(Observed::Node(Box::new(plugin)));
+    let decision = world.scheduler.decide(world.now);
+    assert!(matches!(decision, Some(Decision::Bind { reservation: None, node, .. }) if &*node == "plugin"));
+}
+
+#[test]
+fn claim_of_a_failed_attempt_is_deleted_first() {
+    let mut world = World::with_devices();
+    world.class(GPU.into());
+    let annotations = json!({keelson_rules::extended_resources::CLAIM_ANNOTATION: "true"});
+    let owners = json!([{"kind": "Pod", "uid": "p", "controller": true}]);
+    let claim = object(json!({"metadata": {"annotations": annotations, "ownerReferences": owners}}));
+    let key = || ("default".into(), "left".into());
+    world.device_change(DeviceChange::Claim(key(), Some(Arc::new(claim))));
+    assert!(
+        world
+            .schedule_gpu_user("p")
+            .contains("deleting the ResourceClaim")
+    );
+    world.device_change(DeviceChange::Claim(key(), None));
+    world.now = 60_000;
+    assert!(matches!(
+        world.scheduler.decide(world.now),
+        Some(Decision::Bind { .. })
+    ));
+}
