@@ -9,6 +9,24 @@
   upstream: ^TIME$
   keelson: ^$
 
+- reason: version
+  why: A bound claim has the condition Unused since PersistentVolumeClaimUnusedSinceTime, which 1.37 turns on.
+  case: ^PersistentVolumeClaim/
+  at: ^/status/conditions/Unused/(type|status|reason|message|lastTransitionTime)$
+  upstream: ^$
+
+- reason: version
+  why: Since 1.36 an autoscaler records after each rescale whether it has scaled its target to zero.
+  case: ^HorizontalPodAutoscaler/
+  at: ^/status/conditions/ScaledToZero/(type|status|reason|message|lastTransitionTime)$
+  upstream: ^$
+
+- reason: version
+  why: Since 1.37 the message of a preemptor names its node and counts its victims.
+  case: ^Pod/
+  at: ^/status/conditions/PodScheduled/message$
+  ignore: ' preemption: found a potential placement for pod on node \S+, preempting \d+ victims$'
+
 - reason: upstream-bug
   why: >
     If a claim is missing, upstream's message ends with the text of an internal error, which it also logs as

@@ -19,6 +19,7 @@ profiles:
           - {name: InterPodAffinity, weight: 202}
           - {name: NodeResourcesFit, weight: 101}
           - {name: NodeResourcesBalancedAllocation, weight: 101}
+          - {name: VolumeBinding, weight: 101}
           - {name: ImageLocality, weight: 1}
     # No provisioner runs, so some pods wait for their volumes until the run ends.
     pluginConfig:

@@ -17,10 +17,10 @@ use crate::process::Process;
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Features that are on by default in 1.36 and off in the reference version.
+/// Features that are on by default in 1.37 and off in the reference version.
 const UPSTREAM_GATES: &str = "--feature-gates=HPAConfigurableTolerance=true,\
     DeploymentReplicaSetTerminatingReplicas=true,ClearingNominatedNodeNameAfterBinding=true,\
-    NominatedNodeNameForExpectation=true";
+    NominatedNodeNameForExpectation=true,HPAScaleToZero=true,StorageCapacityScoring=true";
 
 const API_SERVER_FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
     --endpoint-reconciler-type=none --tls-cert-file=tls.crt --tls-private-key-file=tls.key \

@@ -67,6 +67,39 @@ pub fn generate(script: &mut Script) {
     });
 }
 
+/// An autoscaler that follows a queue to zero replicas and back.
+pub fn to_zero(script: &mut Script) {
+    let path = format!(
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/{}/queue",
+        script.case.name
+    );
+    let length = |value: &str| Operation::Metrics {
+        path: path.clone(),
+        response: json!({
+            "apiVersion": "external.metrics.k8s.io/v1beta1", "kind": "ExternalMetricValueList", "metadata": {},
+            "items": [{"metricName": "queue", "timestamp": SAMPLE_TIME, "value": value}],
+        }),
+    };
+    let status = json!({"replicas": 1, "selector": "app=web"});
+    let target = json!({"metadata": {"name": "web"}, "spec": {"replicas": 1}, "status": status});
+    script.prepare(Operation::create("Widget", target));
+    let metric =
+        json!({"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "5"}});
+    let spec = json!({
+        "scaleTargetRef": {"apiVersion": "example.com/v1", "kind": "Widget", "name": "web"},
+        "minReplicas": 0,
+        "maxReplicas": 3,
+        "metrics": [{"type": "External", "external": metric}],
+        "behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}},
+    });
+    let autoscaler = Operation::create(KIND, json!({"metadata": {"name": "sleeper"}, "spec": spec}));
+    script.step(vec![length("5"), autoscaler]);
+    script.step(vec![length("0")]);
+    script.step(vec![length("10")]);
+    script.step(vec![length("0")]);
+    script.fill(0, |_| Vec::new());
+}
+
 fn prepare_pod(script: &mut Script, index: i64) {
     let random = &mut script.random;
     let name = format!("pod-{index}");

@@ -53,8 +53,8 @@ const FAMILIES: &[(&str, Generator)] = &[
     ("taint", taints::generate),
 ];
 
-/// Every run has one of these cases in addition. They are large and hardly vary.
-const FIXED: &[(&str, Generator)] = &[("backlog", volumes::backlog)];
+/// Every run has one of these cases in addition. They hardly vary.
+const FIXED: &[(&str, Generator)] = &[("backlog", volumes::backlog), ("zero", autoscaler::to_zero)];
 
 /// A case under construction.
 struct Script {

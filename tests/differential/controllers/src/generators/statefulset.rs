@@ -30,8 +30,21 @@ pub fn generate(script: &mut Script) {
     });
     spec["volumeClaimTemplates"] = random.maybe(60, json!([claim]));
     let recreate = random.chance(25).then(|| Operation::create(KIND, object.clone()));
+    let is_on_delete = object["spec"]["updateStrategy"]["type"] == "OnDelete";
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
+    // The reference version never completes such an update, so the strategy changes before it could.
+    if is_on_delete {
+        let steps = [
+            change_image(KIND, &mut script.random),
+            pod_incident(&mut script.random),
+        ];
+        steps.into_iter().for_each(|step| script.step(step));
+        script.step(patch_spec(
+            KIND,
+            json!({"updateStrategy": {"type": "RollingUpdate"}}),
+        ));
+    }
     script.fill(2, |random| match random.below(16) {
         0..=3 => all_ready(),
         4..=5 => finish_deletions(),
