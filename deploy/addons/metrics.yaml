@@ -64,3 +64,13 @@ spec:
   groupPriorityMinimum: 100
   versionPriority: 100
   service: {name: keelson-metrics, namespace: kube-system}
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1.metrics.k8s.io}
+spec:
+  group: metrics.k8s.io
+  version: v1
+  groupPriorityMinimum: 100
+  versionPriority: 100
+  service: {name: keelson-metrics, namespace: kube-system}

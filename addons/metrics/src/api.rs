@@ -119,13 +119,13 @@ fn body(route: &Route, request: &Parts, found: Vec<Measured>) -> Result<String, 
         _ if prefers_table(request) => {
             let include = route.parameter("includeObject");
             Ok(render::table(
-                found.iter().map(|one| one.row(resource, &include, now)),
+                found.iter().map(|one| one.row(route, &include, now)),
             ))
         }
-        (Some(_), Some(one)) => Ok(one.object(resource, now).to_string()),
+        (Some(_), Some(one)) => Ok(one.object(route, now).to_string()),
         (None, _) => Ok(render::list(
-            resource,
-            found.iter().map(|one| one.object(resource, now)),
+            route,
+            found.iter().map(|one| one.object(route, now)),
         )),
     }
 }

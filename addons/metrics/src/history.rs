@@ -182,7 +182,7 @@ fn joined_labels(meta: &ObjectMeta) -> Option<Box<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::{API_VERSION, Route};
+    use crate::route::{GROUP, Route};
 
     fn meta(namespace: &str, name: &str, app: &str) -> ObjectMeta {
         ObjectMeta {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     fn get(history: &History, path: &str) -> Value {
-        let uri = format!("/apis/{API_VERSION}/{path}").parse().unwrap();
+        let uri = format!("/apis/{GROUP}/v1beta1/{path}").parse().unwrap();
         let route = Route::parse(&uri).unwrap();
         history.render(route.resource, route.namespace, &route.selection().unwrap())
     }

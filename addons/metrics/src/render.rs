@@ -8,7 +8,7 @@ use keelson_machinery::time::{format_rfc3339, format_std_duration};
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::route::{API_VERSION, GROUP, Resource, VERSION};
+use crate::route::{GROUP, Resource, Route, VERSIONS};
 use crate::usage::{Reading, Usage};
 
 /// A node or pod with its usage.
@@ -56,9 +56,10 @@ impl<'a> Measured<'a> {
     }
 
     /// The NodeMetrics or PodMetrics.
-    pub fn object(&self, resource: Resource, now: Timestamp) -> Value {
+    pub fn object(&self, route: &Route, now: Timestamp) -> Value {
+        let resource = route.resource;
         let mut object = json!({
-            "apiVersion": API_VERSION,
+            "apiVersion": api_version(route.version),
             "kind": resource.kind(),
             "metadata": self.metadata(now),
             "timestamp": format_rfc3339(self.total.time),
@@ -73,10 +74,10 @@ impl<'a> Measured<'a> {
     }
 
     /// The table row. `include` is the `includeObject` parameter.
-    pub fn row(&self, resource: Resource, include: &str, now: Timestamp) -> Value {
+    pub fn row(&self, route: &Route, include: &str, now: Timestamp) -> Value {
         let object = match include {
             "None" => Value::Null,
-            "Object" => self.object(resource, now),
+            "Object" => self.object(route, now),
             _ => {
                 json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": self.metadata(now)})
             }
@@ -107,9 +108,13 @@ fn quantities(usage: &Usage) -> Value {
     })
 }
 
-pub fn list(resource: Resource, items: impl Iterator<Item = Value>) -> String {
-    let (kind, items) = (resource.kind(), joined(items));
-    format!(r#"{{"kind":"{kind}List","apiVersion":"{API_VERSION}","metadata":{{}},"items":[{items}]}}"#)
+fn api_version(version: &str) -> String {
+    format!("{GROUP}/{version}")
+}
+
+pub fn list(route: &Route, items: impl Iterator<Item = Value>) -> String {
+    let (kind, version, items) = (route.resource.kind(), api_version(route.version), joined(items));
+    format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{{}},"items":[{items}]}}"#)
 }
 
 pub fn table(rows: impl Iterator<Item = Value>) -> String {
@@ -138,8 +143,10 @@ fn joined(values: impl Iterator<Item = Value>) -> String {
 
 /// The discovery document at `path`.
 pub fn discovery(path: &str) -> Option<Value> {
-    let version = json!({"groupVersion": API_VERSION, "version": VERSION});
-    let group = json!({"kind": "APIGroup", "apiVersion": "v1", "name": GROUP, "versions": [version], "preferredVersion": version});
+    let versions = VERSIONS.map(|version| json!({"groupVersion": api_version(version), "version": version}));
+    let group = json!({
+        "kind": "APIGroup", "apiVersion": "v1", "name": GROUP, "versions": versions, "preferredVersion": versions[0],
+    });
     let describe = |resource: Resource| {
         json!({
             "name": resource.name(), "singularName": "", "kind": resource.kind(),
@@ -149,8 +156,8 @@ pub fn discovery(path: &str) -> Option<Value> {
     match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
         ["apis"] => Some(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": [group]})),
         ["apis", GROUP] => Some(group),
-        ["apis", GROUP, VERSION] => Some(json!({
-            "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION,
+        ["apis", GROUP, version] if VERSIONS.contains(&version) => Some(json!({
+            "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(version),
             "resources": [describe(Resource::Nodes), describe(Resource::Pods)],
         })),
         _ => None,
@@ -178,7 +185,8 @@ mod tests {
         let meta =
             serde_json::from_value(json!({"name": "p", "creationTimestamp": created.to_string()})).unwrap();
         let pod = Measured::pod(&meta, readings.pods.values().next()?)?;
-        Some(pod.row(Resource::Pods, "", created)["cells"].take())
+        let uri = http::Uri::from_static("/apis/metrics.k8s.io/v1/pods");
+        Some(pod.row(&Route::parse(&uri)?, "", created)["cells"].take())
     }
 
     #[test]
@@ -197,5 +205,22 @@ mod tests {
     fn omits_partly_measured_and_recreated_pods() {
         assert_eq!(cells(0, &[&["a"], &["a", "b"]]), None);
         assert_eq!(cells(25, &[&["a"], &["a"]]), None);
+    }
+
+    #[test]
+    fn answers_in_the_requested_version() {
+        for version in ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"] {
+            let uri = format!("/apis/{version}/nodes").parse().unwrap();
+            let list = list(&Route::parse(&uri).unwrap(), std::iter::empty());
+            assert_eq!(
+                serde_json::from_str::<Value>(&list).unwrap()["apiVersion"],
+                version
+            );
+            assert_eq!(
+                discovery(&format!("/apis/{version}")).unwrap()["groupVersion"],
+                version
+            );
+        }
+        assert_eq!(discovery("/apis/metrics.k8s.io/v2"), None);
     }
 }

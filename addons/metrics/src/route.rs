@@ -8,8 +8,8 @@ use keelson_serving::Attributes;
 use kube::api::ObjectMeta;
 
 pub const GROUP: &str = "metrics.k8s.io";
-pub const VERSION: &str = "v1beta1";
-pub const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+/// The preferred version first. They have the same fields.
+pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -39,6 +39,7 @@ impl Resource {
 
 #[derive(Debug)]
 pub struct Route<'a> {
+    pub version: &'static str,
     pub resource: Resource,
     pub namespace: Option<&'a str>,
     pub name: Option<&'a str>,
@@ -48,7 +49,9 @@ pub struct Route<'a> {
 impl<'a> Route<'a> {
     pub fn parse(uri: &'a Uri) -> Option<Self> {
         let segments: Vec<&str> = uri.path().trim_matches('/').split('/').collect();
-        let (resource, namespace, name) = match *segments.strip_prefix(&["apis", GROUP, VERSION])? {
+        let (version, rest) = segments.strip_prefix(&["apis", GROUP])?.split_first()?;
+        let version = VERSIONS.into_iter().find(|served| served == version)?;
+        let (resource, namespace, name) = match *rest {
             ["nodes"] => (Resource::Nodes, None, None),
             ["nodes", name] => (Resource::Nodes, None, Some(name)),
             ["pods"] => (Resource::Pods, None, None),
@@ -57,6 +60,7 @@ impl<'a> Route<'a> {
             _ => return None,
         };
         Some(Self {
+            version,
             resource,
             namespace,
             name,
@@ -77,7 +81,7 @@ impl<'a> Route<'a> {
         Attributes {
             verb: if self.name.is_some() { "get" } else { "list" }.into(),
             group: GROUP.into(),
-            version: VERSION.into(),
+            version: self.version.into(),
             resource: self.resource.name().into(),
             namespace: self.namespace.unwrap_or_default().to_owned(),
             name: name.unwrap_or_default().to_owned(),
@@ -136,7 +140,7 @@ mod tests {
     #[test]
     fn authorizes_the_namespace_and_name_that_it_serves() {
         let asked = |path: &str| {
-            let uri = format!("/apis/{API_VERSION}/{path}").parse().unwrap();
+            let uri = format!("/apis/{GROUP}/v1beta1/{path}").parse().unwrap();
             let asked = Route::parse(&uri)?.attributes();
             Some(format!(
                 "{} {} {}/{}",
