@@ -90,7 +90,8 @@ pub trait Kind: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Fills in defaults that need the current time, after `prepare_create` or `prepare_update`.
+    /// Fills in defaults that need the current time: before ownership is recorded, and again after `prepare_create` or
+    /// `prepare_update`.
     fn stamp(&self, _obj: &mut Value, _now: Timestamp) {}
 
     /// Last changes before the object is stored, after validation.

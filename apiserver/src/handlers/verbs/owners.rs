@@ -16,6 +16,8 @@ use crate::request::context::Context;
 
 /// Records a write that needs no conversion webhook. Fields are named as in the request's version.
 pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>, new: &mut Value) {
+    // A writer owns the defaults of its object, also those that need the time.
+    target.served.kind.stamp(new, context.now);
     let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
     let versions = TwoVersions::of(api, &target.served);
     let old = old.map(|old| in_request_version(target, old));
