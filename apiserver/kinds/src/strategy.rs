@@ -9,8 +9,8 @@ use crate::{equal, metadata, set};
 /// Kinds whose name rule does not apply to a `generateName` that an update changes.
 #[rustfmt::skip]
 const LENIENT_UPDATES: &[&str] = &[
-    "CSIDriver", "CronJob", "DaemonSet", "Deployment", "Event", "HorizontalPodAutoscaler", "Lease", "PodTemplate",
-    "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR", "StatefulSet",
+    "CSIDriver", "CronJob", "DaemonSet", "Deployment", "DeviceTaintRule", "Event", "HorizontalPodAutoscaler", "Lease",
+    "PodTemplate", "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR", "StatefulSet",
 ];
 
 /// Metadata of a create or an update of a built-in kind, by its scope and its rule of names.

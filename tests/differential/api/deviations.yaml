@@ -1,9 +1,5 @@
 # Behaviour of upstream that Keelson does not copy. README.md describes the format; docs/reference/compatibility.md lists it for users.
 
-# Keelson accepts seLinuxChangePolicy MountOption, whose gate is off upstream. With the gate on, it is compared.
-upstreamFlags:
-  - --feature-gates=SELinuxMount=true
-
 wording:
   - reason: wording
     why: 'After an immutability error, upstream prints a diff of its internal Go structs, and Keelson the changed fields.'
@@ -31,7 +27,7 @@ differences:
   - reason: wording
     why: 'Both drop the field. Keelson says so.'
     at: ^warning$
-    keelson: '"(strategy|preferredHolder|dataSourceRef|clusterTrustBundle|podCertificate) was dropped: the \w+ feature is disabled"$'
+    keelson: '"(strategy|preferredHolder|dataSourceRef) was dropped: the \w+ feature is disabled"$'
   - {reason: wording, why: 'Both refuse the request. Keelson checks admin access only in an otherwise valid claim.',
      case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
   - {reason: wording, why: 'Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.',

@@ -1,11 +1,14 @@
-# What changed between Kubernetes 1.34 (the reference) and 1.36 (Keelson). README.md describes the format.
+# What changed between Kubernetes 1.34 (the reference) and 1.37 (Keelson). README.md describes the format.
 
-# Feature gates that are off in 1.34 and on in 1.36.
+# Feature gates that are off in 1.34 and on in 1.37.
 upstreamFlags:
   - --feature-gates=StrictIPCIDRValidation=true,RelaxedServiceNameValidation=true,ImageVolume=true,ContainerRestartRules=true,EnvFiles=true
   - --feature-gates=HostnameOverride=true,HPAConfigurableTolerance=true,DeploymentReplicaSetTerminatingReplicas=true
   - --feature-gates=MutableCSINodeAllocatableCount=true,ResourceHealthStatus=true,ClearingNominatedNodeNameAfterBinding=true
   - --feature-gates=DRADeviceTaints=true,DRAPartitionableDevices=true,DRAConsumableCapacity=true,DRAExtendedResource=true,DRADeviceBindingConditions=true
+  - --feature-gates=ClusterTrustBundle=true,ClusterTrustBundleProjection=true,PodCertificateRequest=true,HPAScaleToZero=true
+  - --feature-gates=SELinuxMount=true
+  - --runtime-config=certificates.k8s.io/v1beta1=true,resource.k8s.io/v1alpha3=true
 
 wording:
   - {reason: version, why: 'Lengths are in bytes instead of characters.',
@@ -51,3 +54,15 @@ differences:
      case: ^ResourceSlice, at: ^(code|error)$, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
   - {reason: version, why: *why6, case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
   - {reason: version, why: *why6, case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}
+  - {reason: version, why: &why7 'HorizontalPodAutoscalers gained a generation, which the server sets.',
+     case: '^(HorizontalPodAutoscaler|listed/autoscaler)', at: ^/metadata/generation$, keelson: '^[12]$'}
+  - {reason: version, why: *why7, case: '^HorizontalPodAutoscaler.*/generation=-', at: ^(code|error)$, upstream: 'metadata\.generation: ', keelson: ^$}
+  - {reason: version, why: &why8 'CSINodes and DeviceTaintRules gained a status.',
+     case: ^(CSINode|DeviceTaintRule), at: ^/status$, upstream: ^$, keelson: '^\{\}$'}
+  - {reason: version, why: *why8, case: ^DeviceTaintRule Merge metadata through status$, at: ^code$, upstream: ^404, keelson: ^200}
+  - {reason: version, why: &why9 'Pod-level resources are defaulted only on creation, after ownership is recorded. An update that omits them keeps them.',
+     case: '^Pod.* /spec/resources', at: '^/metadata/managedFields/.*/f:spec/f:resources/f:(requests|limits)', keelson: ^$}
+  - {reason: version, why: *why9, case: '^Pod\S* [^C].*/spec/resources', at: ^(code|error)$, either: '^\w+: spec(\.resources\.requests|: Forbidden: pod updates may not change)'}
+  - {reason: version, why: 'A template''s image volume needs a reference.',
+     at: ^(code|error)$, upstream: ^$, keelson: 'template\.spec\.volumes\[\d+\]\.image\.reference: Required value$'}
+  - {reason: version, why: *why9, case: '^Pod/scheduling [^C].*/resources/limits.*hugepages', at: ^error$, upstream: '^\w+: spec\.resources\.\w+\[hugepages', keelson: ^$}

@@ -90,3 +90,18 @@ CertificateSigningRequest:
       bGNBTWhBREkzNDRUbjg1cVlSY1dETWVyRApUSlAvenVGOUxPcGZPZ1k3ZXlBQ0tHc3NvQUF3QlFZREsyVndBMEVBUEFiVEtkekZx
       R2NaZmo3NVp5N0doQ1E0Ck8yNkxmbHpkQWNTT01hdXFVdDUvYXZPY3dialB3RWNyeHJZeHVUT1hmMXMrUVNRL0F6Z0RTYndhalpX
       UURBPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==
+ClusterTrustBundle:
+  spec:
+    trustBundle: &anchor |
+      -----BEGIN CERTIFICATE-----
+      MIHdMIGQoAMCAQICAQAwBQYDK2VwMAwxCjAIBgNVBAMMAWEwIhgPMDAwMTAxMDEw
+      MDAwMDBaGA8wMDAxMDEwMTAwMDAwMFowDDEKMAgGA1UEAwwBYTAqMAUGAytlcAMh
+      AGR8EKUZikAO2P59E/zNek4XTR6VEgb4rUwhP3uXV5lMoxMwETAPBgNVHRMBAf8E
+      BTADAQH/MAUGAytlcANBANI2DAdhvXAnehQQVCPefhhphOrqvzL8sSGPMtdWFNa5
+      JuZj+vXAnxb1D8cUsHh/Ebj9CCjXGAHn/jVNZKKRUwo=
+      -----END CERTIFICATE-----
+ClusterTrustBundle/signer: {metadata: {name: "a.example:b:c"}, spec: {signerName: a.example/b, trustBundle: *anchor}}
+DeviceTaintRule:
+  spec:
+    deviceSelector: {driver: a.example, pool: a, device: a}
+    taint: {key: a, value: b, effect: NoSchedule, timeAdded: "2030-01-01T00:00:00Z"}

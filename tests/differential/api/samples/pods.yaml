@@ -77,7 +77,7 @@ Pod/scheduling:
   metadata: {labels: {app: a}}
   spec:
     containers: [{<<: *app, resources: {requests: {cpu: 1}}}]
-    resources: {limits: {cpu: 2, memory: 1Gi}}
+    resources: {requests: {cpu: 1, memory: 1Gi}, limits: {cpu: 2, memory: 1Gi}}
     resourceClaims: [{name: gpu, resourceClaimTemplateName: a}]
     activeDeadlineSeconds: 10
     schedulingGates: [{name: a}]
@@ -115,6 +115,17 @@ Pod/files:
             - secret: {name: a, items: [{key: a, path: other}]}
             - downwardAPI: {items: [{path: b, fieldRef: {fieldPath: metadata.name}}]}
             - serviceAccountToken: {path: c}
+Pod/certificates:
+  $focus: /spec/volumes/0/projected
+  spec:
+    <<: *pod
+    volumes:
+      - name: a
+        projected:
+          sources:
+            - clusterTrustBundle: {name: "a.example:b:c", path: a}
+            - clusterTrustBundle: {signerName: a.example/b, labelSelector: {}, path: other}
+            - podCertificate: {signerName: a.example/b, keyType: ED25519, keyPath: b/key, certificateChainPath: b/chain}
 Pod/claims:
   $focus: /spec/volumes
   spec:

@@ -38,6 +38,12 @@ const API_FLAGS: &[&str] = &[
     "--disable-admission-plugins=ServiceAccount,ResourceQuota,StorageObjectInUseProtection",
 ];
 
+/// Resources that upstream serves only in an earlier version with the same fields: group, resource and that version.
+pub const EARLIER_VERSIONS: [(&str, &str, &str); 2] = [
+    ("certificates.k8s.io", "clustertrustbundles", "v1beta1"),
+    ("resource.k8s.io", "devicetaintrules", "v1alpha3"),
+];
+
 type Client = hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 pub struct Servers {
@@ -52,6 +58,7 @@ pub struct Server {
     token: String,
     log: PathBuf,
     processes: RefCell<[Process; 2]>,
+    is_upstream: bool,
 }
 
 pub struct Response {
@@ -93,11 +100,12 @@ impl Servers {
         };
         // Upstream refuses to publish a loopback address as an endpoint.
         let upstream_flags = &[upstream_flags, &["--endpoint-reconciler-type=none".to_owned()]].concat();
-        let upstream = start(
+        let mut upstream = start(
             "upstream",
             ["etcd", "kube-apiserver"].map(upstream::program),
             upstream_flags,
         )?;
+        upstream.is_upstream = true;
         let keelson = start(
             "keelson",
             ["kube-store", "kube-apiserver"].map(|name| bin.join(name)),
@@ -163,6 +171,7 @@ impl Server {
             token: token.to_owned(),
             log,
             processes: RefCell::new([api, store]),
+            is_upstream: false,
         })
     }
 
@@ -197,16 +206,29 @@ impl Server {
     }
 
     async fn send_once(&self, request: &Request) -> Result<Response> {
+        let earlier = EARLIER_VERSIONS.iter().find(|(group, resource, _)| {
+            self.is_upstream && request.path.starts_with(&format!("/apis/{group}/v1/{resource}"))
+        });
+        let versions =
+            earlier.map(|(group, _, version)| (format!("{group}/v1"), format!("{group}/{version}")));
+        let sent = |text: &str| {
+            versions
+                .as_ref()
+                .map_or(text.to_owned(), |(ours, theirs)| text.replace(ours, theirs))
+        };
         let message = http::Request::builder()
             .method(request.method.as_str())
-            .uri(format!("https://127.0.0.1:{}{}", self.port, request.path))
+            .uri(format!("https://127.0.0.1:{}{}", self.port, sent(&request.path)))
             .header("authorization", format!("Bearer {}", self.token))
             .header("user-agent", "differential")
             .header("content-type", &request.content_type)
             .header("accept", &request.accept)
-            .body(Full::from(request.body.clone()))?;
+            .body(Full::from(sent(&request.body)))?;
         let (head, body) = self.client.request(message).await?.into_parts();
-        let body = body.collect().await?.to_bytes();
+        let mut body = body.collect().await?.to_bytes();
+        if let Some((.., version)) = earlier {
+            body = String::from_utf8_lossy(&body).replace(version, "v1").into();
+        }
         let warnings = head.headers.get_all("warning").iter();
         Ok(Response {
             code: head.status.as_u16(),

@@ -14,7 +14,7 @@ use super::edits::{Edit, Walker};
 use super::samples::{self, Sample};
 use crate::Options;
 use crate::case::{self, Case, Request, Suite};
-use crate::servers::Server;
+use crate::servers::{EARLIER_VERSIONS, Server};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Form {
@@ -46,6 +46,14 @@ pub async fn suites(
     let mut samples = samples::load(&options.data.join("samples"))?;
     let selected = |sample: &Sample| options.only.is_match(&sample.name);
     let mut schemas = Map::new();
+    for (group, _, version) in EARLIER_VERSIONS {
+        let path = format!("/openapi/v3/apis/{group}/{version}");
+        let document = upstream.send(&Request::wait_for(&path)).await?.body;
+        let renamed = document["components"]["schemas"]
+            .to_string()
+            .replace(&format!(".{version}."), ".v1.");
+        schemas.extend(serde_json::from_str::<Map<String, Value>>(&renamed)?);
+    }
     for group in samples
         .iter()
         .filter(|sample| selected(sample))

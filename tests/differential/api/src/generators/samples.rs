@@ -9,10 +9,12 @@ use keelson_schema::resources::{self, ResourceInfo};
 use keelson_schema::types::{self, TypeDef};
 use serde_json::Value;
 
-/// Upstream 1.34 does not serve the first two as v1; a Binding needs a pod and is in `requests.yaml`.
+/// Upstream 1.34 serves the first four with other fields or not as v1; a Binding needs a pod and is in `requests.yaml`.
 const WITHOUT_SAMPLE: &[&str] = &[
     "MutatingAdmissionPolicy",
     "MutatingAdmissionPolicyBinding",
+    "PodCertificateRequest",
+    "StorageVersionMigration",
     "Binding",
 ];
 
