@@ -136,6 +136,8 @@ metrics! {
         "Requests whose response has not begun";
     plugins: Levels = Levels::default(), "plugin_manager_total_plugins",
         "Plugin sockets that exist and that are registered";
+    pod_certificates: Levels = Levels::default(), "kubelet_podcertificate_states",
+        "podCertificate sources by signer and state";
     csi_calls: Timings = timings(|| Histogram::new(SLOW)), "csi_operations_seconds",
         "Duration of calls to CSI drivers";
     claim_operations: Timings = timings(|| Histogram::new(FAST)), "dra_operations_duration_seconds",
@@ -163,6 +165,25 @@ pub(crate) fn count(family: &Counters, pairs: &[(&'static str, &str)]) {
 
 fn count_by(family: &Counters, pairs: &[(&'static str, &str)], amount: u64) {
     family.get_or_create(&labels(pairs)).inc_by(amount);
+}
+
+/// Adds one to a gauge while it lives. The series is removed with its last member.
+pub(crate) struct Counted(&'static Levels, Labels);
+
+impl Counted {
+    pub(crate) fn new(family: &'static Levels, labels: Labels) -> Self {
+        family.get_or_create(&labels).inc();
+        Self(family, labels)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let before = self.0.get_or_create(&self.1).dec();
+        if before == 1 {
+            self.0.remove(&self.1);
+        }
+    }
 }
 
 /// Records the seconds since `started`.

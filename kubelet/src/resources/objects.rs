@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 /// How long a first answer may take before the reference counts as failed for now.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_ANSWER: Duration = Duration::from_secs(10);
 
 /// Why an object cannot be used now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +72,11 @@ impl Objects {
     /// Has these pods set up their volumes again, without waiting for their back-off.
     pub(crate) fn notify(&self, pod_uids: &HashSet<String>) {
         (self.config_maps.changed)(pod_uids);
+    }
+
+    /// `notify`, for other sources of volumes.
+    pub(crate) fn notifier(&self) -> Changed {
+        self.config_maps.changed.clone()
     }
 
     /// Ends the watches only this pod needed.

@@ -62,3 +62,9 @@ pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [
 ];
 /// Largest body of a 403 response to such a request.
 pub(crate) const REFUSAL_BYTES_MAX: usize = 1 << 20;
+
+/// The certificates of all ClusterTrustBundles together.
+pub(crate) const TRUST_BUNDLES_BYTES_MAX: usize = 64 << 20;
+/// `podCertificate` sources on the node, and keys that are generated for them at once.
+pub(crate) const POD_CERTIFICATES_MAX: usize = 2048;
+pub(crate) const KEY_GENERATIONS_MAX: usize = 2;

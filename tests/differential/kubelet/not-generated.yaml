@@ -50,6 +50,7 @@ Not supported by Keelson:
   - Volume.scaleIO
   - Volume.storageos
   - Volume.vsphereVolume
+Off by default in 1.34:
   - VolumeProjection.clusterTrustBundle
   - VolumeProjection.podCertificate
 No feature yet:

@@ -75,37 +75,23 @@ pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
 }
 
 /// Counts a socket in `plugin_manager_total_plugins` while it lives.
-struct Counted(activity::Labels);
-
-impl Counted {
-    fn new(socket: &Path, state: &str) -> Self {
-        let labels = activity::labels(&[("socket_path", &socket.to_string_lossy()), ("state", state)]);
-        ACTIVITY.plugins.get_or_create(&labels).inc();
-        Self(labels)
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        let before = ACTIVITY.plugins.get_or_create(&self.0).dec();
-        if before == 1 {
-            ACTIVITY.plugins.remove(&self.0);
-        }
-    }
+fn count(socket: &Path, state: &str) -> activity::Counted {
+    let labels = activity::labels(&[("socket_path", &socket.to_string_lossy()), ("state", state)]);
+    activity::Counted::new(&ACTIVITY.plugins, labels)
 }
 
 fn begin(registration: Registration, socket: PathBuf, inputs: &Inputs) -> Plugin {
     let (name, inputs) = (Arc::<OnceLock<String>>::default(), inputs.clone());
     let driver_name = name.clone();
     let task = tokio::spawn(async move {
-        let _desired = Counted::new(&socket, "desired_state_of_world");
+        let _desired = count(&socket, "desired_state_of_world");
         let mut pause = RETRY_MIN;
         while let Err(error) = registration::register(registration, &socket, &driver_name, &inputs).await {
             tracing::warn!(socket = %socket.display(), %error, "plugin registration failed; retrying");
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
-        let _actual = Counted::new(&socket, "actual_state_of_world");
+        let _actual = count(&socket, "actual_state_of_world");
         // The plugin counts until `end` aborts this task.
         std::future::pending::<()>().await;
     });

@@ -1,6 +1,6 @@
 //! Errors of setting up and removing volumes. The texts appear in events and follow upstream's.
 
-use super::{claims, csi, iscsi, nfs, payload, tokens};
+use super::{claims, csi, iscsi, nfs, payload, pod_certificates, tokens, trust_bundles};
 use keelson_base::error::chain;
 use std::io;
 use std::path::PathBuf;
@@ -28,8 +28,10 @@ pub(crate) enum Error {
     Token(#[from] tokens::Error),
     #[error("{0} volumes are not supported by this kubelet; use a CSI driver")]
     Unsupported(String),
-    #[error("projected volume source is not supported by this kubelet (clusterTrustBundle, podCertificate)")]
-    UnsupportedProjection,
+    #[error(transparent)]
+    TrustBundle(#[from] trust_bundles::Error),
+    #[error(transparent)]
+    PodCertificate(#[from] pod_certificates::Error),
     #[error("hostPath type check failed: {0} is not {1}")]
     HostPathType(String, &'static str),
     #[error("no matching NodeSelectorTerms")]

@@ -20,9 +20,11 @@ pub mod nfs;
 pub mod ownership;
 pub mod payload;
 mod persistent;
+mod pod_certificates;
 mod selinux;
 pub mod setup;
 pub mod tokens;
+mod trust_bundles;
 mod users;
 
 pub(crate) use error::Error;

@@ -152,8 +152,29 @@ pub(crate) fn clean(path: &str) -> Result<String, Error> {
     Ok(parts.join("/"))
 }
 
-/// A service account token. It is private to the pod's user or `fsGroup` where the spec determines one.
+/// The DER certificates of a PEM text, without anything between them.
+pub(super) fn decode_certificates(text: &str) -> Option<Vec<Vec<u8>>> {
+    let blocks = pem::parse_many(text).ok()?;
+    Some(blocks.into_iter().map(pem::Pem::into_contents).collect())
+}
+
+pub(super) fn encode_certificates<'a>(certificates: impl IntoIterator<Item = &'a Vec<u8>>) -> Vec<u8> {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    let encode = |der: &Vec<u8>| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_slice()), config);
+    certificates
+        .into_iter()
+        .map(encode)
+        .collect::<String>()
+        .into_bytes()
+}
+
+/// A service account token.
 pub fn token(pod: &Pod, token: String, default_mode: u32) -> File {
+    private(pod, token.into_bytes(), default_mode)
+}
+
+/// A file that is private to the pod's user or `fsGroup` where the spec determines one.
+pub(super) fn private(pod: &Pod, data: Vec<u8>, default_mode: u32) -> File {
     let context = pod::spec(pod).security_context.clone().unwrap_or_default();
     let mut users = pod::workload_containers(pod).map(|c| {
         c.security_context
@@ -168,7 +189,7 @@ pub fn token(pod: &Pod, token: String, default_mode: u32) -> File {
     let uid = shared.and_then(|uid| u32::try_from(uid).ok());
     let is_private = uid.is_some() || context.fs_group.is_some();
     File {
-        data: token.into_bytes(),
+        data,
         mode: if is_private { 0o600 } else { default_mode },
         uid,
     }

@@ -7,7 +7,9 @@ use super::iscsi::{self, Iscsi};
 use super::metrics::Metrics;
 use super::nfs::{self, Export};
 use super::payload::{self, Payload, Select};
+use super::pod_certificates::PodCertificates;
 use super::tokens::Tokens;
+use super::trust_bundles::TrustBundles;
 use super::users::{self, Users};
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
@@ -70,6 +72,8 @@ pub struct Volumes {
     pub(super) users: Arc<parking_lot::Mutex<Users>>,
     objects: Arc<Objects>,
     tokens: Arc<Tokens>,
+    trust_bundles: Arc<TrustBundles>,
+    certificates: Arc<PodCertificates>,
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
     /// The groups that mounted PersistentVolumes ask for, by pod uid and claim.
@@ -88,7 +92,12 @@ impl Volumes {
     ) -> Self {
         let tokens = Arc::new(Tokens::new(client.clone()));
         let csi = Csi::new(root.clone(), node_name, client.clone(), node, tokens.clone());
+        let (recorder, changed) = (csi.recorder.clone(), objects.notifier());
+        let certificates =
+            PodCertificates::new(client.clone(), node.clone(), node_name, recorder, changed.clone());
         Volumes {
+            certificates: Arc::new(certificates),
+            trust_bundles: Arc::new(TrustBundles::new(client.clone(), changed)),
             iscsi: Iscsi::new(root.clone()),
             node: node.clone(),
             users: Arc::new(Users::load(&root).into()),
@@ -159,6 +168,8 @@ impl Volumes {
     }
 
     async fn remove_all(&self, pod_uid: &str) -> Result<(), Error> {
+        self.certificates.release(pod_uid);
+        self.trust_bundles.release(pod_uid);
         self.csi.unpublish_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
@@ -263,7 +274,7 @@ impl Volumes {
             return mounted.map(|()| None).map_err(Error::from);
         }
         let group = group(pod);
-        let (payload, refresh) = match self.contents(pod, volume, context).await? {
+        let (payload, refresh) = match self.contents(pod, volume, &dir, context).await? {
             Some(found) => found,
             None => {
                 let source = volume.empty_dir.clone().unwrap_or_default();
@@ -306,6 +317,7 @@ impl Volumes {
         &self,
         pod: &Pod,
         volume: &Volume,
+        dir: &Path,
         context: &Context,
     ) -> Result<Option<(Payload, Option<Timestamp>)>, Error> {
         if let Some(source) = &volume.config_map {
@@ -336,12 +348,24 @@ impl Volumes {
             return Ok(None);
         };
         let default_mode = mode(source.default_mode);
+        // All certificates are requested before the first is awaited.
+        let mut credentials = Vec::new();
+        for (index, projection) in source.sources.iter().flatten().enumerate() {
+            if let Some(source) = &projection.pod_certificate {
+                credentials.push(self.certificates.track(pod, (&volume.name, index), source, dir)?);
+            }
+        }
         let mut all = Payload::new();
         let mut refresh: Option<Timestamp> = None;
         for projection in source.sources.iter().flatten() {
             let (part, at) = self.projection(pod, projection, default_mode, context).await?;
             all.extend(part);
             refresh = [refresh, at].into_iter().flatten().min();
+        }
+        for credential in credentials {
+            for (path, data) in credential.files().await? {
+                all.insert(payload::clean(&path)?, payload::private(pod, data, default_mode));
+            }
         }
         Ok(Some((all, refresh)))
     }
@@ -385,10 +409,15 @@ impl Volumes {
                 Some(held.renew_at),
             ));
         }
-        if *projection == VolumeProjection::default() {
-            return Ok((Payload::new(), None));
+        let mut files = Payload::new();
+        if let Some(source) = &projection.cluster_trust_bundle {
+            let anchors = self.trust_bundles.get(pod::uid(pod), source).await?;
+            files.insert(
+                payload::clean(&source.path)?,
+                payload::private(pod, anchors, default_mode),
+            );
         }
-        Err(Error::UnsupportedProjection)
+        Ok((files, None))
     }
 
     async fn config_map(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, Error> {

@@ -60,7 +60,7 @@ pub struct Csi {
     root: PathBuf,
     pub(super) node_name: String,
     pub(super) client: kube::Client,
-    pub(super) recorder: Recorder,
+    pub(in crate::resources::volumes) recorder: Recorder,
     tokens: Arc<Tokens>,
     pub drivers: Arc<Drivers>,
     pub held: Held,
