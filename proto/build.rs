@@ -1,7 +1,15 @@
 //! Generates the Rust code of the wire definitions; needs protoc.
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+use std::fs;
+use std::path::{Path, PathBuf};
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+/// Marks a field that a released type lacks. Such types cannot gain fields, so they are generated with and without it.
+const ADDED: &str = "// since 0.4";
+
+fn main() -> Outcome {
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
     tonic_prost_build::configure()
         .bytes(".")
         .file_descriptor_set_path(out.join("etcd.bin"))
@@ -19,13 +27,39 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         &[
             "proto/cri/api.proto",
             "proto/csi/csi.proto",
-            "proto/deviceplugin/api.proto",
             "proto/dra/api.proto",
-            "proto/podresources/api.proto",
             "proto/pluginregistration/api.proto",
         ],
         &["proto"],
     )?;
+    for name in ["deviceplugin", "podresources"] {
+        compile_released(name, &out)?;
+        compile_apart(name, &out)?;
+    }
     println!("cargo:rerun-if-changed=proto");
     Ok(())
+}
+
+/// Compiles `proto/NAME/api.proto` without the added fields.
+fn compile_released(name: &str, out: &Path) -> Outcome {
+    let text = fs::read_to_string(format!("proto/{name}/api.proto"))?;
+    let lines: Vec<_> = text.lines().filter(|line| !line.ends_with(ADDED)).collect();
+    let path = out.join(format!("{name}.proto"));
+    fs::write(&path, lines.join("\n"))?;
+    Ok(tonic_prost_build::configure()
+        .bytes(".")
+        .compile_protos(&[path], &[out.into()])?)
+}
+
+/// Compiles `proto/NAME/api.proto` into its own directory, because several packages are called `v1`.
+fn compile_apart(name: &str, out: &Path) -> Outcome {
+    fs::create_dir_all(out.join(name))?;
+    Ok(tonic_prost_build::configure()
+        .bytes(".")
+        .out_dir(out.join(name))
+        .extern_path(
+            ".v1beta1.ContainerAllocateResponse",
+            "crate::deviceplugin::ContainerAllocateResponse",
+        )
+        .compile_protos(&[format!("proto/{name}/api.proto")], &["proto".into()])?)
 }

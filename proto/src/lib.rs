@@ -60,6 +60,11 @@ pub mod pluginregistration {
 /// The device plugin API, v1beta1.
 pub mod deviceplugin {
     tonic::include_proto!("v1beta1");
+
+    /// The same with the devices' NUMA nodes.
+    pub mod v1beta1 {
+        tonic::include_proto!("deviceplugin/v1beta1");
+    }
 }
 
 /// The node side of dynamic resource allocation, v1.
@@ -70,4 +75,9 @@ pub mod dra {
 /// The pod resources API, v1.
 pub mod podresources {
     tonic::include_proto!("v1");
+
+    /// The same with memory and NUMA nodes.
+    pub mod v1 {
+        tonic::include_proto!("podresources/v1");
+    }
 }

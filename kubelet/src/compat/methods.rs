@@ -1,10 +1,12 @@
 //! Methods whose names or signatures changed.
 
+use crate::pods::Pods;
 use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
 use crate::resources::{devices, release};
 use crate::server::handshake::Handshake;
 use crate::server::stats::{PodStats, summary::Summary, volumes::VolumeStats};
 use crate::worker::{Host, Mailbox, probes::Probes};
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -13,6 +15,20 @@ use tokio_rustls::server::TlsStream;
 impl Probes {
     pub fn new(host: Arc<Host>, mailbox: Arc<Mailbox>) -> Self {
         Self::with(host.as_ref().into(), mailbox)
+    }
+}
+
+impl Pods {
+    pub fn new(host: Arc<Host>, found: &HashMap<String, Vec<(String, i32)>>) -> Arc<Self> {
+        let numa = host.config.numa().unwrap_or_else(|error| {
+            tracing::error!(%error, "the topology and memory managers are off");
+            Default::default()
+        });
+        let placements = host.placements(numa);
+        if let Err(error) = placements.restore() {
+            tracing::error!(%error, "cannot restore the pods' NUMA placements");
+        }
+        Self::with(host, found, placements)
     }
 }
 

@@ -3,6 +3,7 @@
 mod methods;
 mod moved;
 mod string_errors;
+mod topology;
 mod wrappers;
 
 pub use moved::*;

@@ -15,7 +15,11 @@ pub mod configuration {
 
 pub mod cpus {
     pub use crate::resources::cpus::*;
-    pub use crate::system::topology;
+
+    pub mod topology {
+        pub use crate::compat::topology::Topology;
+        pub use crate::system::topology::*;
+    }
 
     pub mod policy {
         pub use crate::rules::cpu_policy::*;

@@ -33,7 +33,7 @@ pub mod devices {
         use super::super::*;
 
         pub fn serve(host: Arc<Host>, pods: Arc<Pods>) -> std::io::Result<()> {
-            crate::server::pod_resources::serve(&host.settings.root_dir, host.as_ref().into(), pods)
+            crate::server::pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods)
         }
     }
 }

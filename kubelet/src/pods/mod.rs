@@ -7,6 +7,7 @@ pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
 
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cgroups::Cgroups;
+use crate::resources::placement::Placements;
 use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
@@ -38,18 +39,27 @@ pub struct Pods {
     workers: Mutex<HashMap<String, Handle>>,
     /// Pods the runtime had something of when the kubelet started.
     adopted: HashSet<String>,
+    /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
+    awaited: Mutex<Option<HashSet<String>>>,
+    pub(crate) placements: Arc<Placements>,
     /// The CPU requests of all burstable pods, in millicores.
     burstable_cpu: watch::Sender<i64>,
 }
 
 impl Pods {
-    pub fn new(host: Arc<Host>, found: &HashMap<String, Vec<(String, i32)>>) -> Arc<Self> {
+    pub(crate) fn with(
+        host: Arc<Host>,
+        found: &HashMap<String, Vec<(String, i32)>>,
+        placements: Placements,
+    ) -> Arc<Self> {
         let (burstable_cpu, changes) = watch::channel(0);
         tokio::spawn(apply_burstable_weight(host.cgroups.clone(), changes));
         Arc::new(Pods {
             burstable_cpu,
             host,
             workers: Mutex::default(),
+            awaited: Mutex::default(),
+            placements: Arc::new(placements),
             adopted: found.keys().cloned().collect(),
         })
     }
@@ -74,7 +84,15 @@ impl Pods {
                 pod.metadata.creation_timestamp.clone(),
             )
         });
+        *self.awaited.lock() = Some(
+            events
+                .iter()
+                .map(|event| pod::uid(event.object()).into())
+                .collect(),
+        );
         events.iter().for_each(|event| self.apply(event));
+        *self.awaited.lock() = Some(HashSet::new());
+        self.rebalance(&self.workers.lock());
     }
 
     fn apply(self: &Arc<Self>, event: &Event<Pod>) {
@@ -170,6 +188,7 @@ impl Pods {
     /// Removes a worker from the table; starts and returns its successor.
     fn remove(self: &Arc<Self>, uid: &str) -> Option<Arc<Pod>> {
         let mut workers = self.workers.lock();
+        self.placements.forget(uid);
         let successor = workers
             .remove(uid)?
             .successor
@@ -264,8 +283,9 @@ impl Pods {
         self.workers.lock().values().map(|h| h.mailbox.pod()).collect()
     }
 
-    /// Retries deferred resizes, highest priority first, and updates the CPU weight of burstable pods.
+    /// Retries deferred resizes, highest priority first, and updates what depends on the set of pods.
     fn rebalance(&self, workers: &HashMap<String, Handle>) {
+        self.placements.publish(&|uid| self.is_live(uid, workers));
         let mut deferred: Vec<&Handle> = workers
             .values()
             .filter(|handle| handle.mailbox.is_pending())
@@ -282,6 +302,18 @@ impl Pods {
             .sum();
         self.burstable_cpu
             .send_if_modified(|old| std::mem::replace(old, total) != total);
+    }
+
+    /// Whether a pod's CPUs, memory and devices count as taken. They do for a pod that may yet be heard of.
+    fn is_live(&self, uid: &str, workers: &HashMap<String, Handle>) -> bool {
+        match workers.get(uid) {
+            Some(handle) => handle.is_active(),
+            None => self
+                .awaited
+                .lock()
+                .as_ref()
+                .is_none_or(|awaited| awaited.contains(uid)),
+        }
     }
 
     fn with_mailbox(&self, uid: &str, what: impl FnOnce(&Mailbox)) {
@@ -305,6 +337,9 @@ impl Pods {
         let mut fits = allocation::check(given, new, &refs, &self.host.settings.allocatable);
         if self.host.cpus.is_some() {
             fits = crate::rules::cpu_policy::check_resize(given, new).and(fits);
+        }
+        if self.placements.numa.memory.is_some() {
+            fits = crate::rules::placement::check_resize(given, new).and(fits);
         }
         match fits {
             Ok(()) => (new.clone(), None),
@@ -340,9 +375,6 @@ impl Pods {
             });
         }
         admission::check_apparmor(pod, crate::system::machine::has_apparmor)?;
-        if let Some(cpus) = &self.host.cpus {
-            cpus.policy.admit(pod)?;
-        }
         let settings = &self.host.settings;
         let node = self.host.node.get("", &settings.node_name).unwrap_or_default();
         let mut allocatable = settings.allocatable.clone();
@@ -366,10 +398,17 @@ impl Pods {
         };
         let others = active(workers, pod::uid(pod));
         let others: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
-        let Err(refusal) = admission::check(pod, &others, &view) else {
-            return Ok(Vec::new());
+        let victims = match admission::check(pod, &others, &view) {
+            Ok(()) => Ok(Vec::new()),
+            Err(refusal) if admission::precedes_placement(&refusal) => return Err(refusal),
+            Err(refusal) => preemption::victims(pod, &others, &view).ok_or(refusal),
         };
-        let victims = preemption::victims(pod, &others, &view).ok_or(refusal)?;
+        let is_victim = |uid: &str| victims.iter().flatten().any(|victim| pod::uid(victim) == uid);
+        let is_live = |uid: &str| self.is_live(uid, workers) && !is_victim(uid);
+        // As upstream, a failed placement is reported before a lack of room.
+        let placement = self.placements.plan(pod, &is_live)?;
+        let victims = victims?;
+        self.placements.commit(pod::uid(pod), placement)?;
         Ok(victims
             .into_iter()
             .map(|victim| self.preempt(&workers[pod::uid(victim)]))
@@ -393,6 +432,11 @@ impl Pods {
 }
 
 impl Handle {
+    /// Whether the pod consumes node resources. The scheduler has already given those of a force-deleted pod to others.
+    fn is_active(&self) -> bool {
+        !self.rejected && !self.mailbox.is_gone() && !pod::is_terminal_phase(pod::phase(&self.mailbox.pod()))
+    }
+
     /// Whether this is a removed pod with the name of `new`.
     fn precedes(&self, new: &Pod) -> bool {
         let old = &self.requested;
@@ -418,11 +462,8 @@ async fn apply_burstable_weight(cgroups: Cgroups, mut changes: watch::Receiver<i
 fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
     let taken = workers
         .iter()
-        // The scheduler has already given the resources of a force-deleted pod to others.
-        .filter(|(uid, handle)| !handle.rejected && !handle.mailbox.is_gone() && *uid != but);
-    let pods = taken.map(|(_, handle)| handle.mailbox.pod());
-    pods.filter(|pod| !pod::is_terminal_phase(pod::phase(pod)))
-        .collect()
+        .filter(|(uid, handle)| handle.is_active() && *uid != but);
+    taken.map(|(_, handle)| handle.mailbox.pod()).collect()
 }
 
 impl Listener for Pods {

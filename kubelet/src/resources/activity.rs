@@ -106,6 +106,16 @@ metrics! {
         "Assignments of exclusive CPUs";
     pinning_errors: Counter = Counter::default(), "kubelet_cpu_manager_pinning_errors",
         "Failed assignments of exclusive CPUs";
+    memory_pinning_requests: Counter = Counter::default(), "kubelet_memory_manager_pinning_requests",
+        "Pods whose memory was to be pinned";
+    memory_pinning_errors: Counter = Counter::default(), "kubelet_memory_manager_pinning_errors",
+        "Pods whose memory could not be pinned";
+    alignments: Counter = Counter::default(), "kubelet_topology_manager_admission_requests",
+        "Pods whose CPUs, memory and devices were to be placed";
+    alignment_errors: Counter = Counter::default(), "kubelet_topology_manager_admission_errors",
+        "Pods whose CPUs, memory and devices could not be placed";
+    alignment_ms: Histogram = Histogram::new(COUNTS), "kubelet_topology_manager_admission_duration_ms",
+        "Milliseconds that placing a pod took";
     exclusive_cpus: Level = Level::default(), "kubelet_cpu_manager_exclusive_cpu_allocation_count",
         "CPUs that are assigned exclusively";
     shared_millicores: Level = Level::default(), "kubelet_cpu_manager_shared_pool_size_millicores",

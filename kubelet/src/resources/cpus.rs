@@ -2,6 +2,7 @@
 
 use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
+use crate::resources::placement::state_files;
 use crate::resources::volumes::pod_dir;
 use crate::rules::cpu_policy::{self, Assignment};
 use crate::rules::pod;
@@ -12,7 +13,7 @@ use crate::system::topology::{self, CpuSet};
 use k8s_openapi::api::core::v1::Pod;
 use keelson_proto::cri::v1::{ContainerFilter, ContainerState, LinuxContainerResources};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,7 +54,15 @@ impl Cpus {
     /// Restores the assignments, except those whose CPUs have become reserved or offline.
     pub fn load(policy: Policy, root: PathBuf) -> io::Result<Arc<Self>> {
         let mut assignments = HashMap::new();
-        for (uid, assignment) in checkpoint::read_all_pods::<Assignment>(&root, CHECKPOINT)? {
+        let mut inherited = state_files::read_cpus(&root).unwrap_or_else(|error| {
+            tracing::warn!(%error, "ignoring {}", state_files::CPU_FILE);
+            BTreeMap::new()
+        });
+        for (uid, mut assignment) in checkpoint::read_all_pods::<Assignment>(&root, CHECKPOINT)? {
+            if let Some(upstreams) = inherited.remove(&uid).filter(|_| assignment.is_empty()) {
+                checkpoint::write(&pod_dir(&root, &uid).join(CHECKPOINT), &upstreams)?;
+                assignment = upstreams;
+            }
             if !assignment
                 .values()
                 .all(|cpus| cpus.is_subset(&policy.allocatable()))
@@ -75,7 +84,20 @@ impl Cpus {
         }))
     }
 
-    /// Assigns the CPUs of all of a pod's containers, once. Blocks.
+    /// By pod uid.
+    pub(crate) fn assignments(&self) -> BTreeMap<String, Assignment> {
+        self.assignments.lock().clone().into_iter().collect()
+    }
+
+    /// Stores the CPUs that a pod was given at admission. Blocks.
+    pub(crate) fn record(&self, pod_uid: &str, assignment: Assignment) -> io::Result<()> {
+        checkpoint::write(&pod_dir(&self.root, pod_uid).join(CHECKPOINT), &assignment)?;
+        self.assignments.lock().insert(pod_uid.into(), assignment);
+        self.recheck();
+        Ok(())
+    }
+
+    /// Assigns the CPUs of a pod that has none, such as one that ran before the policy was set. Blocks.
     pub fn assign(&self, pod: &Pod) -> Result<(), Error> {
         let (uid, mut assignments) = (pod::uid(pod), self.assignments.lock());
         if cpu_policy::has_exclusive(pod) && !assignments.contains_key(uid) {

@@ -17,6 +17,7 @@ pub mod kernel;
 pub mod metrics;
 pub mod node_settings;
 pub mod objects;
+pub(crate) mod placement;
 pub mod release;
 pub mod runtime_events;
 pub mod throttle;

@@ -72,6 +72,11 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
     Ok(())
 }
 
+/// Whether upstream finds this refusal before it places the pod's CPUs, memory and devices.
+pub(crate) fn precedes_placement(refusal: &Refusal) -> bool {
+    matches!(refusal.reason.as_str(), "Evicted" | "SysctlForbidden")
+}
+
 fn check_platform(pod: &Pod, node: &NodeView<'_>) -> Result<(), Refusal> {
     let refuse = |reason: &str, message: &str| {
         Err(Refusal {

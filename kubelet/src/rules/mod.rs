@@ -6,6 +6,7 @@ pub mod cpu_policy;
 pub mod eviction;
 pub(crate) mod http_get;
 pub mod node;
+pub(crate) mod placement;
 pub mod plan;
 pub mod pod;
 pub mod preemption;

@@ -125,6 +125,25 @@ pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
+/// Whether this is an init container that ends before the next one starts, which can then reuse its resources.
+pub(crate) fn completes_before_others(pod: &Pod, container: &Container) -> bool {
+    !is_sidecar(container)
+        && init_containers(pod)
+            .iter()
+            .any(|init| init.name == container.name)
+}
+
+/// Whether the scheduler has met the pod's requests of an extended resource with a ResourceClaim.
+pub(crate) fn is_backed_by_claim(pod: &Pod, resource: &str) -> bool {
+    let claim = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.extended_resource_claim_status);
+    claim
+        .flat_map(|claim| &claim.request_mappings)
+        .any(|mapping| mapping.resource_name == resource)
+}
+
 /// The restart policy of the pod, `Always` when unset.
 pub fn restart_policy(pod: &Pod) -> &str {
     spec(pod).restart_policy.as_deref().unwrap_or("Always")

@@ -80,40 +80,23 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let described = Runtime::describe(&cri, &config, &runtime.runtime_name).await?;
     make_directories(&config)?;
     let facts = facts(&config, &runtime);
-    let (host, pods_slot) = assemble(&config, &facts, cri, client.clone(), metrics, described)?;
+    let (host, pods_slot) = assemble(&config, &facts, cri, client, metrics, described)?;
     let found = runtime_events::list(&host.cri)
         .await
         .context("cannot list sandboxes and containers")?;
-    let pods = Pods::new(host.clone(), &found);
+    let placements = host.placements(config.numa()?);
+    placements
+        .restore()
+        .context("cannot restore the pods' NUMA placements")?;
+    let pods = Pods::with(host.clone(), &found, placements);
     // Set once, right here; the slot only breaks the cycle between volumes and workers.
     let _ = pods_slot.set(pods.clone());
     follow_machine(&config, &host, &pods);
 
-    let name = config.node_name.clone();
-    host.event(
-        object::reference(&name),
-        EventType::Normal,
-        "Starting",
-        "Starting kubelet.",
-    );
-    if config.register {
-        let began = Timestamp::now();
-        tokio::select! {
-            () = node_status::register(&client, &facts) => startup_times::record(&host.node, began),
-            () = shutdown.wait() => return Ok(()),
-        }
+    tokio::select! {
+        () = report_node(&config, &host, facts) => {}
+        () = shutdown.wait() => return Ok(()),
     }
-    let schedule = node_status::Schedule {
-        look_every: config.status_look_every,
-        report_every: config.status_report_every,
-    };
-    tokio::spawn(node_status::keep(host.as_ref().into(), facts, schedule));
-    tokio::spawn(lease::keep(
-        client.clone(),
-        host.node.clone(),
-        name.clone(),
-        config.lease_duration_s,
-    ));
     let has_pods = Condition::default();
     has_pods.fail("the kubelet has not received its pods from the API server");
     let checks = Checks::default().ready("pods", has_pods.check());
@@ -124,9 +107,36 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         () = shutdown.wait() => return Ok(()),
     }
     start_loops(&config, &host, &pods);
-    tracing::info!(node = %name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
+    tracing::info!(node = %config.node_name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
     shutdown.wait().await;
     Ok(())
+}
+
+/// Registers the node, and starts to keep its status and lease.
+async fn report_node(config: &Config, host: &Host, facts: object::Facts) {
+    let name = config.node_name.clone();
+    host.event(
+        object::reference(&name),
+        EventType::Normal,
+        "Starting",
+        "Starting kubelet.",
+    );
+    if config.register {
+        let began = Timestamp::now();
+        node_status::register(&host.client, &facts).await;
+        startup_times::record(&host.node, began);
+    }
+    let schedule = node_status::Schedule {
+        look_every: config.status_look_every,
+        report_every: config.status_report_every,
+    };
+    tokio::spawn(node_status::keep(host.into(), facts, schedule));
+    tokio::spawn(lease::keep(
+        host.client.clone(),
+        host.node.clone(),
+        name,
+        config.lease_duration_s,
+    ));
 }
 
 /// Creates the directories that plugins mount. Those that hold Secrets and volumes are closed to other users.
@@ -200,7 +210,7 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
         host.claims.reachable(),
     ));
     if let Err(error) = serve_device_plugins(&host.devices)
-        .and_then(|()| pod_resources::serve(&config.root_dir, host.as_ref().into(), pods.clone()))
+        .and_then(|()| pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods.clone()))
     {
         tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
     }

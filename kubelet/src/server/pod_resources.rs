@@ -4,13 +4,17 @@ use crate::pods::ListPods;
 use crate::resources::cpus::Cpus;
 use crate::resources::devices::claims::{Claims, Prepared};
 use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::placement::{self, Placements};
+use crate::rules::placement::devices::Devices;
+use crate::rules::placement::memory::Block;
 use crate::rules::pod;
+use crate::system::numa::NodeSet;
 use crate::system::socket;
 use k8s_openapi::api::core::v1::{Container, Pod};
-use keelson_proto::podresources as pb;
+use keelson_proto::podresources::v1 as pb;
 use pb::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, transport::Server};
 
@@ -23,15 +27,20 @@ pub(crate) struct Inputs {
 
 struct Lister {
     inputs: Inputs,
+    placements: Arc<Placements>,
     pods: Arc<dyn ListPods>,
 }
 
 /// Starts the server.
-pub(crate) fn serve(root_dir: &Path, inputs: Inputs, pods: Arc<dyn ListPods>) -> io::Result<()> {
-    let directory = root_dir.join("pod-resources");
+pub(crate) fn serve(inputs: Inputs, placements: Arc<Placements>, pods: Arc<dyn ListPods>) -> io::Result<()> {
+    let directory = placements.root.join("pod-resources");
     socket::serve(
         &directory,
-        Server::builder().add_service(PodResourcesListerServer::new(Lister { inputs, pods })),
+        Server::builder().add_service(PodResourcesListerServer::new(Lister {
+            inputs,
+            placements,
+            pods,
+        })),
     )
 }
 
@@ -45,6 +54,7 @@ impl Lister {
 
     fn describe(&self, pod: &Pod) -> io::Result<pb::PodResources> {
         let assignments = self.inputs.devices.assignments(pod)?;
+        let inventory = self.inputs.devices.inventory();
         let describe = |container: &Container| {
             let held = assignments.iter().filter(|held| held.container == container.name);
             let cpus = self
@@ -56,10 +66,11 @@ impl Lister {
                 cpu_ids: cpus.into_iter().flatten().map(i64::from).collect(),
                 name: container.name.clone(),
                 devices: held
-                    .map(|held| pb::ContainerDevices {
-                        resource_name: held.resource.clone(),
-                        device_ids: held.ids.clone(),
-                    })
+                    .flat_map(|held| devices(&held.resource, &held.ids, inventory.get(&held.resource)))
+                    .collect(),
+                memory: placement::memory_of(&self.placements.root, pod::uid(pod), &container.name)?
+                    .into_iter()
+                    .map(memory)
                     .collect(),
                 dynamic_resources: self
                     .inputs
@@ -79,6 +90,37 @@ impl Lister {
                 .map(describe)
                 .collect::<io::Result<_>>()?,
         })
+    }
+}
+
+fn topology(nodes: NodeSet) -> Option<pb::TopologyInfo> {
+    let nodes: Vec<_> = nodes.ids().map(|id| pb::NumaNode { id: id.into() }).collect();
+    (!nodes.is_empty()).then_some(pb::TopologyInfo { nodes })
+}
+
+/// One entry for the devices of each set of NUMA nodes.
+fn devices(resource: &str, ids: &[String], known: Option<&Devices>) -> Vec<pb::ContainerDevices> {
+    let mut by_nodes = BTreeMap::<NodeSet, Vec<String>>::new();
+    for id in ids {
+        let nodes = known.and_then(|known| known.get(id)).map(|device| device.nodes);
+        by_nodes
+            .entry(nodes.unwrap_or_default())
+            .or_default()
+            .push(id.clone());
+    }
+    let entry = |(nodes, device_ids)| pb::ContainerDevices {
+        resource_name: resource.into(),
+        device_ids,
+        topology: topology(nodes),
+    };
+    by_nodes.into_iter().map(entry).collect()
+}
+
+fn memory(block: Block) -> pb::ContainerMemory {
+    pb::ContainerMemory {
+        memory_type: block.resource,
+        size: block.bytes,
+        topology: topology(block.nodes),
     }
 }
 
@@ -136,14 +178,19 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<pb::AllocatableResourcesRequest>,
     ) -> Result<Response<pb::AllocatableResourcesResponse>, Status> {
-        let resources = self.inputs.devices.subscribe().borrow().clone();
-        let devices = resources
-            .into_iter()
-            .map(|(resource_name, resource)| pb::ContainerDevices {
-                resource_name,
-                device_ids: resource.healthy(),
-            })
-            .collect();
+        let (mut allocatable, mut blocks) = (Vec::new(), Vec::new());
+        for (resource, all) in self.inputs.devices.inventory() {
+            let healthy = all.iter().filter(|(_, device)| device.is_healthy);
+            let ids: Vec<_> = healthy.map(|(id, _)| id.clone()).collect();
+            allocatable.extend(devices(&resource, &ids, Some(&all)));
+        }
+        for (id, types) in self.placements.numa.memory.iter().flatten() {
+            blocks.extend(types.iter().map(|(resource, capacity)| Block {
+                nodes: NodeSet::of([*id]),
+                resource: resource.clone(),
+                bytes: capacity.allocatable,
+            }));
+        }
         let cpu_ids = self
             .inputs
             .cpus
@@ -152,8 +199,13 @@ impl PodResourcesLister for Lister {
             .map(i64::from)
             .collect();
         Ok(Response::new(pb::AllocatableResourcesResponse {
-            devices,
+            devices: allocatable,
             cpu_ids,
+            memory: blocks
+                .into_iter()
+                .filter(|block| block.bytes > 0)
+                .map(memory)
+                .collect(),
         }))
     }
 }

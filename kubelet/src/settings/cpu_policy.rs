@@ -1,36 +1,43 @@
 //! Validates the settings of the static CPU policy.
 
 use crate::settings::file::{Error, KubeletConfiguration, invalid};
-use crate::system::topology::{self, CpuSet, Topology};
+use crate::system::numa::Layout;
+use crate::system::topology::{self, CpuSet};
 
 /// The validated settings.
 #[derive(Clone, Debug)]
 pub struct Policy {
-    pub(crate) topology: Topology,
+    pub(crate) layout: Layout,
     /// Never exclusive.
     pub(crate) reserved: CpuSet,
     pub(crate) whole_cores_only: bool,
+    pub(crate) aligns_caches: bool,
     /// Whether the shared pool also excludes the reserved CPUs.
     pub(crate) strict_reservation: bool,
 }
 
 impl Policy {
     /// `reserved_milli` is the CPU amount of `systemReserved` and `kubeReserved`.
-    pub fn new(file: &KubeletConfiguration, reserved_milli: i64, topology: Topology) -> Result<Self, Error> {
+    pub(crate) fn on(
+        file: &KubeletConfiguration,
+        reserved_milli: i64,
+        layout: Layout,
+    ) -> Result<Self, Error> {
         let count = reserved_milli.unsigned_abs().div_ceil(1000) as usize;
         let reserved = topology::parse(&file.reserved_system_cpus)
-            .unwrap_or_else(|| topology.take(&topology.all(), count));
+            .unwrap_or_else(|| layout.pack(&layout.all_cpus(), count, false));
         if reserved.is_empty() {
             return Err(invalid(
                 "cpuManagerPolicy",
                 "static requires reservedSystemCPUs, or cpu in systemReserved or kubeReserved",
             ));
         }
-        if !reserved.is_subset(&topology.all()) {
+        if !reserved.is_subset(&layout.all_cpus()) {
             return Err(invalid("reservedSystemCPUs", "names CPUs that are not online"));
         }
         let mut policy = Policy {
-            topology,
+            layout,
+            aligns_caches: false,
             reserved,
             whole_cores_only: false,
             strict_reservation: false,
@@ -44,9 +51,10 @@ impl Policy {
             match name.as_str() {
                 "full-pcpus-only" => policy.whole_cores_only = enabled,
                 "strict-cpu-reservation" => policy.strict_reservation = enabled,
+                "prefer-align-cpus-by-uncorecache" => policy.aligns_caches = enabled,
                 _ if enabled => {
                     return Err(refuse(
-                        "only full-pcpus-only and strict-cpu-reservation are supported",
+                        "only full-pcpus-only, strict-cpu-reservation and prefer-align-cpus-by-uncorecache are supported",
                     ));
                 }
                 _ => {}

@@ -20,9 +20,11 @@ enum Form {
     Least,
     /// key=value:effect
     Taints,
+    /// 0:memory=1Gi,hugepages-1Gi=2Gi;1:memory=1Gi
+    PerNode,
 }
 
-use Form::{Gates, Least, List, Number, Pairs, Switch, Taints, Text};
+use Form::{Gates, Least, List, Number, Pairs, PerNode, Switch, Taints, Text};
 
 type Row = (&'static str, Form, &'static str);
 
@@ -107,6 +109,7 @@ const TABLE: &[Row] = &[
     ("registry-burst", Number, "registryBurst"),
     ("registry-qps", Number, "registryPullQPS"),
     ("reserved-cpus", Text, "reservedSystemCPUs"),
+    ("reserved-memory", PerNode, "reservedMemory"),
     ("resolv-conf", Text, "resolvConf"),
     ("rotate-certificates", Switch, "rotateCertificates"),
     ("rotate-server-certificates", Switch, "serverTLSBootstrap"),
@@ -244,6 +247,13 @@ fn parse(form: Form, texts: &[String]) -> Result<Value, ValueError> {
             gates
         }
         Taints => parts.map(taint).collect::<Result<_, _>>()?,
+        PerNode => {
+            let nodes = texts.iter().flat_map(|text| text.split(';'));
+            nodes
+                .filter(|node| !node.is_empty())
+                .map(reservation)
+                .collect::<Result<_, _>>()?
+        }
     })
 }
 
@@ -267,6 +277,13 @@ fn pairs<'a>(parts: impl Iterator<Item = &'a str>, between: char) -> Result<Valu
         .map(pair)
         .collect::<Result<_, ValueError>>()
         .map(Value::Object)
+}
+
+fn reservation(text: &str) -> Result<Value, ValueError> {
+    let (node, limits) = text
+        .split_once(':')
+        .ok_or_else(|| ValueError::Pair(text.into(), ':'))?;
+    Ok(json!({"numaNode": parse(Number, &[node.trim().into()])?, "limits": pairs(limits.split(','), '=')?}))
 }
 
 fn taint(text: &str) -> Result<Value, ValueError> {
@@ -365,6 +382,7 @@ mod tests {
                 Gates => "a=true",
                 Least => "a<b",
                 Taints => "a:NoExecute",
+                PerNode => "0:memory=1Gi,hugepages-2Mi=2Mi;1:memory=1Gi",
             };
             let configuration = written(&[&format!("--{flag}={text}")]).unwrap();
             let read = crate::settings::file::decode(configuration);

@@ -68,3 +68,8 @@ pub(crate) const TRUST_BUNDLES_BYTES_MAX: usize = 64 << 20;
 /// `podCertificate` sources on the node, and keys that are generated for them at once.
 pub(crate) const POD_CERTIFICATES_MAX: usize = 2048;
 pub(crate) const KEY_GENERATIONS_MAX: usize = 2;
+
+/// NUMA nodes under the topology or memory manager, which consider every subset.
+pub(crate) const NUMA_NODES_MAX: usize = 16;
+/// The narrowest hints of a resource that `best-effort` combines when no alignment exists. Ten nodes have fewer.
+pub(crate) const NUMA_HINTS_MAX: usize = 1024;

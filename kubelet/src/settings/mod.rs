@@ -6,6 +6,7 @@ pub(crate) mod field_flags;
 pub(crate) mod file;
 pub mod flags;
 pub(crate) mod limits;
+pub(crate) mod numa;
 mod sections;
 pub(crate) mod shutdown_stages;
 pub(crate) mod thresholds;
@@ -14,13 +15,15 @@ pub(crate) mod values;
 
 pub use sections::{ImageConfig, RuntimeConfig, ServerConfig};
 
-use crate::system::topology::{self, Topology};
-use crate::system::{machine, resolver};
+use crate::system::numa::{Layout, SYSFS};
+use crate::system::{machine, resolver, topology};
 use cpu_policy::Policy;
+use file::added::Added;
 use file::{Error, KubeletConfiguration, invalid};
 use flags::Flags;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use numa::Numa;
 use serde_json::{Map, Value};
 use shutdown_stages::Stage;
 use std::collections::BTreeMap;
@@ -97,7 +100,45 @@ pub struct Config {
 impl Config {
     /// `makeIPTablesUtilChains`.
     pub(crate) fn guards_loopback(&self) -> bool {
-        self.document[file::LOOPBACK_GUARD] != false
+        self.added().make_iptables_util_chains != Some(false)
+    }
+
+    /// `try_from` has checked the document.
+    pub(crate) fn added(&self) -> Added {
+        Added::of(&self.document).unwrap_or_default()
+    }
+
+    /// `cpuCFSQuotaPeriod`, if it is set.
+    pub(crate) fn cpu_period(&self) -> Result<Option<Duration>, Error> {
+        const FIELD: &str = "cpuCFSQuotaPeriod";
+        match file::duration(FIELD, self.added().cpu_cfs_quota_period.as_deref())? {
+            Some(period) if !(1_000..=1_000_000).contains(&period.as_micros()) => {
+                Err(invalid(FIELD, "must be from 1ms to 1s"))
+            }
+            period => Ok(period),
+        }
+    }
+
+    /// The settings of the topology and memory managers, checked against the machine.
+    pub(crate) fn numa(&self) -> Result<Numa, Error> {
+        let withheld = |name: &str| {
+            let reserved = self.reserved.get(name).map_or(0, crate::quantity::value);
+            let threshold = || {
+                self.thresholds
+                    .memory_kept(machine::meminfo("MemTotal").unsigned_abs())
+            };
+            reserved.unsigned_abs() + if name == "memory" { threshold() } else { 0 }
+        };
+        Numa::new(&self.added(), read_layout, withheld)
+    }
+
+    /// Checks the fields of `added`.
+    fn checked(self) -> Result<Self, Error> {
+        self.cpu_period()?;
+        for field in self.numa()?.ineffective(&self.added()) {
+            tracing::warn!("{field} has no effect while its manager's policy is none");
+        }
+        Ok(self)
     }
 }
 
@@ -110,7 +151,7 @@ impl TryFrom<&Flags> for Config {
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         unsafe_sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
         let node_name = node_name(flags)?;
-        Ok(Config {
+        let config = Config {
             hostname: node_name.clone(),
             node_name,
             node_ips: node_ips(flags.node_ip.as_deref())?,
@@ -170,8 +211,13 @@ impl TryFrom<&Flags> for Config {
             thresholds: Thresholds::new(&file)?,
             log_files_max: file.container_log_max_files.filter(|f| *f > 1).unwrap_or(5),
             rotate_certificates: file.rotate_certificates.unwrap_or(true),
-        })
+        };
+        config.checked()
     }
+}
+
+fn read_layout() -> Result<Layout, Error> {
+    Layout::read(SYSFS.as_ref()).map_err(|error| invalid(SYSFS, error))
 }
 
 fn credential_providers(flags: &Flags) -> Result<Vec<credential_providers::Provider>, Error> {
@@ -333,10 +379,8 @@ fn cpu_policy(file: &KubeletConfiguration) -> Result<Option<Policy>, Error> {
             Ok(None)
         }
         "static" => {
-            let topology =
-                Topology::read(topology::SYSFS.as_ref()).map_err(|error| invalid(topology::SYSFS, error))?;
             let reserved_milli = reserved(file)?.get("cpu").map_or(0, crate::quantity::milli);
-            Policy::new(file, reserved_milli, topology).map(Some)
+            Policy::on(file, reserved_milli, read_layout()?).map(Some)
         }
         _ => Err(invalid("cpuManagerPolicy", "must be none or static")),
     }
@@ -485,7 +529,11 @@ mod tests {
             ("--cluster-dns=nope", "not an IP address"),
             ("--cgroup-driver=other", "must be cgroupfs or systemd"),
             ("--cpu-manager-policy=static", "requires reservedSystemCPUs"),
-            ("--memory-manager-policy=Static", "is not supported"),
+            (
+                "--memory-manager-policy=Static",
+                "reservedMemory: memory adds up to 0",
+            ),
+            ("--cpu-cfs-quota-period=2s", "from 1ms to 1s"),
             ("--runonce", "runs until it is stopped"),
             ("--tls-min-version=TLS1", "tlsMinVersion"),
         ] {

@@ -31,7 +31,7 @@ pub fn read() -> Machine {
     };
     Machine {
         cpus: cpus(),
-        huge_pages: huge_pages(),
+        huge_pages: huge_pages("/sys/kernel/mm/hugepages".as_ref()),
         memory_bytes: meminfo("MemTotal"),
         swap_bytes: meminfo("SwapTotal"),
         machine_id: text("/etc/machine-id"),
@@ -110,7 +110,7 @@ pub(crate) fn has_address(address: IpAddr) -> bool {
         || nix::ifaddrs::getifaddrs().map_or(true, |all| all.filter_map(ip).any(|own| own == address))
 }
 
-fn huge_pages() -> BTreeMap<i64, i64> {
+pub(super) fn huge_pages(directory: &std::path::Path) -> BTreeMap<i64, i64> {
     let pool = |entry: fs::DirEntry| {
         let kib: i64 = entry
             .file_name()
@@ -126,7 +126,7 @@ fn huge_pages() -> BTreeMap<i64, i64> {
             .ok()?;
         Some((kib * 1024, kib * 1024 * pages))
     };
-    fs::read_dir("/sys/kernel/mm/hugepages")
+    fs::read_dir(directory)
         .into_iter()
         .flatten()
         .flatten()

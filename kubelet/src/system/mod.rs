@@ -1,8 +1,10 @@
 //! Access to the machine that needs no settings: its facts, files, sockets and programs.
 
 pub mod checkpoint;
+mod cpu_packing;
 pub mod directories;
 pub mod machine;
+pub(crate) mod numa;
 pub mod program;
 pub mod resolver;
 pub mod socket;

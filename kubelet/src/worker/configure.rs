@@ -3,11 +3,13 @@
 use super::Worker;
 use crate::resources::images::Ensured;
 use crate::resources::objects::Missing;
+use crate::resources::placement;
 use crate::resources::volumes::container_mounts::{self, MountInputs};
 use crate::rules::plan::Start;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::container_config::{self, ContainerInputs};
 use crate::rules::runtime::{env, hosts_file, sandbox_config, security};
+use crate::system::topology;
 use k8s_openapi::api::core::v1::{Container, Service};
 use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
 use std::path::Path;
@@ -88,8 +90,7 @@ impl Worker {
             };
             let mut config = container_config::render(&pod, &container, inputs);
             let linux = config.linux.get_or_insert_default();
-            host.cgroups
-                .limit_v1_swap(linux.resources.get_or_insert_default());
+            host.cgroups.adapt(linux.resources.get_or_insert_default());
             let context = linux.security_context.get_or_insert_default();
             context
                 .supplemental_groups
@@ -113,12 +114,17 @@ impl Worker {
         Ok(config)
     }
 
-    /// Confines the container to its exclusive CPUs or to the shared pool.
+    /// Confines the container to its memory nodes, and to its exclusive CPUs or the shared pool.
     pub(super) async fn pin(
         &self,
         name: &str,
         config: &mut ContainerConfig,
     ) -> Result<(), crate::resources::cpus::Error> {
+        let linux = config.linux.get_or_insert_default();
+        let (uid, resources) = (pod::uid(&self.pod), linux.resources.get_or_insert_default());
+        if let Some(block) = placement::memory_of(&self.host.settings.root_dir, uid, name)?.first() {
+            resources.cpuset_mems = topology::render(&block.nodes.ids().collect());
+        }
         let Some(cpus) = &self.host.cpus else {
             return Ok(());
         };
@@ -127,12 +133,7 @@ impl Worker {
             .spawn_blocking(move || shared.assign(&pod))
             .await
             .map_err(std::io::Error::from)??;
-        let resources = config
-            .linux
-            .get_or_insert_default()
-            .resources
-            .get_or_insert_default();
-        resources.cpuset_cpus = cpus.allowed(pod::uid(&self.pod), name);
+        resources.cpuset_cpus = cpus.allowed(uid, name);
         Ok(())
     }
 

@@ -282,11 +282,11 @@ impl Worker {
             node_hostname: settings.hostname.clone(),
         };
         let mut config = sandbox_config::render(&self.pod, attempt, &inputs);
-        let context = config
-            .linux
-            .get_or_insert_default()
-            .security_context
-            .get_or_insert_default();
+        let linux = config.linux.get_or_insert_default();
+        for sizes in linux.resources.iter_mut().chain(&mut linux.overhead) {
+            self.host.cgroups.apply_period(sizes);
+        }
+        let context = linux.security_context.get_or_insert_default();
         // In upstream's order: after `fsGroup`, and before the pod's other groups.
         let at = usize::from(
             pod::spec(&self.pod)

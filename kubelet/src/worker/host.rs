@@ -8,9 +8,11 @@ use crate::resources::images::Images;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::resources::objects::Objects;
+use crate::resources::placement::Placements;
 use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
 use crate::rules::eviction::pressure::Conditions;
+use crate::settings::numa::Numa;
 use crate::worker::probes;
 use crate::worker::status_sender::StatusSender;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
@@ -54,6 +56,15 @@ impl Host {
     /// An event about a pod.
     pub fn pod_event(&self, pod: &Pod, type_: EventType, reason: &str, message: impl Into<String>) {
         self.event(crate::rules::pod::reference(pod, None), type_, reason, message);
+    }
+
+    pub(crate) fn placements(&self, numa: Numa) -> Placements {
+        Placements::new(
+            self.settings.root_dir.clone(),
+            numa,
+            self.cpus.clone(),
+            self.devices.clone(),
+        )
     }
 }
 

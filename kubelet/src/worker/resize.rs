@@ -69,7 +69,7 @@ impl Worker {
     async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
         let wanted = |container| {
             let mut wanted = resources::of_container(&self.pod, container, &self.host.settings.limits);
-            self.host.cgroups.limit_v1_swap(&mut wanted);
+            self.host.cgroups.adapt(&mut wanted);
             wanted
         };
         for (id, container) in containers {

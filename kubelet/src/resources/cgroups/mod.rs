@@ -14,6 +14,7 @@ use crate::rules::pod;
 use crate::rules::runtime::resources::{self, PodLimits, Qos};
 use crate::settings::Config;
 use k8s_openapi::api::core::v1::Pod;
+use keelson_proto::cri::v1::LinuxContainerResources;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,6 +40,8 @@ pub struct Cgroups {
     driver: Driver,
     /// `cpuCFSQuota`.
     enforces_cpu_limits: bool,
+    /// `cpuCFSQuotaPeriod`, unless it is the default.
+    period_us: Option<i64>,
     /// Whether the static CPU policy is on. Pods with exclusive CPUs need no quota.
     exclusive_cpus: bool,
     v2: bool,
@@ -71,7 +74,11 @@ impl Cgroups {
         } else {
             others(Path::new(ROOT), &trees)
         };
+        let period = config.cpu_period().ok().flatten();
         Cgroups {
+            period_us: period
+                .map(|period| period.as_micros() as i64)
+                .filter(|us| *us != resources::CPU_PERIOD_US),
             v2,
             trees,
             others,
@@ -115,8 +122,17 @@ impl Cgroups {
             .is_some()
     }
 
-    /// Keeps a container with a memory limit from swapping beyond it on cgroup v1.
-    pub(crate) fn limit_v1_swap(&self, resources: &mut keelson_proto::cri::v1::LinuxContainerResources) {
+    /// Converts a CPU limit from the default period to the configured one.
+    pub(crate) fn apply_period(&self, limits: &mut LinuxContainerResources) {
+        if let Some(period_us) = self.period_us.filter(|_| limits.cpu_period > 0) {
+            limits.cpu_quota = resources::quota_per(period_us, limits.cpu_quota);
+            limits.cpu_period = period_us;
+        }
+    }
+
+    /// Applies the CPU period to a container, and keeps it from swapping beyond its memory limit on cgroup v1.
+    pub(crate) fn adapt(&self, resources: &mut LinuxContainerResources) {
+        self.apply_period(resources);
         let limit = self.read(
             "memory",
             &self.class(Qos::Guaranteed),
@@ -188,7 +204,7 @@ impl Cgroups {
             return Ok(());
         }
         if self.driver == Driver::Systemd {
-            systemd::apply(driver::leaf(path), limits, pids_max, self.v2)?;
+            systemd::apply(driver::leaf(path), limits, pids_max, self.period_us, self.v2)?;
         }
         // Also under systemd, which does not manage every controller.
         self.create(path)?;
@@ -202,10 +218,12 @@ impl Cgroups {
     fn write_limits(&self, path: &str, limits: PodLimits) {
         self.write_shares(path, limits.cpu_shares);
         if let Some(quota) = limits.cpu_quota_us {
+            let period = self.period_us.unwrap_or(resources::CPU_PERIOD_US);
+            let quota = resources::quota_per(period, quota);
             if self.v2 {
-                self.write("", path, "cpu.max", &format!("{quota} 100000"));
+                self.write("", path, "cpu.max", &format!("{quota} {period}"));
             } else {
-                self.write("cpu", path, "cpu.cfs_period_us", "100000");
+                self.write("cpu", path, "cpu.cfs_period_us", &period.to_string());
                 self.write("cpu", path, "cpu.cfs_quota_us", &quota.to_string());
             }
         }

@@ -21,13 +21,17 @@ pub(crate) fn is_service() -> bool {
 }
 
 /// Starts a slice and sets its limits.
-pub(super) fn apply(slice: &str, limits: PodLimits, pids_max: Option<i64>, v2: bool) -> io::Result<()> {
+pub(super) fn apply(
+    slice: &str,
+    limits: PodLimits,
+    pids_max: Option<i64>,
+    period_us: Option<i64>,
+    v2: bool,
+) -> io::Result<()> {
+    let mut properties = properties(limits, pids_max, v2);
+    properties.extend(period_us.map(|us| format!("CPUQuotaPeriodSec={us}us")));
     systemctl(&["start"], slice, &[])?;
-    systemctl(
-        &["set-property", "--runtime"],
-        slice,
-        &properties(limits, pids_max, v2),
-    )
+    systemctl(&["set-property", "--runtime"], slice, &properties)
 }
 
 /// Stops a slice and drops its limits.

@@ -1,5 +1,6 @@
 //! Decides which of a plugin's devices a container may get, and adds them to its configuration. Pure.
 
+use crate::rules::placement::devices::{Devices, Reservation};
 use keelson_proto::cri::v1::{CdiDevice, ContainerConfig, Device, KeyValue, Mount};
 use keelson_proto::deviceplugin::ContainerAllocateResponse;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,61 @@ pub(super) fn candidates(
         .into_iter()
         .filter(|id| !taken.contains(id))
         .partition(|id| reusable.contains(id))
+}
+
+/// The resource names and ids of one pod's devices. An assignment replaces its container's reservation.
+pub(super) fn taken(held: &[Assignment], reserved: &[Reservation]) -> Vec<(String, String)> {
+    let is_open = |one: &&Reservation| {
+        !held
+            .iter()
+            .any(|it| it.container == one.container && it.resource == one.resource)
+    };
+    let open = reserved
+        .iter()
+        .filter(is_open)
+        .map(|one| (&one.resource, &one.ids));
+    let all = held.iter().map(|one| (&one.resource, &one.ids)).chain(open);
+    all.flat_map(|(resource, ids)| ids.iter().map(|id| (resource.clone(), id.clone())))
+        .collect()
+}
+
+/// The devices that a container may get, from the best to the worst.
+pub(super) struct Candidates {
+    kept: Vec<String>,
+    aligned: Vec<String>,
+    others: Vec<String>,
+}
+
+impl Candidates {
+    pub(super) fn new(
+        kept: Vec<String>,
+        free: Vec<String>,
+        reservation: Option<&Reservation>,
+        all: &Devices,
+    ) -> Self {
+        let nodes = reservation.and_then(|reservation| reservation.nodes);
+        let is_aligned = |id: &String| {
+            nodes.is_some_and(|nodes| all.get(id).is_some_and(|device| device.nodes.intersects(nodes)))
+        };
+        let (aligned, mut others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_aligned);
+        if nodes.is_some() && reservation.is_some_and(|reservation| reservation.is_required) {
+            others.clear();
+        }
+        Self {
+            kept,
+            aligned,
+            others,
+        }
+    }
+
+    /// The devices that must be among the `count`, and those that can fill the rest.
+    pub(super) fn narrow(self, count: usize) -> (Vec<String>, Vec<String>) {
+        if self.kept.len() + self.aligned.len() > count {
+            (self.kept, self.aligned)
+        } else {
+            ([self.kept, self.aligned].concat(), self.others)
+        }
+    }
 }
 
 /// Adds what a plugin asks for. The container's own variables and the kubelet's annotations win.
@@ -97,5 +153,42 @@ mod tests {
         assert_eq!(candidates(&all, "own", "gpu", ids("abcd")), (ids("b"), ids("d")));
         assert_eq!(candidates(&all, "new", "gpu", ids("abcd")), (ids(""), ids("d")));
         assert_eq!(candidates(&all, "new", "nic", ids("a")), (ids(""), ids("a")));
+    }
+
+    #[test]
+    fn plugin_chooses_among_aligned_devices_first() {
+        use crate::rules::placement::devices::Device;
+        use crate::system::numa::NodeSet;
+        let device = |(id, node): (&str, u16)| {
+            (
+                id.to_owned(),
+                Device {
+                    is_healthy: true,
+                    nodes: NodeSet::of([node]),
+                },
+            )
+        };
+        let all: Devices = [("a", 0), ("b", 1), ("c", 1)].map(device).into();
+        for (count, is_required, expected) in [
+            (1, false, ["", "bc"]),
+            (3, false, ["bc", "a"]),
+            (3, true, ["bc", ""]),
+        ] {
+            let reservation = Reservation {
+                container: "c".into(),
+                resource: "gpu".into(),
+                ids: Vec::new(),
+                nodes: Some(NodeSet::of([1])),
+                is_required,
+            };
+            let candidates = Candidates::new(
+                Vec::new(),
+                all.keys().cloned().collect(),
+                Some(&reservation),
+                &all,
+            );
+            let (required, choice) = candidates.narrow(count);
+            assert_eq!([required.concat(), choice.concat()], expected);
+        }
     }
 }

@@ -1,19 +1,24 @@
 //! Device plugins: accepts their registrations, follows their device lists and has them allocate devices.
 
-use super::assignment::{self, Assignment};
+use super::assignment::{self, Assignment, Candidates};
 use super::{Error, TIMEOUT};
 use crate::quantity;
+use crate::resources::placement;
 use crate::resources::volumes::pod_dir;
+use crate::rules::placement::Record;
+use crate::rules::placement::devices::{Device, Devices};
 use crate::rules::pod;
 use crate::settings::limits;
 use crate::system::checkpoint;
+use crate::system::numa::NodeSet;
 use crate::system::socket::{self, request};
 use k8s_openapi::api::core::v1::{Container, Pod};
-use keelson_proto::deviceplugin::device_plugin_client::DevicePluginClient;
-use keelson_proto::deviceplugin::registration_server::{Registration, RegistrationServer};
-use keelson_proto::deviceplugin::{self as pb, Empty};
+use keelson_proto::deviceplugin::ContainerAllocateResponse;
+use keelson_proto::deviceplugin::v1beta1::device_plugin_client::DevicePluginClient;
+use keelson_proto::deviceplugin::v1beta1::registration_server::{Registration, RegistrationServer};
+use keelson_proto::deviceplugin::v1beta1::{self as pb, Empty};
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -40,8 +45,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone, Default)]
 pub struct Resource {
     plugin: Option<(DevicePluginClient<Channel>, pb::DevicePluginOptions)>,
-    /// Health by device id.
-    devices: BTreeMap<String, bool>,
+    devices: Devices,
     /// Counts registrations, so that a replaced connection changes nothing.
     generation: u64,
     allocating: Arc<Mutex<()>>,
@@ -52,7 +56,7 @@ impl Resource {
     pub fn healthy(&self) -> Vec<String> {
         self.devices
             .iter()
-            .filter(|(_, healthy)| **healthy && self.plugin.is_some())
+            .filter(|(_, device)| device.is_healthy && self.plugin.is_some())
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -121,6 +125,28 @@ impl DevicePlugins {
             .collect()
     }
 
+    /// The devices of each resource. There are none while its plugin is away.
+    pub(crate) fn inventory(&self) -> BTreeMap<String, Devices> {
+        let known = |resource: &Resource| resource.plugin.as_ref().map(|_| resource.devices.clone());
+        let all = self.resources.borrow();
+        all.iter()
+            .map(|(name, resource)| (name.clone(), known(resource).unwrap_or_default()))
+            .collect()
+    }
+
+    /// The resource names and ids of the devices that the selected pods hold or have reserved. Blocks.
+    pub(crate) fn taken(&self, selects: &dyn Fn(&str) -> bool) -> io::Result<BTreeSet<(String, String)>> {
+        let mut taken = BTreeSet::new();
+        for (uid, record) in checkpoint::read_all_pods::<Record>(&self.root, placement::FILE)? {
+            if selects(&uid) {
+                let held: Vec<Assignment> =
+                    checkpoint::read(&pod_dir(&self.root, &uid).join(ASSIGNMENTS_FILE))?;
+                taken.extend(assignment::taken(&held, &record.devices));
+            }
+        }
+        Ok(taken)
+    }
+
     /// Connects to a plugin, replacing an earlier one of the same resource.
     pub async fn connect(
         self: &Arc<Self>,
@@ -171,11 +197,7 @@ impl DevicePlugins {
         let ended: Result<(), Status> = async {
             let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
             while let Some(list) = lists.message().await? {
-                let devices = list
-                    .devices
-                    .into_iter()
-                    .map(|device| (device.id, device.health == "Healthy"))
-                    .collect();
+                let devices = list.devices.into_iter().map(read_device).collect();
                 if !self.update(&name, generation, |resource| resource.devices = devices) {
                     break;
                 }
@@ -215,7 +237,7 @@ impl DevicePlugins {
         &self,
         pod: &Pod,
         container: &Container,
-    ) -> Result<Vec<pb::ContainerAllocateResponse>, Error> {
+    ) -> Result<Vec<ContainerAllocateResponse>, Error> {
         let mut responses = Vec::new();
         for (name, amount) in container
             .resources
@@ -254,6 +276,32 @@ impl DevicePlugins {
         Ok(responses)
     }
 
+    /// The devices that a container keeps or must take, and those that its plugin may choose from.
+    fn candidates(
+        &self,
+        pod: &Pod,
+        container: &str,
+        name: &str,
+        resource: &Resource,
+    ) -> io::Result<Candidates> {
+        let uid = pod::uid(pod);
+        let all = checkpoint::read_all_pods(&self.root, ASSIGNMENTS_FILE)?;
+        let (kept, mut free) = assignment::candidates(&all, uid, name, resource.healthy());
+        let record: Record = checkpoint::read(&pod_dir(&self.root, uid).join(placement::FILE))?;
+        let (own, siblings): (Vec<_>, Vec<_>) = record
+            .devices
+            .into_iter()
+            .partition(|one| one.container == container);
+        let own = own.into_iter().find(|one| one.resource == name);
+        let mut reserved = self.taken(&|other| other != uid)?;
+        reserved.extend(assignment::taken(&self.assignments(pod)?, &siblings));
+        free.retain(|id| {
+            own.as_ref().is_some_and(|own| own.ids.contains(id))
+                || !reserved.contains(&(name.into(), id.clone()))
+        });
+        Ok(Candidates::new(kept, free, own.as_ref(), &resource.devices))
+    }
+
     async fn allocate(
         &self,
         pod: &Pod,
@@ -267,8 +315,9 @@ impl DevicePlugins {
             .plugin
             .clone()
             .ok_or_else(|| Error::NotRegistered(name.clone()))?;
-        let all = checkpoint::read_all_pods(&self.root, ASSIGNMENTS_FILE)?;
-        let (mut ids, mut free) = assignment::candidates(&all, pod::uid(pod), &name, resource.healthy());
+        let (mut ids, mut free) = self
+            .candidates(pod, &container.name, &name, resource)?
+            .narrow(count);
         if ids.len() + free.len() < count {
             return Err(Error::Unavailable {
                 resource: name,
@@ -309,14 +358,11 @@ impl DevicePlugins {
             .container_responses
             .pop()
             .ok_or_else(|| Error::NoResult(name.clone()))?;
-        let reusable = pod::init_containers(pod)
-            .iter()
-            .any(|c| c.name == container.name && !pod::is_sidecar(c));
         let new = Assignment {
             container: container.name.clone(),
             resource: name,
             ids,
-            reusable,
+            reusable: pod::completes_before_others(pod, container),
             response: response.encode_to_vec(),
         };
         checkpoint::write(
@@ -325,6 +371,15 @@ impl DevicePlugins {
         )?;
         Ok(new)
     }
+}
+
+fn read_device(device: pb::Device) -> (String, Device) {
+    let nodes = device.topology.into_iter().flat_map(|topology| topology.nodes);
+    let known = Device {
+        is_healthy: device.health == "Healthy",
+        nodes: NodeSet::of(nodes.map(|node| node.id)),
+    };
+    (device.id, known)
 }
 
 /// Accepts the plugins whose sockets are in a directory.

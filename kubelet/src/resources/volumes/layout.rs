@@ -12,7 +12,7 @@ pub(super) fn create_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(directory)
 }
 
-pub(super) fn create_pod_directories(root: &Path, pod_uid: &str) -> io::Result<()> {
+pub(crate) fn create_pod_directories(root: &Path, pod_uid: &str) -> io::Result<()> {
     let directory = pod_dir(root, pod_uid);
     ["volumes", "plugins"]
         .iter()

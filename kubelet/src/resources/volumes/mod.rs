@@ -28,6 +28,7 @@ mod trust_bundles;
 mod users;
 
 pub(crate) use error::Error;
+pub(crate) use layout::create_pod_directories;
 pub use setup::{MountError, Volumes};
 
 use crate::rules::pod;

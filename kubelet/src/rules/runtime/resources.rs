@@ -14,7 +14,7 @@ pub use keelson_rules::resources::Qos;
 
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
-const CPU_PERIOD_US: i64 = 100_000;
+pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 const MIN_QUOTA_US: i64 = 1000;
 
 /// The node's inputs to the formulas.
@@ -70,6 +70,15 @@ pub fn quota(milli_cpu: i64) -> i64 {
         0
     } else {
         (milli_cpu * CPU_PERIOD_US / 1000).max(MIN_QUOTA_US)
+    }
+}
+
+/// Converts a quota per 100 ms to another period.
+pub(crate) fn quota_per(period_us: i64, quota_us: i64) -> i64 {
+    if quota_us == 0 {
+        0
+    } else {
+        (quota_us.saturating_mul(period_us) / CPU_PERIOD_US).max(MIN_QUOTA_US)
     }
 }
 
@@ -268,6 +277,10 @@ mod tests {
             (2, 102, 1024, 262_144)
         );
         assert_eq!((quota(0), quota(5), quota(500)), (0, 1000, 50_000));
+        assert_eq!(
+            [0, 1000, 50_000].map(|quota| quota_per(10_000, quota)),
+            [0, 1000, 5000]
+        );
         assert_eq!(weight(1024), 39);
         let p = pod(json!({"requests": {"memory": "1Gi"}}));
         assert_eq!(

@@ -6,8 +6,8 @@ use super::{PodStats, inactive, procfs};
 use crate::resources::cgroups::Cgroups;
 use crate::rules::pod;
 use crate::system::machine;
-use crate::system::topology::{self, Topology};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::system::numa::{self, Layout};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The columns of `/proc/diskstats`, counted from zero, and their units in the series' unit.
@@ -125,7 +125,7 @@ fn add_disks(out: &mut Exposition, node: &[(&str, &str)], mounts: &str, diskstat
 }
 
 fn add_machine(out: &mut Exposition) {
-    let (facts, sysfs) = (machine::read(), Path::new(topology::SYSFS));
+    let facts = machine::read();
     let labels = [
         ("boot_id", &*facts.boot_id),
         ("machine_id", &facts.machine_id),
@@ -143,16 +143,14 @@ fn add_machine(out: &mut Exposition) {
         ("osVersion", &facts.os_image),
     ];
     out.add("cadvisor_version_info", &versions, 1.0, None);
-    if let Ok(topology) = Topology::read(sysfs) {
-        let socket = |cpu| std::fs::read(sysfs.join(format!("cpu{cpu}/topology/physical_package_id"))).ok();
-        let sockets = BTreeSet::from_iter(topology.all().into_iter().filter_map(socket));
+    if let Ok(layout) = Layout::read(Path::new(numa::SYSFS)) {
         out.add(
             "machine_cpu_physical_cores",
             &labels,
-            topology.cores.len() as f64,
+            layout.cores.len() as f64,
             None,
         );
-        out.add("machine_cpu_sockets", &labels, sockets.len() as f64, None);
+        out.add("machine_cpu_sockets", &labels, layout.sockets.len() as f64, None);
     }
 }
 

@@ -8,13 +8,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 
 const HELP: &str = "Always zero: this kubelet lacks the feature";
-const COUNTERS: [&str; 8] = [
+const COUNTERS: [&str; 4] = [
     "force_cleaned_failed_volume_operation_errors",
     "force_cleaned_failed_volume_operations",
-    "kubelet_memory_manager_pinning_errors",
-    "kubelet_memory_manager_pinning_requests",
-    "kubelet_topology_manager_admission_errors",
-    "kubelet_topology_manager_admission_requests",
     "reconstruct_volume_operations_errors",
     "reconstruct_volume_operations",
 ];
@@ -24,10 +20,7 @@ const BARE_COUNTERS: [&str; 3] = [
     "kubelet_evented_pleg_connection_success_count",
     "kubelet_pleg_discard_events",
 ];
-const HISTOGRAMS: [&str; 2] = [
-    "kubelet_evented_pleg_connection_latency_seconds",
-    "kubelet_topology_manager_admission_duration_ms",
-];
+const HISTOGRAMS: [&str; 1] = ["kubelet_evented_pleg_connection_latency_seconds"];
 const TASK_STATES: [&str; 5] = ["iowaiting", "running", "sleeping", "stopped", "uninterruptible"];
 
 pub(crate) fn register(registry: &Registry) {

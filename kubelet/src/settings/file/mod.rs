@@ -1,17 +1,16 @@
 //! The KubeletConfiguration file format (kubelet.config.k8s.io/v1beta1). An unknown field is an error.
 
+pub(crate) mod added;
 pub mod implemented;
 pub mod unimplemented;
 
+use added::Added;
 use keelson_base::settings::{Refused, check_fields};
 use keelson_machinery::{time, yaml};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// An implemented field that is read from the document, because `KubeletConfiguration` cannot gain members compatibly.
-pub(crate) const LOOPBACK_GUARD: &str = "makeIPTablesUtilChains";
 
 /// The configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -241,14 +240,9 @@ pub fn decode(mut value: Value) -> Result<KubeletConfiguration, Error> {
             .iter()
             .any(|field| field.name().split('.').next() == Some(name))
     };
+    Added::of(&value)?;
     if let Some(fields) = value.as_object_mut() {
-        fields.retain(|name, value| !is_unimplemented(name) && !value.is_null());
-        if fields
-            .remove(LOOPBACK_GUARD)
-            .is_some_and(|value| !value.is_boolean())
-        {
-            return Err(invalid(LOOPBACK_GUARD, "must be true or false"));
-        }
+        fields.retain(|name, value| !is_unimplemented(name) && !Added::has_field(name) && !value.is_null());
     }
     yaml::from_value(value).map_err(|error| match error {
         // serde would go on to list every top-level field.

@@ -13,7 +13,6 @@ const fn off(name: &'static str, reason: &'static str) -> Setting {
 }
 
 const CADVISOR: &str = "cAdvisor is not embedded";
-const NUMA: &str = "the memory and topology managers are not implemented";
 const DAEMON_CGROUPS: &str = "the cgroups of system daemons are left to systemd";
 const DEAD_CONTAINERS: &str = "the two newest instances of each container are kept";
 const IPTABLES: &str = "the kubelet creates no iptables rules";
@@ -33,7 +32,6 @@ pub const FIELDS: &[Setting] = &[
     field("containerLogMaxWorkers", ROTATION),
     field("containerLogMonitorInterval", ROTATION),
     valued("contentType", "API requests always use JSON").harmless(&["application/json"]),
-    valued("cpuCFSQuotaPeriod", "the period is always 100ms").harmless(&["0s", "100ms"]),
     field("cpuManagerReconcilePeriod", WATCHED),
     field("draManagerReconcilePeriod", WATCHED),
     off("enableContentionProfiling", PROFILING),
@@ -63,14 +61,12 @@ pub const FIELDS: &[Setting] = &[
     field("logging.verbosity", LOGGING),
     field("logging.vmodule", LOGGING),
     field("maxOpenFiles", "set LimitNOFILE in the systemd unit"),
-    valued("memoryManagerPolicy", NUMA).harmless(&["none", "None"]).refused(),
     valued("memoryReservationPolicy", MEMORY_QOS).harmless(&["None"]),
     field("memoryThrottlingFactor", MEMORY_QOS),
     field("qosReserved", MEMORY_QOS),
     field("readOnlyPort", "the unauthenticated port is never opened"),
     field("registryBurst", RATE),
     field("registryPullQPS", RATE),
-    field("reservedMemory", NUMA),
     off("runOnce", "this kubelet runs until it is stopped").refused(),
     field("showHiddenMetricsForVersion", "all metrics are always exposed"),
     field("staticPodURL", URL).refused(),
@@ -78,9 +74,6 @@ pub const FIELDS: &[Setting] = &[
     field("streamingConnectionIdleTimeout", "the container runtime closes idle streams"),
     field("systemCgroups", DAEMON_CGROUPS),
     field("systemReservedCgroup", DAEMON_CGROUPS),
-    valued("topologyManagerPolicy", NUMA).harmless(&["none", "None"]).refused(),
-    field("topologyManagerPolicyOptions", NUMA),
-    field("topologyManagerScope", NUMA),
     field("tracing", "tracing is not implemented"),
     valued("userNamespaces.idsPerPod", "each pod gets 65536 ids").harmless(&["65536"]),
     field("volumePluginDir", "FlexVolume is not implemented"),
@@ -125,7 +118,6 @@ impl Table for UnimplementedFlags {
             "pod-infra-container-image",
             "the container runtime chooses the sandbox image",
         ),
-        valued("reserved-memory", NUMA),
         valued("runtime-cgroups", DAEMON_CGROUPS),
         valued("storage-driver-buffer-duration", CADVISOR),
         valued("storage-driver-db", CADVISOR),
