@@ -34,6 +34,8 @@ fn main() -> Outcome {
     )?;
     for name in ["deviceplugin", "podresources"] {
         compile_released(name, &out)?;
+    }
+    for name in ["deviceplugin", "drahealth", "podresources", "pods"] {
         compile_apart(name, &out)?;
     }
     println!("cargo:rerun-if-changed=proto");

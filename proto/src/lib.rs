@@ -81,3 +81,13 @@ pub mod podresources {
         tonic::include_proto!("podresources/v1");
     }
 }
+
+/// The health service of DRA drivers, v1.
+pub mod drahealth {
+    tonic::include_proto!("drahealth/v1");
+}
+
+/// The kubelet's pods API, v1alpha1.
+pub mod pods {
+    tonic::include_proto!("pods/v1alpha1");
+}
