@@ -1,5 +1,6 @@
 //! Background tasks for the node as a whole. Each receives an `Inputs` with the parts of the node that it uses.
 
+pub(crate) mod device_health;
 pub mod eviction;
 pub mod garbage;
 pub mod image_gc;

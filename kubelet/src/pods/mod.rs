@@ -254,6 +254,18 @@ impl Pods {
         }
     }
 
+    /// Has the pods with devices report their health again.
+    pub(crate) fn devices_changed(&self) {
+        for handle in self.workers.lock().values() {
+            if pod::containers(&handle.requested)
+                .iter()
+                .any(pod::may_have_devices)
+            {
+                handle.mailbox.wake();
+            }
+        }
+    }
+
     /// Has every worker read the runtime's state again.
     pub(crate) fn relist(&self) {
         for handle in self.workers.lock().values() {

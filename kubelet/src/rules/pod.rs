@@ -133,6 +133,13 @@ pub(crate) fn completes_before_others(pod: &Pod, container: &Container) -> bool 
             .any(|init| init.name == container.name)
 }
 
+/// Whether a container has claims or extended resources.
+pub(crate) fn may_have_devices(container: &Container) -> bool {
+    container.resources.as_ref().is_some_and(|own| {
+        own.claims.is_some() || own.limits.iter().flatten().any(|(name, _)| name.contains('/'))
+    })
+}
+
 /// Whether the scheduler has met the pod's requests of an extended resource with a ResourceClaim.
 pub(crate) fn is_backed_by_claim(pod: &Pod, resource: &str) -> bool {
     let claim = pod

@@ -4,7 +4,9 @@ mod startup_times;
 mod wiring;
 
 use crate::loops::eviction::{self, usage};
-use crate::loops::{garbage, image_gc, lease, log_rotation, node_status, plugins, volume_expansion};
+use crate::loops::{
+    device_health, garbage, image_gc, lease, log_rotation, node_status, plugins, volume_expansion,
+};
 use crate::pods::{Pods, static_pods};
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::systemd;
@@ -202,6 +204,12 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(volume_expansion::run(host.as_ref().into(), pods.clone()));
     tokio::spawn(log_rotation::run(host.as_ref().into()));
     tokio::spawn(image_gc::run(host.as_ref().into(), pods.clone()));
+    let table = pods.clone();
+    tokio::spawn(device_health::run(
+        host.devices.clone(),
+        host.claims.clone(),
+        move || table.devices_changed(),
+    ));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
     tokio::spawn(plugins::follow(registry, host.as_ref().into()));
     tokio::spawn(crate::loops::resource_slices::run(

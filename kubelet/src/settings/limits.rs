@@ -73,3 +73,6 @@ pub(crate) const KEY_GENERATIONS_MAX: usize = 2;
 pub(crate) const NUMA_NODES_MAX: usize = 16;
 /// The narrowest hints of a resource that `best-effort` combines when no alignment exists. Ten nodes have fewer.
 pub(crate) const NUMA_HINTS_MAX: usize = 1024;
+
+/// Devices of one DRA driver whose health is kept.
+pub(crate) const DEVICE_REPORTS_MAX: usize = 16_384;

@@ -191,6 +191,11 @@ impl Mailbox {
         self.changed.notify_one();
     }
 
+    /// Has the worker report its status again.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_one();
+    }
+
     /// Ready once the pod has to go.
     pub(super) async fn termination(&self) {
         let mut grace = self.grace_s.subscribe();

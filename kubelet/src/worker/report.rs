@@ -16,6 +16,7 @@ impl Worker {
         let basis = self.basis();
         let mut status = status::generate(&basis, &self.seen, &self.known, Timestamp::now());
         self.add_stop_signals(&mut status);
+        self.add_device_health(&basis, &mut status);
         self.record_start_latency(&status);
         if !self.running_noted && status.phase.as_deref() == Some("Running") {
             self.running_noted = true;
@@ -45,6 +46,31 @@ impl Worker {
                 self.stop_signals.get(&self.seen.runtime.latest(&one.name)?.id)
             };
             one.stop_signal = reported().map(|signal| (*signal).to_owned());
+        }
+    }
+
+    /// The last report stays once the devices are released, because it may explain a failure.
+    fn add_device_health(&self, basis: &Pod, status: &mut PodStatus) {
+        let (host, pod) = (&self.host, &*self.pod);
+        for one in status.container_statuses.iter_mut().flatten() {
+            let container = pod::containers(pod)
+                .iter()
+                .find(|container| container.name == one.name);
+            let Some(container) = container.filter(|container| pod::may_have_devices(container)) else {
+                continue;
+            };
+            // An unreadable checkpoint is reported when the container starts.
+            let found = [
+                host.devices.health(pod, &one.name),
+                host.claims.health(pod, container),
+            ];
+            let found: Vec<_> = found.into_iter().flatten().flatten().collect();
+            let last = || {
+                pod::api_container_status(basis, pod::Kind::Regular, &one.name)?
+                    .allocated_resources_status
+                    .clone()
+            };
+            one.allocated_resources_status = Some(found).filter(|found| !found.is_empty()).or_else(last);
         }
     }
 

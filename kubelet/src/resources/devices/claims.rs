@@ -1,12 +1,13 @@
 //! Dynamic resource allocation: has drivers prepare a pod's ResourceClaims, and unprepare them after their last pod.
 
 use super::connection::{Client, Connection, Reachable};
+use super::health::{self, Follower};
 use super::{Error, TIMEOUT};
 use crate::resources::volumes::pod_dir;
 use crate::rules::pod;
 use crate::system::checkpoint;
 use crate::system::socket::request;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use keelson_proto::cri::v1::CdiDevice;
 use keelson_proto::dra as pb;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 const FILE: &str = "claims.json";
 
@@ -60,13 +62,19 @@ impl Prepared {
     }
 }
 
+struct Driver {
+    connection: Connection,
+    _health: AbortOnDropHandle<()>,
+}
+
 /// The DRA drivers of the node; clones share them.
 #[derive(Clone)]
 pub struct Claims {
     root: PathBuf,
     client: kube::Client,
     /// By registration. During a rolling update a driver has two, and the newest that answers is used.
-    drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Connection>>>,
+    drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Driver>>>,
+    health: watch::Sender<health::Drivers>,
     reachable: Reachable,
     /// Keeps a shared claim from being unprepared while another pod begins to use it.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -78,6 +86,7 @@ impl Claims {
             root,
             client,
             drivers: Default::default(),
+            health: Default::default(),
             reachable: Default::default(),
             changing: Default::default(),
         }
@@ -90,8 +99,23 @@ impl Claims {
         endpoint: PathBuf,
         versions: &[String],
     ) -> Result<(), Error> {
-        let connection = Connection::new(registration, name, endpoint, versions, self.reachable.clone())?;
-        self.drivers.lock().insert(registration, connection);
+        let connection = Connection::new(
+            registration,
+            name,
+            endpoint.clone(),
+            versions,
+            self.reachable.clone(),
+        )?;
+        let follower = Follower {
+            registration,
+            name: name.into(),
+            drivers: self.health.clone(),
+        };
+        let follow = follower.run(endpoint, versions.iter().any(|version| version == health::V1));
+        let _health = AbortOnDropHandle::new(tokio::spawn(follow));
+        self.drivers
+            .lock()
+            .insert(registration, Driver { connection, _health });
         tracing::info!(driver = name, "DRA driver registered");
         Ok(())
     }
@@ -111,9 +135,9 @@ impl Claims {
             .drivers
             .lock()
             .iter()
-            .filter(|(_, driver)| driver.name == name)
+            .filter(|(_, driver)| driver.connection.name == name)
             .max_by_key(|(registration, _)| reachable.contains_key(registration))
-            .map(|(_, driver)| driver.client.clone());
+            .map(|(_, driver)| driver.connection.client.clone());
         found.ok_or_else(|| Error::NotRegistered(name.into()))
     }
 
@@ -292,6 +316,57 @@ impl Claims {
             pod,
             container,
         ))
+    }
+
+    pub(crate) fn health_changes(&self) -> watch::Receiver<health::Drivers> {
+        self.health.subscribe()
+    }
+
+    /// The health of the devices of each claim that the container names.
+    pub(crate) fn health(&self, pod: &Pod, container: &Container) -> std::io::Result<Vec<ResourceStatus>> {
+        let mut statuses = Vec::new();
+        for claim in container.resources.iter().flat_map(|own| &own.claims).flatten() {
+            let only_this_claim = Container {
+                resources: Some(ResourceRequirements {
+                    claims: Some(vec![claim.clone()]),
+                    ..ResourceRequirements::default()
+                }),
+                ..Container::default()
+            };
+            let mut reports = BTreeMap::new();
+            for part in self.of_container(pod, &only_this_claim)? {
+                for Device {
+                    pool, name, cdi_ids, ..
+                } in part.devices
+                {
+                    let id = cdi_ids
+                        .into_iter()
+                        .next()
+                        .unwrap_or_else(|| format!("{}/{pool}/{name}", part.driver));
+                    reports.insert(
+                        id,
+                        health::find(&self.health.borrow(), &part.driver, &pool, &name),
+                    );
+                }
+            }
+            let request = claim.request.as_ref().filter(|request| !request.is_empty());
+            statuses.extend((!reports.is_empty()).then(|| {
+                ResourceStatus {
+                    name: format!(
+                        "claim:{}{}",
+                        claim.name,
+                        request.map_or(String::new(), |name| format!("/{name}"))
+                    ),
+                    resources: Some(
+                        reports
+                            .into_iter()
+                            .map(|(id, report)| report.render(id))
+                            .collect(),
+                    ),
+                }
+            }));
+        }
+        Ok(statuses)
     }
 
     /// The CDI devices that the runtime must inject into the container.

@@ -40,7 +40,7 @@ impl Connection {
         let translate: Translate =
             match [V1, V1BETA1].map(|wanted| versions.iter().any(|version| version == wanted)) {
                 [true, _] => std::convert::identity,
-                [false, true] => to_v1beta1,
+                [false, true] => |request| rename_service(request, V1, V1BETA1),
                 [false, false] => return Err(Error::Version(V1)),
             };
         let entry = Entry {
@@ -56,9 +56,9 @@ impl Connection {
     }
 }
 
-/// Both versions have the same messages.
-fn to_v1beta1(mut request: http::Request<Body>) -> http::Request<Body> {
-    let uri = request.uri().to_string().replace(V1, V1BETA1);
+/// Sends a call to another version of its service, which has the same messages.
+pub(super) fn rename_service(mut request: http::Request<Body>, from: &str, to: &str) -> http::Request<Body> {
+    let uri = request.uri().to_string().replace(from, to);
     *request.uri_mut() = uri.parse().expect("only letters and digits were added");
     request
 }

@@ -5,6 +5,7 @@
 pub mod assignment;
 pub mod claims;
 mod connection;
+pub(crate) mod health;
 pub mod plugins;
 
 /// The deadline of a call to a plugin.

@@ -1,6 +1,7 @@
 //! Device plugins: accepts their registrations, follows their device lists and has them allocate devices.
 
 use super::assignment::{self, Assignment, Candidates};
+use super::health::Report;
 use super::{Error, TIMEOUT};
 use crate::quantity;
 use crate::resources::placement;
@@ -12,7 +13,7 @@ use crate::settings::limits;
 use crate::system::checkpoint;
 use crate::system::numa::NodeSet;
 use crate::system::socket::{self, request};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceStatus};
 use keelson_proto::deviceplugin::ContainerAllocateResponse;
 use keelson_proto::deviceplugin::v1beta1::device_plugin_client::DevicePluginClient;
 use keelson_proto::deviceplugin::v1beta1::registration_server::{Registration, RegistrationServer};
@@ -226,6 +227,33 @@ impl DevicePlugins {
     /// The devices that a pod holds.
     pub fn assignments(&self, pod: &Pod) -> io::Result<Vec<Assignment>> {
         checkpoint::read(&self.path(pod))
+    }
+
+    /// The health of the devices that a container holds. It is unknown while their plugin is away.
+    pub(crate) fn health(&self, pod: &Pod, container: &str) -> io::Result<Vec<ResourceStatus>> {
+        let held = self
+            .assignments(pod)?
+            .into_iter()
+            .filter(|held| held.container == container);
+        let all = self.resources.borrow();
+        let status = |held: Assignment| {
+            let connected = all
+                .get(&held.resource)
+                .filter(|resource| resource.plugin.is_some());
+            let render = |id: String| {
+                let is_healthy = connected.and_then(|resource| Some(resource.devices.get(&id)?.is_healthy));
+                Report {
+                    is_healthy,
+                    message: None,
+                }
+                .render(id)
+            };
+            ResourceStatus {
+                resources: Some(held.ids.into_iter().map(render).collect()),
+                name: held.resource,
+            }
+        };
+        Ok(held.map(status).collect())
     }
 
     fn path(&self, pod: &Pod) -> PathBuf {
