@@ -144,8 +144,12 @@ pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Resul
         let Some(capacity) = capacity.or(resource.starts_with("hugepages-").then_some(0)) else {
             continue;
         };
+        if pod::is_backed_by_claim(pod, &resource) {
+            continue;
+        }
         let used = others
             .iter()
+            .filter(|p| !pod::is_backed_by_claim(p, &resource))
             .map(|p| resources::pod_request_milli(p, &resource))
             .fold(0, i64::saturating_add);
         if !wanted.is_zero() && wanted.milli_value() > capacity - used {
@@ -369,5 +373,26 @@ pub(crate) mod tests {
                 assert_eq!(check_apparmor(&pod, || is_enabled).is_ok(), is_admitted, "{spec}");
             }
         }
+    }
+
+    #[test]
+    fn extended_resource_from_a_claim_needs_none_of_the_nodes() {
+        let asking = |status: serde_json::Value| -> Pod {
+            let container = json!({"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}});
+            serde_json::from_value(json!({"spec": {"containers": [container]}, "status": status})).unwrap()
+        };
+        let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": "r"});
+        let claimed = asking(json!({"extendedResourceClaimStatus": {"requestMappings": [mapping]}}));
+        let plain = asking(json!({}));
+        let allocatable = BTreeMap::from([("example.com/gpu".to_owned(), Quantity("1".into()))]);
+        let fits = |pod, other| check_resources(pod, &[other], &node(&allocatable)).is_ok();
+        assert_eq!(
+            [
+                fits(&claimed, &plain),
+                fits(&plain, &claimed),
+                fits(&plain, &plain)
+            ],
+            [true, true, false]
+        );
     }
 }

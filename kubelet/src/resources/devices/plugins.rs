@@ -274,7 +274,8 @@ impl DevicePlugins {
             .unwrap_or_default()
         {
             let count = usize::try_from(quantity::value(&amount)).unwrap_or(0);
-            let Some(resource) = self.resources.borrow().get(&name).filter(|_| count > 0).cloned() else {
+            let is_wanted = count > 0 && !pod::is_backed_by_claim(pod, &name);
+            let Some(resource) = self.resources.borrow().get(&name).filter(|_| is_wanted).cloned() else {
                 continue;
             };
             let (mut client, options) = resource
