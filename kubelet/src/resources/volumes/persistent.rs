@@ -7,12 +7,15 @@ use super::setup::{check_host_path_off_thread, group};
 use super::users::Request;
 use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
 use crate::rules::pod;
+use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
 use keelson_client::path_segment;
 use kube::{Api, ResourceExt};
+use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 use std::{fs, io};
 
 /// The annotation that the volumes of the default StorageClass have.
@@ -53,27 +56,53 @@ impl Claim<'_> {
 }
 
 impl Volumes {
-    /// Mounts the claim `name` if `volume` is the first to use it. Returns when to repeat the call.
-    pub(super) async fn mount_claim(
-        &self,
-        pod: &Pod,
-        volume: &Volume,
-        name: &str,
-    ) -> Result<Option<Timestamp>, MountError> {
-        let failed = |error: Error| MountError::set_up(volume, &error);
-        let all = pod::used_volumes(pod);
-        let users = Vec::from_iter(all.filter(|other| claims::name(pod, other).as_deref() == Some(name)));
-        if users.first().is_some_and(|first| first.name != volume.name) {
-            return Ok(None);
+    /// Mounts all claims of a pod. Each result says when to repeat the call.
+    pub(super) async fn mount_claims(&self, pod: &Pod) -> Vec<Result<Option<Timestamp>, MountError>> {
+        let (uid, started) = (pod::uid(pod), Instant::now());
+        let mut users = BTreeMap::<String, Vec<&Volume>>::new();
+        for volume in pod::used_volumes(pod) {
+            if let Some(name) = claims::name(pod, volume) {
+                users.entry(name).or_default().push(volume);
+            }
         }
-        let claim = self.resolve(pod, users, name).await.map_err(failed)?;
-        self.acquire(pod, &claim).await?;
+        let check = async |(name, users): (String, Vec<_>)| self.check(pod, users, &name).await;
+        let (mut checked, mut results) = (Vec::new(), Vec::new());
+        for claim in join_all(users.into_iter().map(check)).await {
+            match claim {
+                Ok(claim) => checked.push(claim),
+                Err(error) => results.push(Err(error)),
+            }
+        }
+        let requests: Vec<_> = checked.iter().map(Claim::request).collect();
+        let grants = self.users.lock().acquire(uid, &requests, results.is_empty());
+        let mut granted = Vec::new();
+        for (claim, grant) in checked.iter().zip(grants) {
+            match grant {
+                Ok(true) => granted.push(claim),
+                // Another claim's error holds the pod back.
+                Ok(false) => {}
+                Err(error) => results.push(Err(claim.failed("SetUp", error))),
+            }
+        }
+        let mounts = granted.into_iter().map(async |claim| {
+            let result = self.mount_claim(pod, claim).await;
+            self.metrics
+                .mounted(uid, &claim.users[0].name, started.elapsed(), result.is_ok());
+            result
+        });
+        results.extend(join_all(mounts).await);
+        results
+    }
+
+    async fn mount_claim(&self, pod: &Pod, claim: &Claim<'_>) -> Result<Option<Timestamp>, MountError> {
+        let volume = claim.users[0];
+        let failed = |error: Error| MountError::set_up(volume, &error);
         if let Some(group) = claims::group(&claim.volume) {
             self.claim_groups
                 .lock()
-                .insert((pod::uid(pod).into(), name.into()), group);
+                .insert((pod::uid(pod).into(), claim.volume.name_any()), group);
         }
-        let plugin = plugin(&claim);
+        let plugin = plugin(claim);
         self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
         let name = claim.volume.name_any();
         let target = claim_paths::mount_point(&self.root, pod, plugin, &volume.name, &name);
@@ -82,10 +111,7 @@ impl Volumes {
                 check_host_path_off_thread(source).await.map_err(failed)?;
                 let mut path = PathBuf::from(&source.path);
                 if plugin == LOCAL && !claims::is_block(&claim.volume) {
-                    path = self
-                        .mount_local(pod, &claim, path, target)
-                        .await
-                        .map_err(failed)?;
+                    path = self.mount_local(pod, claim, path, target).await.map_err(failed)?;
                 }
                 (path, None)
             }
@@ -115,11 +141,21 @@ impl Volumes {
         Ok(again)
     }
 
-    /// Makes the checks that precede a pod's first mount of a volume. The pod may have bypassed the scheduler.
-    async fn acquire(&self, pod: &Pod, claim: &Claim<'_>) -> Result<(), MountError> {
+    /// Reads a claim, and makes the checks that precede its first mount. The pod may have bypassed the scheduler.
+    async fn check<'a>(
+        &self,
+        pod: &Pod,
+        users: Vec<&'a Volume>,
+        name: &str,
+    ) -> Result<Claim<'a>, MountError> {
+        let first = users[0];
+        let claim = self
+            .resolve(pod, users, name)
+            .await
+            .map_err(|error| MountError::set_up(first, &error))?;
         let (uid, request) = (pod::uid(pod), claim.request());
         if self.users.lock().has_acquired(uid, &request) {
-            return Ok(());
+            return Ok(claim);
         }
         let node_name = pod::spec(pod).node_name.as_deref().unwrap_or_default();
         let node = self.node.get("", node_name).unwrap_or_default();
@@ -128,15 +164,12 @@ impl Volumes {
         }
         let checked = check_local_path(&claim.volume).await;
         checked.map_err(|error| claim.failed("NewMounter initialization", error))?;
-        let mut users = self.users.lock();
         // Releases before 0.4 ignored these options, and their pods keep working.
         let has_options = !claims::mount_options(&claim.volume).is_empty();
-        if plugin(claim) == HOST_PATH && has_options && !users.uses(uid, &request) {
+        if plugin(&claim) == HOST_PATH && has_options && !self.users.lock().uses(uid, &request) {
             return Err(claim.failed("MountOptionSupport check", Error::MountOptions));
         }
-        users
-            .acquire(uid, &request)
-            .map_err(|error| claim.failed("SetUp", error))
+        Ok(claim)
     }
 
     /// The groups that the pod's PersistentVolumes add to its own supplemental groups.

@@ -76,7 +76,7 @@ pub struct Volumes {
     certificates: Arc<PodCertificates>,
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
-    /// The groups that mounted PersistentVolumes ask for, by pod uid and claim.
+    /// The groups that mounted PersistentVolumes ask for, by pod uid and PersistentVolume.
     pub(super) claim_groups: Arc<parking_lot::Mutex<BTreeMap<(String, String), i64>>>,
     /// The results of `mount_iscsi`, by pod uid and volume name.
     iscsi_paths: Arc<parking_lot::Mutex<BTreeMap<(String, String), PathBuf>>>,
@@ -133,18 +133,21 @@ impl Volumes {
             // Whatever needs these directories fails with its own message.
             tracing::warn!(pod = %pod::full_name(pod), %error, "cannot create the pod's directories");
         }
-        let volumes: Vec<Volume> = pod::used_volumes(pod).cloned().collect();
-        let results = futures::future::join_all(volumes.iter().map(async |volume| {
+        let volumes: Vec<Volume> = pod::used_volumes(pod)
+            .filter(|volume| claims::name(pod, volume).is_none())
+            .cloned()
+            .collect();
+        let inline = futures::future::join_all(volumes.iter().map(async |volume| {
             let started = Instant::now();
             let result = self.ensure_one(pod, volume, context).await;
             self.metrics
                 .mounted(pod::uid(pod), &volume.name, started.elapsed(), result.is_ok());
             result
-        }))
-        .await;
+        }));
+        let (inline, claims) = futures::future::join(inline, self.mount_claims(pod)).await;
         let mut refresh: Option<Timestamp> = None;
         let mut errors = Vec::new();
-        for result in results {
+        for result in inline.into_iter().chain(claims) {
             match result {
                 Ok(Some(at)) => refresh = Some(refresh.map_or(at, |old| old.min(at))),
                 Ok(None) => {}
@@ -197,9 +200,6 @@ impl Volumes {
         volume: &Volume,
         context: &Context,
     ) -> Result<Option<Timestamp>, MountError> {
-        if let Some(claim) = claims::name(pod, volume) {
-            return self.mount_claim(pod, volume, &claim).await;
-        }
         if let Some(plugin) = super::plugin(volume) {
             self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
         }

@@ -65,16 +65,33 @@ impl Users {
         self.0.get(pod_uid).is_some_and(|user| user.uses(request))
     }
 
-    /// Records the pod as a user. A pod never loses a volume that it already has.
-    pub(super) fn acquire(&mut self, pod_uid: &str, request: &Request) -> Result<(), InUse> {
-        let is_taken = request.is_exclusive && self.0.values().any(|user| user.uses(request));
+    /// Records the pod as a user, and returns for each request whether it has the volume now.
+    ///
+    /// It gets new exclusive volumes all together or not at all, so that two pods cannot each hold what the other
+    /// waits for. `is_complete` says that it needs no others. A pod never loses a volume that it already has.
+    pub(super) fn acquire(
+        &mut self,
+        pod_uid: &str,
+        requests: &[Request],
+        is_complete: bool,
+    ) -> Vec<Result<bool, InUse>> {
+        let is_new = |request: &Request| request.is_exclusive && !self.uses(pod_uid, request);
+        let is_taken = |request: &Request| is_new(request) && self.0.values().any(|user| user.uses(request));
+        let is_blocked = requests.iter().any(is_taken);
+        let decide = |request| match is_taken(request) {
+            true => Err(InUse),
+            false => Ok(!is_new(request) || (is_complete && !is_blocked)),
+        };
+        let results: Vec<_> = requests.iter().map(decide).collect();
         let user = self.0.entry(pod_uid.into()).or_default();
-        if is_taken && !user.uses(request) {
-            user.is_waiting = true;
-            return Err(InUse);
-        }
-        user.acquired.insert(request.id.clone());
-        Ok(())
+        user.is_waiting |= is_blocked;
+        let granted = requests
+            .iter()
+            .zip(&results)
+            .filter(|(_, result)| **result == Ok(true));
+        user.acquired
+            .extend(granted.map(|(request, _)| request.id.clone()));
+        results
     }
 
     /// Notes that the pod has acquired all its volumes, so that it uses no others.
@@ -138,15 +155,30 @@ mod tests {
         }
     }
 
+    fn acquire(users: &mut Users, pod_uid: &str, id: &str) -> Result<bool, InUse> {
+        users.acquire(pod_uid, &[exclusive(id)], true).remove(0)
+    }
+
+    #[test]
+    fn pod_holds_no_exclusive_volume_while_it_waits_for_another() {
+        let (mut users, both) = (Users::default(), [exclusive("x"), exclusive("y")]);
+        assert_eq!(users.acquire("a", &both[..1], false), [Ok(false)]);
+        assert_eq!(acquire(&mut users, "b", "y"), Ok(true));
+        assert_eq!(users.acquire("a", &both, true), [Ok(false), Err(InUse)]);
+        assert_eq!(users.acquire("b", &both, true), [Ok(true), Ok(true)]);
+        users.release("b");
+        assert_eq!(users.acquire("a", &both, true), [Ok(true), Ok(true)]);
+    }
+
     #[test]
     fn exclusive_volume_passes_to_a_waiting_pod_on_release() {
         let mut users = Users::default();
-        assert_eq!(users.acquire("a", &exclusive("pv")), Ok(()));
-        assert_eq!(users.acquire("b", &exclusive("pv")), Err(InUse));
-        assert_eq!(users.acquire("a", &exclusive("pv")), Ok(()));
-        assert_eq!(users.acquire("c", &exclusive("other")), Ok(()));
+        assert_eq!(acquire(&mut users, "a", "pv"), Ok(true));
+        assert_eq!(acquire(&mut users, "b", "pv"), Err(InUse));
+        assert_eq!(acquire(&mut users, "a", "pv"), Ok(true));
+        assert_eq!(acquire(&mut users, "c", "other"), Ok(true));
         assert_eq!(users.release("a"), HashSet::from(["b".into()]));
-        assert_eq!(users.acquire("b", &exclusive("pv")), Ok(()));
+        assert_eq!(acquire(&mut users, "b", "pv"), Ok(true));
     }
 
     #[test]
@@ -180,10 +212,10 @@ mod tests {
             "kubernetes.io/csi/d^h",
         ] {
             let mut users = Users::load(root.path());
-            assert_eq!(users.acquire("new", &exclusive(id)), Err(InUse), "{id}");
-            assert_eq!(users.acquire("old", &exclusive(id)), Ok(()), "{id}");
+            assert_eq!(acquire(&mut users, "new", id), Err(InUse), "{id}");
+            assert_eq!(acquire(&mut users, "old", id), Ok(true), "{id}");
             users.confirm("old");
-            assert_eq!(users.acquire("new", &exclusive(id)), Err(InUse), "{id}");
+            assert_eq!(acquire(&mut users, "new", id), Err(InUse), "{id}");
         }
     }
 
@@ -193,6 +225,6 @@ mod tests {
         fs::create_dir_all(claim_paths::in_plugin(root.path(), "old", nfs::DIRECTORY, "data")).unwrap();
         let mut users = Users::load(root.path());
         users.confirm("old");
-        assert_eq!(users.acquire("new", &exclusive("data")), Ok(()));
+        assert_eq!(acquire(&mut users, "new", "data"), Ok(true));
     }
 }
