@@ -1,6 +1,6 @@
 //! Errors of setting up and removing volumes. The texts appear in events and follow upstream's.
 
-use super::{claims, csi, iscsi, nfs, payload, pod_certificates, tokens, trust_bundles};
+use super::{claims, csi, filesystem, iscsi, nfs, payload, pod_certificates, tokens, trust_bundles};
 use keelson_base::error::chain;
 use std::io;
 use std::path::PathBuf;
@@ -40,8 +40,8 @@ pub(crate) enum Error {
     MountOptions,
     #[error("path {0:?} does not exist")]
     MissingPath(String),
-    #[error("{0} is a device: mount it on the node and use that directory, or set volumeMode to Block")]
-    LocalDevice(String),
+    #[error(transparent)]
+    Filesystem(#[from] filesystem::Error),
     #[error(transparent)]
     Program(#[from] crate::system::program::Error),
     #[error("applyFSGroup failed for vol {0}: {1}")]

@@ -85,7 +85,7 @@ impl Filesystem {
 }
 
 /// The type of the device's content; `None` if it is blank.
-async fn probe(device: &str) -> Result<Option<String>, Error> {
+pub(super) async fn probe(device: &str) -> Result<Option<String>, Error> {
     tokio::fs::File::open(device)
         .await?
         .read_exact(&mut vec![0; PROBE_BYTES])

@@ -13,6 +13,7 @@ mod error;
 pub mod filesystem;
 pub mod iscsi;
 mod layout;
+mod local_device;
 mod metrics;
 pub mod mount;
 mod mount_points;

@@ -3,6 +3,7 @@
 use super::claim_paths::{self, DISPLACED, LOCAL};
 use super::claims::{self, Backend};
 use super::csi::names;
+use super::local_device::LocalDevice;
 use super::setup::{check_host_path_off_thread, group};
 use super::users::Request;
 use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, V
 use keelson_client::path_segment;
 use kube::{Api, ResourceExt};
 use std::collections::BTreeMap;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{fs, io};
@@ -107,14 +108,17 @@ impl Volumes {
         let name = claim.volume.name_any();
         let target = claim_paths::mount_point(&self.root, pod, plugin, &volume.name, &name);
         let (path, again) = match &claim.backend {
-            Backend::Directory(source) => {
-                check_host_path_off_thread(source).await.map_err(failed)?;
-                let mut path = PathBuf::from(&source.path);
-                if plugin == LOCAL && !claims::is_block(&claim.volume) {
-                    path = self.mount_local(pod, claim, path, target).await.map_err(failed)?;
+            Backend::Directory(source) => match LocalDevice::of(&claim.volume).await {
+                Some(device) => (self.mount_device(pod, claim, device, target).await?, None),
+                None => {
+                    check_host_path_off_thread(source).await.map_err(failed)?;
+                    let mut path = PathBuf::from(&source.path);
+                    if plugin == LOCAL && !claims::is_block(&claim.volume) {
+                        path = self.mount_local(pod, claim, path, target).await.map_err(failed)?;
+                    }
+                    (path, None)
                 }
-                (path, None)
-            }
+            },
             Backend::Nfs(export) => {
                 export
                     .mount(&target)
@@ -216,6 +220,25 @@ impl Volumes {
         })
     }
 
+    /// Mounts a `local` device on `target` and returns that.
+    async fn mount_device(
+        &self,
+        pod: &Pod,
+        claim: &Claim<'_>,
+        device: LocalDevice,
+        target: PathBuf,
+    ) -> Result<PathBuf, MountError> {
+        let mounted = self.local_devices.mount(device, &target, claim.read_only).await;
+        mounted.map_err(|error| claim.failed("MountDevice", error))?;
+        // The link is made last.
+        let is_done = claim_paths::link(&self.root, pod, &claim.users[0].name).is_symlink();
+        if let Some(group) = group(pod).filter(|_| !claim.read_only && !is_done) {
+            let applied = ownership::apply_for_pod(pod, target.clone(), group).await;
+            applied.map_err(|error| claim.failed("SetUp", Error::FsGroup(claim.volume.name_any(), error)))?;
+        }
+        Ok(target)
+    }
+
     /// Applies `fsGroup` to a `local` directory and binds it to `target`. Returns the path that containers mount.
     async fn mount_local(
         &self,
@@ -285,9 +308,6 @@ async fn check_local_path(volume: &PersistentVolume) -> Result<(), Error> {
     };
     let path = local.path.clone();
     match tokio::fs::metadata(&path).await {
-        Ok(meta) if meta.file_type().is_block_device() && !claims::is_block(volume) => {
-            Err(Error::LocalDevice(path))
-        }
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::MissingPath(path)),
         Err(error) => Err(Error::Path(path.into(), error)),

@@ -4,6 +4,7 @@ use super::Error;
 use super::atomic_writer::{self, Owner};
 use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
+use super::local_device::LocalDevices;
 use super::metrics::Metrics;
 use super::nfs::{self, Export};
 use super::payload::{self, Payload, Select};
@@ -70,6 +71,7 @@ pub struct Volumes {
     pub(super) metrics: Arc<Metrics>,
     pub(super) node: Informer<Node>,
     pub(super) users: Arc<parking_lot::Mutex<Users>>,
+    pub(super) local_devices: Arc<LocalDevices>,
     objects: Arc<Objects>,
     tokens: Arc<Tokens>,
     trust_bundles: Arc<TrustBundles>,
@@ -101,6 +103,7 @@ impl Volumes {
             iscsi: Iscsi::new(root.clone()),
             node: node.clone(),
             users: Arc::new(Users::load(&root).into()),
+            local_devices: Arc::default(),
             iscsi_paths: Default::default(),
             claim_groups: Default::default(),
             metrics: Arc::default(),
