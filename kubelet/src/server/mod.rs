@@ -6,6 +6,7 @@
 mod access;
 
 pub mod handshake;
+mod log_query;
 mod logs;
 mod metrics;
 pub(crate) mod pod_resources;
@@ -66,6 +67,7 @@ pub(crate) struct Server {
     pub pods: Arc<dyn ListPods>,
     access: Access,
     checks: Checks,
+    answers_log_queries: bool,
     volumes: stats::volumes::Cache,
     summary: parking_lot::Mutex<stats::summary::Summary>,
 }
@@ -90,6 +92,7 @@ pub(crate) async fn listen(
     tracing::info!(address = %settings.address, port = settings.port, "serving");
     let server = Arc::new(Server {
         checks,
+        answers_log_queries: config.added().enable_system_log_query,
         volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
         summary: Default::default(),
         inputs,

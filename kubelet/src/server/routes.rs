@@ -1,7 +1,7 @@
 //! The server's paths.
 
 use super::access::STREAMS;
-use super::{Answer, Server, json, logs, metrics, streams, system_logs, text};
+use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::rules::pod;
 use http::{Method, Request, StatusCode};
@@ -98,7 +98,12 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
         ["logs", ..] if !server.inputs.config.server.system_logs => {
             text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n")
         }
-        ["logs", rest @ ..] if reads => system_logs::serve("/var/log".as_ref(), &rest.join("/")),
+        ["logs", rest @ ..] if reads => {
+            let (root, path) = ("/var/log".as_ref(), rest.join("/"));
+            let query = request.uri().query().filter(|_| server.answers_log_queries);
+            let answer = query.and_then(|query| log_query::serve(root, &path, query));
+            answer.unwrap_or_else(|| system_logs::serve(root, &path))
+        }
         ["containerLogs", namespace, name, container] if reads => {
             logs::serve(
                 server.clone(),

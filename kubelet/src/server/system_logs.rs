@@ -10,33 +10,58 @@ use std::{fs, io};
 
 /// Serves `encoded`, the rest of the URL's path.
 pub(super) fn serve(root: &Path, encoded: &str) -> Answer {
-    read(root, &streams::decode(&encoded.replace('+', "%2B")))
-        .unwrap_or_else(|_| text(StatusCode::NOT_FOUND, "404 page not found\n"))
+    serve_decoded(root, &streams::decode(&encoded.replace('+', "%2B")))
+}
+
+pub(super) fn serve_decoded(root: &Path, relative: &str) -> Answer {
+    read(root, relative).unwrap_or_else(|_| text(StatusCode::NOT_FOUND, "404 page not found\n"))
+}
+
+/// A handle that cannot be read, but tells what the path leads to.
+pub(super) fn locate(root: &Path, relative: &str) -> io::Result<fs::File> {
+    let root = root.canonicalize()?;
+    // The links in /var/log/containers are absolute, so they are resolved before the confined lookup.
+    let real = root.join(relative.trim_start_matches('/')).canonicalize()?;
+    crate::resources::volumes::beneath::locate(
+        &root,
+        &Path::new(".").join(real.strip_prefix(&root).map_err(io::Error::other)?),
+    )
+}
+
+fn path_of(handle: &fs::File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()))
+}
+
+/// `None` for anything but a regular file.
+pub(super) fn open(root: &Path, relative: &str) -> io::Result<Option<tokio::fs::File>> {
+    let handle = locate(root, relative)?;
+    let opened = handle
+        .metadata()?
+        .is_file()
+        .then(|| fs::File::open(path_of(&handle)));
+    Ok(opened.transpose()?.map(tokio::fs::File::from_std))
 }
 
 fn read(root: &Path, relative: &str) -> io::Result<Answer> {
-    let root = root.canonicalize()?;
-    // The links in /var/log/containers are absolute, so they are resolved before the confined lookup.
-    let real = root.join(relative).canonicalize()?;
-    let handle = crate::resources::volumes::beneath::locate(
-        &root,
-        &Path::new(".").join(real.strip_prefix(&root).map_err(io::Error::other)?),
-    )?;
-    let path = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
-    if !handle.metadata()?.is_file() {
-        return Ok(with_type(
-            StatusCode::OK,
-            "text/html; charset=utf-8",
-            listing(&path)?,
-        ));
+    if let Some(file) = open(root, relative)? {
+        return Ok(stream(file));
     }
-    let chunks = tokio_util::io::ReaderStream::new(tokio::fs::File::from_std(fs::File::open(path)?));
+    let directory = locate(root, relative)?;
+    Ok(with_type(
+        StatusCode::OK,
+        "text/html; charset=utf-8",
+        listing(&path_of(&directory))?,
+    ))
+}
+
+pub(super) fn stream(source: impl tokio::io::AsyncRead + Send + Sync + 'static) -> Answer {
+    let chunks = tokio_util::io::ReaderStream::new(source);
     let mut answer = Answer::new(StreamBody::new(chunks.map_ok(hyper::body::Frame::data)).boxed());
     answer.headers_mut().insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("text/plain; charset=utf-8"),
     );
-    Ok(answer)
+    answer
 }
 
 fn listing(directory: &Path) -> io::Result<String> {

@@ -76,3 +76,6 @@ pub(crate) const NUMA_HINTS_MAX: usize = 1024;
 
 /// Devices of one DRA driver whose health is kept.
 pub(crate) const DEVICE_REPORTS_MAX: usize = 16_384;
+
+/// Queries of `/logs/` that read the journal at once.
+pub(crate) const LOG_QUERIES_MAX: usize = 4;

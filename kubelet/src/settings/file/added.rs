@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Added {
     #[serde(rename = "cpuCFSQuotaPeriod")]
     pub cpu_cfs_quota_period: Option<String>,
+    pub enable_system_log_query: bool,
     #[serde(rename = "makeIPTablesUtilChains")]
     pub make_iptables_util_chains: Option<bool>,
     pub memory_manager_policy: String,

@@ -28,6 +28,7 @@ pub const FIELDS: &[(&str, &str)] = &[
     ("enableDebuggingHandlers", "Serve logs, exec, attach, port-forward and /configz (default true)"),
     ("enableServer", "Run the HTTPS server (default true)"),
     ("enableSystemLogHandler", "Serve /var/log at /logs/ (default true)"),
+    ("enableSystemLogQuery", "Answer /logs/?query= from the journal and from files (default false)"),
     ("enforceNodeAllocatable", "pods (default) or none; other levels log a warning"),
     ("evictionHard", "Thresholds at which pods are evicted at once"),
     ("evictionMaxPodGracePeriod", "Longest grace period of a soft eviction, in seconds"),

@@ -38,7 +38,6 @@ pub const FIELDS: &[Setting] = &[
     valued("enableControllerAttachDetach", "the controller manager attaches all volumes").harmless(&["true"]),
     off("enableDebugFlagsHandler", PROFILING),
     off("enableProfilingHandler", PROFILING),
-    off("enableSystemLogQuery", "/logs serves files and does not query the journal"),
     field("eventBurst", RATE),
     field("eventRecordQPS", RATE),
     field("featureGates", "this kubelet has no switchable features"),
