@@ -5,11 +5,12 @@
 use crate::pods::ListPods;
 use crate::resources::cri::Cri;
 use crate::resources::images::access::Access;
-use crate::rules::node::object;
 use crate::rules::pod;
 use crate::settings::values::{Ages, Marks};
 use crate::system::machine;
+use k8s_openapi::api::core::v1::Node;
 use keelson_client::EventType;
+use keelson_client::Informer;
 use keelson_client::Recorder;
 use keelson_proto::cri::v1::{ContainerFilter, Image};
 use parking_lot::Mutex;
@@ -30,6 +31,7 @@ const KEPT_BYTES_MAX: u64 = 4 << 20;
 pub(crate) struct Inputs {
     pub cri: Cri,
     pub recorder: Recorder,
+    pub node: Informer<Node>,
     pub node_name: String,
     pub marks: Marks,
     pub ages: Ages,
@@ -64,7 +66,7 @@ async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status>
             "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found {freed} bytes eligible to free."
         );
         inputs.recorder.event_on(
-            object::reference(&inputs.node_name),
+            super::this_node(&inputs.node, &inputs.node_name),
             EventType::Warning,
             "FreeDiskSpaceFailed",
             message,

@@ -11,3 +11,11 @@ pub mod plugins;
 pub(crate) mod resource_slices;
 pub mod shutdown;
 pub mod volume_expansion;
+
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
+use keelson_client::Informer;
+
+/// The subject of this node's events.
+pub(crate) fn this_node(node: &Informer<Node>, name: &str) -> ObjectReference {
+    crate::rules::node::object::event_subject(name, node.get("", name).as_deref())
+}

@@ -246,16 +246,21 @@ async fn update(
         .as_ref()
         .is_none_or(|posted| posted.age() >= schedule.report_every);
     if due || object::differs(&old, &status) {
-        let body = render_patch(&status, &stored, inputs.external_cloud);
+        let mut body = render_patch(&status, &stored, inputs.external_cloud);
+        // The typed status predates this field.
+        body["status"]["nodeInfo"]["runningInUserNamespace"] = machine::is_in_user_namespace().into();
         let answer = api
             .patch_status(&facts.name, &PatchParams::default(), &Patch::Strategic(body))
             .await?;
         *last = Some(Posted::new(status, &answer));
         for event in events {
             let message = format!("Node {} status is now: {event}", facts.name);
-            inputs
-                .recorder
-                .event_on(object::reference(&facts.name), EventType::Normal, event, message);
+            inputs.recorder.event_on(
+                object::event_subject(&facts.name, Some(&answer)),
+                EventType::Normal,
+                event,
+                message,
+            );
         }
     }
     Ok(health.not_ready)

@@ -118,7 +118,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 async fn report_node(config: &Config, host: &Host, facts: object::Facts) {
     let name = config.node_name.clone();
     host.event(
-        object::reference(&name),
+        crate::loops::this_node(&host.node, &name),
         EventType::Normal,
         "Starting",
         "Starting kubelet.",

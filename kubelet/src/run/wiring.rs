@@ -9,6 +9,7 @@ use crate::worker::Host;
 impl From<&Host> for image_gc::Inputs {
     fn from(host: &Host) -> Self {
         Self {
+            node: host.node.clone(),
             cri: host.cri.clone(),
             recorder: host.recorder.clone(),
             node_name: host.settings.node_name.clone(),
@@ -24,6 +25,7 @@ impl From<&Host> for image_gc::Inputs {
 impl From<&Host> for eviction::Inputs {
     fn from(host: &Host) -> Self {
         Self {
+            node: host.node.clone(),
             cri: host.cri.clone(),
             cgroups: host.cgroups.clone(),
             recorder: host.recorder.clone(),
@@ -86,6 +88,7 @@ impl From<&Host> for node_status::Inputs {
 impl From<&Host> for shutdown::Inputs {
     fn from(host: &Host) -> Self {
         Self {
+            node: host.node.clone(),
             recorder: host.recorder.clone(),
             sender: host.sender.clone(),
             shutting_down: host.shutting_down.clone(),

@@ -112,6 +112,13 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
             )
             .await
         }
+        ["logs", ..] | ["containerLogs", _, _, _] => {
+            let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
+            answer
+                .headers_mut()
+                .insert(http::header::ALLOW, http::HeaderValue::from_static("GET"));
+            answer
+        }
         [first, ..] if STREAMS.contains(first) => match (request.method(), *first) {
             (&Method::POST, _) | (&Method::GET, "attach" | "exec" | "portForward") => {
                 streams::serve(&server, &parts, request).await

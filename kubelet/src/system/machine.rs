@@ -174,3 +174,9 @@ pub fn threads() -> (i64, i64) {
 pub(crate) fn has_apparmor() -> bool {
     std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|value| value.starts_with(b"Y"))
 }
+
+/// Whether the kubelet runs in another user namespace than the host's, which maps all ids to themselves.
+pub(crate) fn is_in_user_namespace() -> bool {
+    fs::read_to_string("/proc/self/uid_map")
+        .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
+}

@@ -18,6 +18,7 @@ use std::time::Instant;
 /// How soon a container is tried again that could not be created, and one that could not be started.
 const CREATE_RETRY_S: i64 = 10;
 const START_RETRY_S: i64 = 1;
+const PULL_SECRET_ERROR: &str = "FailedToRetrieveImagePullSecret";
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// Why a start failed: the waiting reason, its message, when to try again.
@@ -170,7 +171,7 @@ impl Worker {
         container: &Container,
     ) -> Result<images::Ensured, Failure> {
         let began = Instant::now();
-        let secrets = self.pull_secrets().await;
+        let (secrets, missing) = self.pull_secrets().await;
         let config = self.current_sandbox_config();
         let (host, pod) = (self.host.clone(), self.pod.clone());
         // The image of a volume belongs to no container.
@@ -187,6 +188,13 @@ impl Worker {
         result.map_err(|error| {
             let message = format!("Error: {}", error.reason);
             record_event(EventType::Warning, "Failed", message);
+            if error.reason == "ErrImagePull" && !missing.is_empty() {
+                let message = format!(
+                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                    missing.join(", ")
+                );
+                host.pod_event(&pod, EventType::Warning, PULL_SECRET_ERROR, message);
+            }
             // Upstream reports the back-off at once only if the sandbox's start causes another sync.
             let first_init = pod::init_containers(&pod).first();
             if error.reason == "ErrImagePull" && first_init.is_some_and(|first| first.name != start.name) {
@@ -200,17 +208,9 @@ impl Worker {
         })
     }
 
-    /// The pull secrets that exist. Missing and unreadable ones are reported, and the pull goes on without them.
-    async fn pull_secrets(&self) -> Vec<Secret> {
+    /// The pull secrets that exist, and the names of the others. The pull goes on without those.
+    async fn pull_secrets(&self) -> (Vec<Secret>, Vec<String>) {
         let (mut found, mut missing) = (Vec::new(), Vec::new());
-        let warn = |message| {
-            self.host.pod_event(
-                &self.pod,
-                EventType::Warning,
-                "FailedToRetrieveImagePullSecret",
-                message,
-            )
-        };
         let references = pod::spec(&self.pod).image_pull_secrets.iter().flatten();
         for name in references.map(|reference| reference.name.as_str()) {
             if name.is_empty() {
@@ -221,21 +221,17 @@ impl Worker {
                 .get(pod::uid(&self.pod), pod::namespace(&self.pod), name)
                 .await
             else {
-                missing.push(name);
+                missing.push(name.to_owned());
                 continue;
             };
             if let Err(error) = images::credentials::check(&secret) {
-                warn(format!("Cannot read image pull secret {name}: {error}"));
+                let message = format!("Cannot read image pull secret {name}: {error}");
+                self.host
+                    .pod_event(&self.pod, EventType::Warning, PULL_SECRET_ERROR, message);
             }
             found.push(Secret::clone(&secret));
         }
-        if !missing.is_empty() {
-            warn(format!(
-                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-                missing.join(", ")
-            ));
-        }
-        found
+        (found, missing)
     }
 
     /// Pulls the images of the container's image volumes, and returns their ids by volume.

@@ -1,7 +1,7 @@
 # Differences from the reference binary (1.34) that are understood. ../README.md describes the format.
 
 # Changes between 1.34 and 1.36
-- {reason: version, why: "The user agents name the version.", at: ^handlers/, ignore: '(kube-probe|kube-lifecycle)/1\.3[46]'}
+- {reason: version, why: "The user agents name the version.", at: ^handlers/, ignore: '(kube-probe|kube-lifecycle)/1\.3[47]'}
 - reason: version
   why: "1.36 does not repeat the container's name in Created and Started events."
   at: '^events/Normal (Created|Started) '
@@ -21,6 +21,12 @@
   keelson: '^200 unable to retrieve container logs'
 - {reason: version, why: "1.36 names the generation in resize events.", at: ^events/Normal ResizeCompleted$, ignore: ',"generation":\d+'}
 - {reason: version, why: "The counter of terminated containers is newer than 1.34.", at: ^metrics/kubelet_terminated_containers_total$, upstream: ^<absent>$}
+- reason: version
+  why: "1.37 says why a pod cannot start containers."
+  at: ^status/conditions/PodReadyToStartContainers/(reason|message)$
+  upstream: ^<absent>$
+  keelson: '^(PodSandboxNotReady|no pod sandbox exists|pod sandbox is not ready)$'
+- {reason: version, why: "1.37 reports a missing pull secret only after a failed pull.", at: ^events/Warning FailedToRetrieveImagePullSecret$, keelson: ^<absent>$}
 
 # Bugs
 - reason: upstream-bug

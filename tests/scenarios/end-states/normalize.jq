@@ -11,6 +11,8 @@ def normalize:
 | del(.status.terminatingReplicas)
 # It also lacks the totals of a pod, which are empty here.
 | del(.status.resources | select(. == {}))
+# It gives no reason for this condition.
+| del(.status.conditions[]? | select(.type == "PodReadyToStartContainers") | .reason, .message)
 # The only annotation here is last-change-trigger-time, which depends on the last event.
 | if .kind | startswith("Endpoint") then del(.metadata.annotations) else . end
 # The number of updates depends on timing.

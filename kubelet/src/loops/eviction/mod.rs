@@ -13,14 +13,15 @@ use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::rules::eviction::pressure::{Conditions, Pressure, Shortage};
 use crate::rules::eviction::rank;
-use crate::rules::node::object;
 use crate::rules::pod;
 use crate::settings::limits;
 use crate::settings::thresholds::Signal;
 use crate::worker::Eviction;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::EventType;
+use keelson_client::Informer;
 use keelson_client::Recorder;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,6 +36,7 @@ pub(crate) struct Inputs {
     pub cri: Cri,
     pub cgroups: Cgroups,
     pub recorder: Recorder,
+    pub node: Informer<Node>,
     pub settings: Settings,
     pub pressure: watch::Sender<Conditions>,
     pub images: image_gc::Inputs,
@@ -99,7 +101,7 @@ impl Evictor {
             return Ok(false);
         };
         let resource = shortage.signal.resource();
-        let node = object::reference(&self.inputs.settings.node_name);
+        let node = super::this_node(&self.inputs.node, &self.inputs.settings.node_name);
         let message = format!("Attempting to reclaim {resource}");
         self.inputs
             .recorder

@@ -4,7 +4,6 @@ mod logind;
 
 use crate::pods::EvictPods;
 use crate::resources::activity::ACTIVITY;
-use crate::rules::node::object;
 use crate::rules::pod;
 use crate::settings::shutdown_stages::{self, Stage};
 use crate::system::checkpoint;
@@ -12,7 +11,9 @@ use crate::worker::Eviction;
 use crate::worker::status_sender::StatusSender;
 use futures::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 use keelson_client::EventType;
+use keelson_client::Informer;
 use keelson_client::Recorder;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ const FINAL_WAIT: Duration = Duration::from_secs(5);
 /// What graceful shutdown uses.
 pub(crate) struct Inputs {
     pub recorder: Recorder,
+    pub node: Informer<Node>,
     pub sender: StatusSender,
     pub shutting_down: watch::Sender<bool>,
     pub node_name: String,
@@ -98,7 +100,7 @@ async fn handle_next(inputs: &Inputs, pods: &dyn EvictPods) -> Result<(), logind
     }
     tracing::info!("the node is shutting down; stopping pods");
     inputs.shutting_down.send_replace(true);
-    let node = object::reference(&inputs.node_name);
+    let node = super::this_node(&inputs.node, &inputs.node_name);
     inputs.recorder.event_on(
         node,
         EventType::Normal,

@@ -176,11 +176,7 @@ pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Optio
             return Some((of_volume, message));
         }
     }
-    let limits = || {
-        pod::containers(pod)
-            .iter()
-            .filter_map(|c| Some((c.name.as_str(), storage_limit(c)?)))
-    };
+    let limits = || lasting_containers(pod).filter_map(|c| Some((c.name.as_str(), storage_limit(c)?)));
     let whole: i64 = limits().map(|(_, limit)| quantity::value(limit)).sum();
     let bounded = limits().count() > 0;
     if bounded && is_beyond(candidate.used(Signal::NodeFs, false), whole) {
@@ -207,7 +203,12 @@ pub fn has_limit(pod: &Pod) -> bool {
     let sized = |source: &k8s_openapi::api::core::v1::EmptyDirVolumeSource| source.size_limit.is_some();
     let mut volumes = pod::spec(pod).volumes.iter().flatten();
     volumes.any(|volume| volume.empty_dir.as_ref().is_some_and(sized))
-        || pod::containers(pod).iter().any(|c| storage_limit(c).is_some())
+        || lasting_containers(pod).any(|c| storage_limit(c).is_some())
+}
+
+/// The regular containers and the sidecars.
+fn lasting_containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod::workload_containers(pod).filter(|container| !pod::completes_before_others(pod, container))
 }
 
 fn storage_limit(container: &Container) -> Option<&k8s_openapi::apimachinery::pkg::api::resource::Quantity> {
@@ -326,5 +327,22 @@ mod tests {
         let annotations = [(pod::CONFIG_SOURCE.to_owned(), "file".to_owned())];
         Arc::make_mut(&mut pod.pod).metadata.annotations = Some(annotations.into());
         assert!(!may_go(&pod.pod));
+    }
+
+    #[test]
+    fn storage_limit_of_a_sidecar_counts() {
+        let limited =
+            |name, size| json!({"name": name, "resources": {"limits": {"ephemeral-storage": size}}});
+        let mut sidecar = limited("c", "1Mi");
+        sidecar["restartPolicy"] = "Always".into();
+        let mut full = candidate("p", 0, json!({}), 0);
+        let spec = json!({"initContainers": [sidecar], "containers": [limited("main", "1Gi")]});
+        full.pod = Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap());
+        full.containers[0].logs.bytes = 2 * MIB;
+        assert!(
+            beyond_limit(&full, false)
+                .unwrap()
+                .starts_with("Container c exceeded")
+        );
     }
 }

@@ -102,7 +102,7 @@ pub fn capacity(facts: &Facts) -> BTreeMap<String, Quantity> {
         ("pods".to_owned(), facts.max_pods.to_string()),
     ]);
     if facts.isolates_storage {
-        out.insert("ephemeral-storage".into(), format!("{}Ki", facts.fs.bytes / 1024));
+        out.insert("ephemeral-storage".into(), facts.fs.bytes.to_string());
     }
     for (size, pool) in &facts.machine.huge_pages {
         out.insert(
@@ -288,6 +288,13 @@ pub fn reference(name: &str) -> ObjectReference {
         uid: Some(name.into()),
         ..ObjectReference::default()
     }
+}
+
+/// The subject of a node's event. Until the Node is known, its name stands in for its uid.
+pub(crate) fn event_subject(name: &str, node: Option<&Node>) -> ObjectReference {
+    let mut subject = reference(name);
+    subject.uid = node.and_then(|node| node.metadata.uid.clone()).or(subject.uid);
+    subject
 }
 
 #[cfg(test)]

@@ -40,10 +40,10 @@ pub(super) fn of(
     let phase = status.phase.as_deref().unwrap_or_default();
     let containers = containers_ready(pod, status, phase);
     let ready = ready(pod, &containers);
-    let network = Verdict {
-        status: seen.runtime.ready_sandbox().is_some(),
-        reason: None,
-        message: None,
+    let network = match seen.runtime.sandbox() {
+        Some(sandbox) if sandbox.ready => YES,
+        Some(_) => no("PodSandboxNotReady", Some("pod sandbox is not ready".into())),
+        None => no("PodSandboxNotReady", Some("no pod sandbox exists".into())),
     };
     let own = [
         ("PodReadyToStartContainers", network),

@@ -33,6 +33,7 @@ pub const FIELDS: &[Setting] = &[
     field("containerLogMonitorInterval", ROTATION),
     valued("contentType", "API requests always use JSON").harmless(&["application/json"]),
     field("cpuManagerReconcilePeriod", WATCHED),
+    field("defaultPodSysctls", "this alpha feature is not implemented; set sysctls in each pod"),
     field("draManagerReconcilePeriod", WATCHED),
     off("enableContentionProfiling", PROFILING),
     valued("enableControllerAttachDetach", "the controller manager attaches all volumes").harmless(&["true"]),
