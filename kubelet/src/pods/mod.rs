@@ -297,6 +297,7 @@ impl Pods {
 
     /// Retries deferred resizes, highest priority first, and updates what depends on the set of pods.
     fn rebalance(&self, workers: &HashMap<String, Handle>) {
+        self.host.sender.announce();
         self.placements.publish(&|uid| self.is_live(uid, workers));
         let mut deferred: Vec<&Handle> = workers
             .values()

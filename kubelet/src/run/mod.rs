@@ -28,7 +28,7 @@ use crate::rules::node::object;
 use crate::rules::node::pod_range;
 use crate::rules::runtime::resources::NodeLimits;
 use crate::rules::runtime::security;
-use crate::server::pod_resources;
+use crate::server::{pod_resources, pods_api};
 use crate::settings::values::Driver;
 use crate::settings::{Config, limits};
 use crate::system::machine;
@@ -221,6 +221,9 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
         .and_then(|()| pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods.clone()))
     {
         tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
+    }
+    if let Err(error) = pods_api::serve(&config.root_dir, host.sender.clone(), pods.clone()) {
+        tracing::error!(%error, "cannot serve the pods API");
     }
     if config.rotate_certificates {
         let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());

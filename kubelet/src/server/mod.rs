@@ -10,6 +10,7 @@ mod log_query;
 mod logs;
 mod metrics;
 pub(crate) mod pod_resources;
+pub(crate) mod pods_api;
 mod routes;
 pub(crate) mod stats;
 mod streams;

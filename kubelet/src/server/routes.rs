@@ -142,15 +142,11 @@ impl Server {
 }
 
 fn pods(server: &Server) -> Answer {
-    let with_status = |pod: Arc<Pod>| Pod {
-        status: server
-            .inputs
-            .sender
-            .latest(pod::uid(&pod))
-            .or_else(|| pod.status.clone()),
-        ..Pod::clone(&pod)
-    };
-    let items: Vec<Pod> = server.pods.list().into_iter().map(with_status).collect();
+    let pods = server.pods.list();
+    let items: Vec<Pod> = pods
+        .iter()
+        .map(|pod| server.inputs.sender.with_latest(pod))
+        .collect();
     json(&object!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 

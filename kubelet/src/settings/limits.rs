@@ -79,3 +79,5 @@ pub(crate) const DEVICE_REPORTS_MAX: usize = 16_384;
 
 /// Queries of `/logs/` that read the journal at once.
 pub(crate) const LOG_QUERIES_MAX: usize = 4;
+/// Watches of the pods API.
+pub(crate) const POD_WATCHES_MAX: usize = 32;

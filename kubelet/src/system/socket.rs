@@ -18,11 +18,15 @@ pub fn channel(path: PathBuf) -> Channel {
 
 /// Serves gRPC on `directory/kubelet.sock` in the background.
 pub fn serve(directory: &Path, router: Router) -> std::io::Result<()> {
+    serve_as(directory, "kubelet.sock", router)
+}
+
+pub(crate) fn serve_as(directory: &Path, name: &str, router: Router) -> std::io::Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o750)
         .create(directory)?;
-    let path = directory.join("kubelet.sock");
+    let path = directory.join(name);
     // If a stale socket cannot be removed, binding reports it.
     let _ = std::fs::remove_file(&path);
     let connections = keelson_proto::unix::incoming(tokio::net::UnixListener::bind(&path)?);

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 const FIELD_MANAGER: &str = "kubelet";
 const RETRY_FIRST: Duration = Duration::from_millis(200);
@@ -104,6 +104,7 @@ pub struct StatusSender {
     /// By pod uid. Guards bookkeeping only; never held across an await.
     slots: Arc<Mutex<HashMap<String, Slot>>>,
     permits: Arc<Semaphore>,
+    changes: watch::Sender<()>,
     /// The `drain` tasks.
     tasks: tokio_util::task::TaskTracker,
 }
@@ -129,6 +130,7 @@ impl StatusSender {
             client,
             slots: Arc::default(),
             tasks: Default::default(),
+            changes: Default::default(),
             permits: Arc::new(Semaphore::new(limits::STATUS_PATCHES_MAX)),
         }
     }
@@ -136,10 +138,30 @@ impl StatusSender {
     /// Makes `status` the one the API server is to have.
     pub fn set(&self, pod: &Pod, status: PodStatus) {
         self.update(pod, |slot| slot.wanted = Some(status));
+        self.announce();
+    }
+
+    /// Signals every change of the node's pods or their statuses.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn announce(&self) {
+        self.changes.send_replace(());
+    }
+
+    /// The pod with the status last generated for it.
+    pub(crate) fn with_latest(&self, pod: &Pod) -> Pod {
+        Pod {
+            metadata: pod.metadata.clone(),
+            spec: pod.spec.clone(),
+            status: self.latest(pod::uid(pod)).or_else(|| pod.status.clone()),
+        }
     }
 
     /// Takes a version from the watch, and restores fields of the kubelet that another writer changed.
     pub fn observed(&self, pod: &Pod) {
+        self.announce();
         let uid = pod::uid(pod);
         let mut slots = self.slots.lock();
         // No status was generated yet, or the pod is already removed.

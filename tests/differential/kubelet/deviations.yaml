@@ -27,6 +27,7 @@
   upstream: ^<absent>$
   keelson: '^(PodSandboxNotReady|no pod sandbox exists|pod sandbox is not ready)$'
 - {reason: version, why: "1.37 reports a missing pull secret only after a failed pull.", at: ^events/Warning FailedToRetrieveImagePullSecret$, keelson: ^<absent>$}
+- {reason: version, why: "The pods API is newer than 1.34.", at: ^files/pods-api$, upstream: ^<absent>$}
 
 # Bugs
 - reason: upstream-bug
