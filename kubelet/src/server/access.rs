@@ -167,7 +167,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
         "checkpoint" => &["checkpoint"],
         "pods" | "runningpods" => &["pods", "proxy"],
         "healthz" => &["healthz", "proxy"],
-        "configz" => &["configz", "proxy"],
+        "configz" | "flagz" => &["configz", "proxy"],
+        "statusz" => &["statusz", "proxy"],
         _ => &["proxy"],
     }
 }

@@ -26,6 +26,7 @@ use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::resources::volumes::csi::Drivers;
+use crate::settings::flags::Flags;
 use crate::settings::{Config, ServerConfig, limits};
 use crate::worker::status_sender::StatusSender;
 use access::Access;
@@ -41,6 +42,7 @@ use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::listener::{Connection, Policy, accept};
 use keelson_base::tls;
+use keelson_base::zpages::{self, Pages};
 use keelson_client::Informer;
 use rustls_pki_types::CertificateDer;
 use std::sync::Arc;
@@ -68,6 +70,7 @@ pub(crate) struct Server {
     pub pods: Arc<dyn ListPods>,
     access: Access,
     checks: Checks,
+    pages: Pages,
     answers_log_queries: bool,
     volumes: stats::volumes::Cache,
     summary: parking_lot::Mutex<stats::summary::Summary>,
@@ -93,6 +96,11 @@ pub(crate) async fn listen(
     tracing::info!(address = %settings.address, port = settings.port, "serving");
     let server = Arc::new(Server {
         checks,
+        pages: Pages::new(
+            "kubelet",
+            zpages::flag_values::<Flags>(std::env::args_os()),
+            &["/configz", "/healthz", "/metrics"],
+        ),
         answers_log_queries: config.added().enable_system_log_query,
         volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
         summary: Default::default(),

@@ -1,7 +1,7 @@
 //! The server's paths.
 
 use super::access::STREAMS;
-use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text};
+use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text, with_type};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::rules::pod;
 use http::{Method, Request, StatusCode};
@@ -12,11 +12,12 @@ use serde_json::json as object;
 use std::sync::Arc;
 
 /// The paths that `enableDebuggingHandlers: false` turns off.
-const DEBUGGING: [&str; 8] = [
+const DEBUGGING: [&str; 9] = [
     "attach",
     "configz",
     "containerLogs",
     "exec",
+    "flagz",
     "logs",
     "portForward",
     "run",
@@ -25,7 +26,7 @@ const DEBUGGING: [&str; 8] = [
 const NOT_FOUND: &str = "404 page not found\n";
 
 /// With `DEBUGGING`, the paths that metrics name. Others count together, which bounds the series.
-const MEASURED: [&str; 4] = ["healthz", "metrics", "pods", "stats"];
+const MEASURED: [&str; 5] = ["healthz", "metrics", "pods", "stats", "statusz"];
 
 /// Routes a request and records it in the metrics.
 pub(super) async fn measured(server: Arc<Server>, request: Request<Incoming>) -> Answer {
@@ -90,6 +91,11 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
         ["pods"] if reads => pods(&server),
         ["runningpods"] if reads => pods(&server),
         ["configz"] if reads => configz(&server),
+        ["flagz" | "statusz"] if reads => match server.pages.respond(&path, request.headers()) {
+            Some(Ok(page)) => with_type(StatusCode::OK, page.content_type, page.body),
+            Some(Err(status)) => text(StatusCode::NOT_ACCEPTABLE, status.to_string()),
+            None => text(StatusCode::NOT_FOUND, NOT_FOUND),
+        },
         ["metrics"] if reads => metrics::own(&server).await,
         ["metrics", "resource"] if reads => metrics::resource(&server).await,
         ["metrics", "cadvisor"] if reads => metrics::cadvisor(&server).await,
