@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests what the kubelet checks itself: pods that bypass the scheduler, forced deletions, and drivers that fail or vanish.
+# Tests what the kubelet checks itself: pods that bypass the scheduler, forced deletions, drivers that fail or vanish,
+# NUMA policies and pod certificates.
 #   tests/cluster.sh [--upstream kubelet] tests/system/node/checks.sh [STEP...]
 # DRIVERS names the directory of csi-driver and device-driver (default target/debug).
 # shellcheck disable=SC2317
@@ -9,6 +10,8 @@ here=$(dirname "$(realpath "$0")")
 . "$here/../machines/assert.sh"
 # shellcheck source=tests/system/node/steps.sh
 . "$here/steps.sh"
+# shellcheck source=tests/system/node/certificates.sh
+. "$here/certificates.sh"
 drivers=${DRIVERS:-$here/../../../target/debug}
 dir=$KEELSON_DIR out=$KEELSON_DIR/out limit=${LIMIT_S:-180} poll=2 host_network=true
 node=$(kubectl get nodes -o 'jsonpath={.items[0].metadata.name}')
@@ -102,6 +105,40 @@ local_paths() {
     volume missing 'local: {path: /missing}'
     use missing missing
     is_held_back missing 'MountVolume.NewMounter initialization failed for volume "missing-pv" : path "/missing" does not exist'
+}
+
+local_device() {
+    local device
+    truncate -s 16M "$out/disk"
+    device=$(losetup --find --show "$out/disk")
+    # While it is open, detaching only marks the device to go with its last user.
+    exec 3< "$device"
+    losetup --detach "$device"
+    volume disk "local: {path: $device, fsType: ext4}"
+    use disk formatter 'touch /data/file; stat -c group=%g /data' 'securityContext: {fsGroup: 1234}'
+    reports formatter group=1234
+    data_pod reader 'ls /data; touch /data/other' 'persistentVolumeClaim: {claimName: disk, readOnly: true}' "$bound" | create
+    reports reader file 'Read-only file system'
+    kubectl delete pod formatter reader > /dev/null
+    until_true "$limit" "the device is unmounted" equals '' findmnt -n --source "$device"
+}
+
+# Each pod names the two claims in another order.
+two_exclusive_claims() {
+    local name
+    for name in p q; do
+        mkdir "$out/$name"
+        volume "$name" "local: {path: $out/$name}" ReadWriteOncePod
+    done
+    for name in pq qp; do
+        pod $name true "$bound" '' '{name: a, mountPath: /a}, {name: b, mountPath: /b}' \
+            "{name: a, persistentVolumeClaim: {claimName: ${name:0:1}}}, {name: b, persistentVolumeClaim: {claimName: ${name:1}}}"
+    done | create
+    until_true "$limit" "one pod runs" grep -qs "done" "$out/pq" "$out/qp"
+    [ -e "$out/pq" ] && name=pq || name=qp
+    is_held_back "${name:1}${name:0:1}" "$in_use"
+    kubectl delete pod $name > /dev/null
+    reports "${name:1}${name:0:1}"
 }
 
 mount_options() {
@@ -204,8 +241,97 @@ recreated_claim() {
     reports new.test
 }
 
+device_health() {
+    local health='{..allocatedResourcesStatus[*].name}: {..allocatedResourcesStatus..health}' names='health.test/zero claim:c'
+    start_dra health.test
+    becomes "node/$node" '{.status.allocatable.health\.test/zero}' 2
+    create << YAML
+{apiVersion: resource.k8s.io/v1, kind: DeviceClass, metadata: {name: health}, spec: {selectors: [{cel: {expression: "device.driver == 'health.test'"}}]}}
+---
+{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: health}, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: health}}]}}}
+YAML
+    pod health true 'resourceClaims: [{name: c, resourceClaimName: health}]' 'resources: {claims: [{name: c}], limits: {health.test/zero: 1}}' | create
+    becomes pod/health "$health" "$names: Healthy Healthy"
+    kill -USR1 "$(cat "$out/health.test.pid")"
+    becomes pod/health "$health" "$names: Unhealthy Unhealthy"
+    kill -TERM "$(cat "$out/health.test.pid")"
+    becomes pod/health "$health" "$names: Unknown Unknown"
+    kubectl delete resourceslice --ignore-not-found health.test > /dev/null
+    start_dra health.test
+    becomes pod/health "$health" "$names: Healthy Healthy"
+    kubectl delete pod health > /dev/null
+}
+
+# call_pods_api METHOD: sends an empty request.
+call_pods_api() {
+    printf '\0\0\0\0\0' | curl -sN --max-time "$limit" --http2-prior-knowledge --unix-socket "$dir/kubelet/pods-api/pods-api.sock" \
+        -H 'content-type: application/grpc' --data-binary @- "http://localhost/v1alpha1.Pods/$1"
+}
+
+watch_shows() { tr -cd '[:print:]' < "$out/watch" | grep "$1"; }
+
+pods_api() {
+    call_pods_api WatchPods > "$out/watch" &
+    until_true "$limit" "the watch has begun" test -s "$out/watch"
+    pod listed true "$bound" | create
+    until_true "$limit" "the watch shows the running pod" watch_shows 'listed.*containerd://'
+    call_pods_api ListPods | grep -a listed > /dev/null
+}
+
+# reconfigure [YAML]: restarts the kubelet with these fields in place of its own.
+reconfigure() {
+    local file=$dir/kubelet/config.yaml keys before
+    [ -e "$file.first" ] || cp "$file" "$file.first"
+    keys=$(grep -o '^[A-Za-z]*' <<< "${1:-none}" | paste -sd '|')
+    { awk -v keys="^($keys):" '/^[A-Za-z]/ { skip = $0 ~ keys } !skip' "$file.first"; echo "${1:-}"; } > "$file"
+    before=$(cat "$dir/run/kubelet.pid")
+    [[ $KEELSON_UPSTREAM != *kubelet* ]] || rm -f "$dir"/kubelet/{cpu,memory}_manager_state
+    signal KILL kubelet
+    until_true "$limit" "the kubelet has stopped" test ! -e "/proc/$before"
+    until_true "$limit" "the kubelet is healthy" curl -sf http://127.0.0.1:10248/healthz
+}
+
+# Needs two CPUs. With one NUMA node this tests the path from the settings to the container.
+pinned_pod() {
+    local cpus
+    cpus=$(nproc --all)
+    reconfigure "cpuManagerPolicy: static
+reservedSystemCPUs: 0-$((cpus - 2))
+memoryManagerPolicy: Static
+reservedMemory: [{numaNode: 0, limits: {memory: 100Mi}}]
+evictionHard: {memory.available: 100Mi}
+systemReserved: {}
+kubeReserved: {}
+topologyManagerPolicy: single-numa-node"
+    start_dra numa.test
+    becomes "node/$node" '{.status.allocatable.numa\.test/zero}' 2
+    pod pinned 'grep Cpus_allowed_list /proc/self/status; env' "$bound" 'resources: {limits: {cpu: 1, memory: 64Mi, numa.test/zero: 1}}' | create
+    reports pinned $'\t'$((cpus - 1)) DEVICES=b
+    equals "$((cpus - 1))" jq -r '.entries[].c' "$dir/kubelet/cpu_manager_state"
+    equals $((64 << 20)) jq '.entries[].c[].size' "$dir/kubelet/memory_manager_state"
+    pod unaligned true "$bound" 'resources: {limits: {cpu: 1, memory: 64Mi}}' | create
+    becomes pod/unaligned '{.status.reason}: {.status.message}' \
+        'TopologyAffinityError: Pod was rejected: Resources cannot be allocated with Topology locality'
+    kubectl delete pod pinned > /dev/null
+    kill "$(cat "$out/numa.test.pid")"
+    reconfigure
+}
+
+cpu_period_and_log_query() {
+    reconfigure $'cpuCFSQuotaPeriod: 20ms\nenableSystemLogQuery: true'
+    pod period 'cd /sys/fs/cgroup; cat cpu.max cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us | xargs' "$bound" 'resources: {limits: {cpu: 500m}}' | create
+    reports period '10000 20000'
+    echo logged > /var/log/service.log
+    equals logged kubectl get --raw "/api/v1/nodes/$node/proxy/logs/?query=service"
+    kubectl delete pod period > /dev/null
+    reconfigure
+}
+
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-[ $# -gt 0 ] || set -- volume_of_another_node local_paths mount_options apparmor admission_after_a_restart one_pod_at_a_time \
-    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit
+newer=(device_health pods_api cpu_period_and_log_query trust_bundles key_types refused_certificates mutual_tls)
+# Upstream's 1.34 lacks these features or has them off.
+[ -z "$KEELSON_UPSTREAM" ] || newer=()
+[ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
+    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit two_exclusive_claims "${newer[@]}"
 run_steps "$@"
