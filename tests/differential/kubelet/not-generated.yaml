@@ -4,13 +4,26 @@ Applied by the control plane:
   - PodSpec.preemptionPolicy
   - PodSpec.schedulerName
   - PodSpec.schedulingGates
-  - PodSpec.schedulingGroup
   - PodSpec.serviceAccount
   - PodSpec.topologySpreadConstraints
   - Affinity.podAffinity
   - Affinity.podAntiAffinity
   - NodeAffinity.preferredDuringSchedulingIgnoredDuringExecution
 Set by the API server from a class: [PodSpec.overhead, PodSpec.priority]
+Dropped by the API server:
+  - ConfigMapVolumeSource.defaultUser
+  - DownwardAPIVolumeFile.user
+  - DownwardAPIVolumeSource.defaultUser
+  - EmptyDirVolumeSource.mode
+  - GRPCAction.mode
+  - HTTPGetAction.protocol
+  - KeyToPath.user
+  - PodSpec.evictionResponders
+  - PodSpec.schedulingGroup
+  - ProjectedVolumeSource.defaultUser
+  - SecretVolumeSource.defaultUser
+  - ServiceAccountTokenProjection.user
+  - VolumeMount.bindMountOptions
 Rejected by the API server:
   - EphemeralContainer.lifecycle
   - EphemeralContainer.livenessProbe
