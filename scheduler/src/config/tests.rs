@@ -104,3 +104,23 @@ fn misspelt_and_unimplemented_fields_warn() {
         ]
     );
 }
+
+#[test]
+fn storage_shape_is_checked_and_causes_no_warning() {
+    let rest = |score: i64| {
+        let args = format!("{{shape: [{{utilization: 0, score: {score}}}]}}");
+        format!("profiles:\n- pluginConfig:\n  - {{name: VolumeBinding, args: {args}}}\n")
+    };
+    assert!(
+        File::parse(&format!("{HEAD}{}", rest(10)))
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
+    assert_eq!(weight(&profiles(&rest(10)).unwrap()[0], "VolumeBinding"), Some(1));
+    let refused = profiles(&rest(11)).err().unwrap();
+    assert!(
+        refused.contains("VolumeBinding: shape: needs points"),
+        "{refused}"
+    );
+}
