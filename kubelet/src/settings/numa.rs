@@ -223,7 +223,10 @@ pub(crate) mod tests {
 
     #[test]
     fn refuses_settings_that_do_not_fit_the_machine() {
-        let reserve = |node: u16, limits: Value| json!({"memoryManagerPolicy": "Static", "reservedMemory": [{"numaNode": node, "limits": limits}]});
+        let reserve = |node: u16, limits: Value| {
+            let reservation = json!({"numaNode": node, "limits": limits});
+            json!({"memoryManagerPolicy": "Static", "reservedMemory": [reservation]})
+        };
         let options =
             |options| json!({"topologyManagerPolicy": "restricted", "topologyManagerPolicyOptions": options});
         for (document, why) in [

@@ -23,7 +23,7 @@ impl NodeSet {
     }
 
     pub(crate) fn ids(self) -> impl Iterator<Item = u16> + Clone {
-        (0..(u64::BITS - self.0.leading_zeros()) as u16).filter(move |id| self.0 >> id & 1 == 1)
+        (0..(u64::BITS - self.0.leading_zeros()) as u16).filter(move |id| (self.0 >> id) & 1 == 1)
     }
 
     pub(crate) fn len(self) -> u32 {

@@ -329,9 +329,9 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-newer=(device_health pods_api cpu_period_and_log_query trust_bundles key_types refused_certificates mutual_tls)
-# Upstream's 1.34 lacks these features or has them off.
-[ -z "$KEELSON_UPSTREAM" ] || newer=()
+own=(two_exclusive_claims device_health pods_api cpu_period_and_log_query trust_bundles key_types refused_certificates mutual_tls)
+# Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
+[ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
-    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit two_exclusive_claims "${newer[@]}"
+    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit "${own[@]}"
 run_steps "$@"

@@ -193,4 +193,37 @@ mod tests {
             assert!(reports.0.is_empty());
         }
     }
+
+    #[tokio::test]
+    async fn asks_in_the_drivers_version_and_gives_up_without_the_service() {
+        use hyper_util::rt::{TokioExecutor, TokioIo};
+        for (has_v1, service) in [(true, V1), (false, V1ALPHA1)] {
+            let directory = tempfile::tempdir().unwrap();
+            let endpoint = directory.path().join("dra.sock");
+            let listener = tokio::net::UnixListener::bind(&endpoint).unwrap();
+            let (sender, paths) = std::sync::mpsc::channel();
+            tokio::spawn(async move {
+                let refuse = hyper::service::service_fn(move |request: http::Request<_>| {
+                    sender.send(request.uri().path().to_owned()).unwrap();
+                    std::future::ready(http::Result::Ok(
+                        Status::unimplemented("").into_http::<tonic::body::Body>(),
+                    ))
+                });
+                let stream = TokioIo::new(listener.accept().await.unwrap().0);
+                hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                    .serve_connection(stream, refuse)
+                    .await
+            });
+            let follower = Follower {
+                registration: 1,
+                name: "d".into(),
+                drivers: Default::default(),
+            };
+            follower.run(endpoint, has_v1).await;
+            assert_eq!(
+                Vec::from_iter(paths.try_iter()),
+                [format!("/{service}/NodeWatchResources")]
+            );
+        }
+    }
 }

@@ -199,3 +199,44 @@ pub(super) fn render_memory(capacity: &Memory, pods: &Entries<Vec<Block>>) -> Va
     ]);
     with_checksum("MemoryManagerCheckpoint", file)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::numa::Capacity;
+
+    /// Upstream's kubelet 1.34.3 started from files with these contents and checksums.
+    #[test]
+    fn checksums_are_upstreams() {
+        fn only<T>(value: T) -> Entries<T> {
+            [(
+                "108d6919-04cd-431f-b268-c12f31718b33".into(),
+                [("c".into(), value)].into(),
+            )]
+            .into()
+        }
+        assert_eq!(
+            render_cpus(&[0].into(), &only([1].into()))["checksum"],
+            644_069_387
+        );
+        let capacity = |total, reserved| Capacity {
+            total,
+            reserved,
+            allocatable: total - reserved,
+        };
+        let types = [
+            ("hugepages-1Gi".into(), capacity(0, 0)),
+            ("hugepages-2Mi".into(), capacity(0, 0)),
+            ("memory".into(), capacity(25_276_125_184, 100 << 20)),
+        ];
+        let block = Block {
+            nodes: NodeSet::of([0]),
+            resource: "memory".into(),
+            bytes: 64 << 20,
+        };
+        assert_eq!(
+            render_memory(&[(0, types.into())].into(), &only(vec![block]))["checksum"],
+            1_728_561_123
+        );
+    }
+}
