@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use keelson_base::tls;
+use keelson_base::tls::{self, ServerTrust, Verifier};
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Where systems keep the authorities they trust.
@@ -39,7 +39,7 @@ pub fn config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
         .map_err(|error| error.to_string())?;
-    let verifier = Arc::new(Verifier { inner, trusted });
+    let verifier = Arc::new(Verifier::new(Bundle { inner, trusted }));
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
@@ -63,53 +63,28 @@ fn system() -> Vec<CertificateDer<'static>> {
 /// As Go verifies: beside chains it takes a certificate that is itself in the bundle, as many charts make them, whatever
 /// that certificate says it is for.
 #[derive(Debug)]
-struct Verifier {
+struct Bundle {
     inner: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl ServerTrust for Bundle {
+    fn verify(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        name: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.inner
-                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if verified.is_ok() || !self.trusted.iter().any(|trusted| trusted == end_entity) {
-            return verified;
+    ) -> Result<(), Error> {
+        let verified = self.inner.verify_server_cert(leaf, intermediates, name, &[], now);
+        if verified.is_ok() || !self.trusted.iter().any(|trusted| trusted == leaf) {
+            return verified.map(drop);
         }
-        rustls::client::verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-        match is_current(end_entity, now) {
-            true => Ok(ServerCertVerified::assertion()),
+        rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        match is_current(leaf, now) {
+            true => Ok(()),
             false => Err(CertificateError::Expired.into()),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
     }
 }
 

@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{DistinguishedName, Error};
 
-use crate::key_proof;
-use crate::tls::{Hints, TlsError, following_subjects, provider};
+use crate::tls::{ClientTrust, Hints, TlsError, Verifier, following_subjects};
 
 /// Takes every client certificate, once the client has proved that it holds the key.
 ///
@@ -27,44 +25,17 @@ impl std::fmt::Debug for AnyCertificate {
     }
 }
 
-impl ClientCertVerifier for AnyCertificate {
-    fn client_auth_mandatory(&self) -> bool {
+impl ClientTrust for AnyCertificate {
+    fn requires_certificate(&self) -> bool {
         false
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+    fn hints(&self) -> &[DistinguishedName] {
         self.hints.lend(&(self.subjects)())
     }
 
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        key_proof::verify_tls12(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        key_proof::verify_tls13(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+    fn verify(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), Error> {
+        Ok(())
     }
 }
 
@@ -85,8 +56,8 @@ pub fn any_client_of(bundles: &[&Path]) -> Result<Arc<dyn ClientCertVerifier>, T
 pub fn any_client_naming(
     subjects: impl Fn() -> Vec<DistinguishedName> + Send + Sync + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
-    Arc::new(AnyCertificate {
+    Arc::new(Verifier::new(AnyCertificate {
         subjects: Box::new(subjects),
         hints: Hints::default(),
-    })
+    }))
 }

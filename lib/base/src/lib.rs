@@ -11,7 +11,6 @@ pub mod fatal;
 pub mod files;
 mod footprint;
 pub mod health;
-mod key_proof;
 pub mod kubeconfig;
 pub mod listener;
 pub mod log_lines;

@@ -5,23 +5,25 @@
 
 mod cert_dir;
 mod hints;
+mod key_proof;
 mod settings;
 mod sni;
+mod verifier;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{
-    CipherSuite, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore,
-    ServerConfig, SignatureScheme, SupportedProtocolVersion,
+    CipherSuite, ClientConfig, ConfigBuilder, DistinguishedName, RootCertStore, ServerConfig,
+    SignatureScheme, SupportedProtocolVersion,
 };
 
 pub use cert_dir::certificate_in;
@@ -29,6 +31,7 @@ pub use hints::subjects_of;
 pub(crate) use hints::{Hints, following_subjects};
 pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};
+pub use verifier::{ClientTrust, ServerTrust, Verifier};
 
 /// Minimum time between checks of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -214,7 +217,7 @@ impl ServerTls {
 pub fn client_verifier(ca: Option<(&Path, ClientAuth)>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     Ok(match ca {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some((ca, auth)) => Arc::new(FollowingVerifier::new(ca, auth)?),
+        Some((ca, auth)) => Arc::new(Verifier::new(FollowingVerifier::new(ca, auth)?)),
     })
 }
 
@@ -251,7 +254,7 @@ pub fn client_config(ca: &Path, own: Option<(&Path, &Path)>) -> Result<ClientCon
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(FollowingRoots::new(ca)?));
+        .with_custom_certificate_verifier(Arc::new(Verifier::new(FollowingRoots::new(ca)?)));
     with_own(builder, own)
 }
 
@@ -421,44 +424,24 @@ impl FollowingVerifier {
     }
 }
 
-impl ClientCertVerifier for FollowingVerifier {
-    fn client_auth_mandatory(&self) -> bool {
+impl ClientTrust for FollowingVerifier {
+    fn requires_certificate(&self) -> bool {
         self.auth == ClientAuth::Required
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+    fn hints(&self) -> &[DistinguishedName] {
         self.hints.lend(self.current().root_hint_subjects())
     }
 
-    fn verify_client_cert(
+    fn verify(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        self.current().verify_client_cert(end_entity, intermediates, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().supported_verify_schemes()
+    ) -> Result<(), rustls::Error> {
+        self.current()
+            .verify_client_cert(leaf, intermediates, now)
+            .map(drop)
     }
 }
 
@@ -492,39 +475,17 @@ impl FollowingRoots {
     }
 }
 
-impl ServerCertVerifier for FollowingRoots {
-    fn verify_server_cert(
+impl ServerTrust for FollowingRoots {
+    fn verify(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        name: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+    ) -> Result<(), rustls::Error> {
         self.current()
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.current().verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().supported_verify_schemes()
+            .verify_server_cert(leaf, intermediates, name, &[], now)
+            .map(drop)
     }
 }
 
@@ -571,9 +532,7 @@ mod tests {
         let roots = FollowingRoots::new(&file).unwrap();
         let trusts = |server: &CertificateDer<'_>| {
             let name = ServerName::try_from(SERVER).unwrap();
-            roots
-                .verify_server_cert(server, &[], &name, &[], UnixTime::now())
-                .is_ok()
+            roots.verify(server, &[], &name, UnixTime::now()).is_ok()
         };
         assert!(trusts(&old) && !trusts(&new));
         // Both for a while, as a rotation has it, then the new one alone.

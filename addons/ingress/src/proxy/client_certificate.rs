@@ -6,13 +6,10 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use keelson_base::tls::ClientTrust;
 use parking_lot::Mutex;
 use percent_encoding::percent_encode;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
@@ -26,15 +23,11 @@ use crate::routing::template::{Facts, RESERVED};
 pub struct ClientVerifier {
     /// Without them, any certificate or none is accepted.
     authorities: Option<Vec<Authority>>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
     pub fn new(authorities: Option<Vec<Authority>>) -> Self {
-        Self {
-            authorities,
-            algorithms: keelson_base::tls::provider().signature_verification_algorithms,
-        }
+        Self { authorities }
     }
 
     pub fn accepts(&self, shown: &ClientCertificate) -> bool {
@@ -47,52 +40,43 @@ impl ClientVerifier {
     }
 }
 
-impl ClientCertVerifier for ClientVerifier {
-    fn client_auth_mandatory(&self) -> bool {
+impl ClientTrust for ClientVerifier {
+    fn requires_certificate(&self) -> bool {
         self.authorities.is_some()
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
+    fn verify(
         &self,
         leaf: &CertificateDer,
         intermediates: &[CertificateDer],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
+    ) -> Result<(), rustls::Error> {
         let Some(authorities) = &self.authorities else {
-            return Ok(ClientCertVerified::assertion());
+            return Ok(());
         };
         let verdicts = authorities
             .iter()
-            .map(|authority| authority.clients.verify_client_cert(leaf, intermediates, now));
+            .map(|authority| authority.verify(leaf, intermediates, now));
         verdicts
             .reduce(Result::or)
             .ok_or(rustls::CertificateError::UnknownIssuer)?
     }
+}
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+impl ClientTrust for Authority {
+    fn requires_certificate(&self) -> bool {
+        true
     }
 
-    fn verify_tls13_signature(
+    fn verify(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        leaf: &CertificateDer,
+        intermediates: &[CertificateDer],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        self.clients
+            .verify_client_cert(leaf, intermediates, now)
+            .map(drop)
     }
 }
 
@@ -122,20 +106,13 @@ impl ClientCertificate {
         }))
     }
 
-    fn is_valid(&self, verifier: &dyn ClientCertVerifier, version: u128, depth: usize) -> bool {
+    fn is_valid(&self, verifier: &dyn ClientTrust, version: u128, depth: usize) -> bool {
         let now = UnixTime::now();
         let (question, mut verdict) = ((version, depth, now.as_secs() / 60), self.verdict.lock());
         verdict.take_if(|(asked, _)| *asked != question);
         let intermediates = &self.intermediates[..depth.min(self.intermediates.len())];
         verdict
-            .get_or_insert_with(|| {
-                (
-                    question,
-                    verifier
-                        .verify_client_cert(&self.leaf, intermediates, now)
-                        .is_ok(),
-                )
-            })
+            .get_or_insert_with(|| (question, verifier.verify(&self.leaf, intermediates, now).is_ok()))
             .1
     }
 
@@ -163,9 +140,10 @@ pub fn check(
     facts: &Facts,
 ) -> Result<HeaderMap, Error> {
     let credentials = shared.credentials(options.ca.as_ref().ok_or(Error::Forbidden)?)?;
-    let Authority { clients, version, .. } = credentials.authority().ok_or(Error::NoCredentials)?;
+    let authority = credentials.authority().ok_or(Error::NoCredentials)?;
     let shown = shown.filter(|_| options.verify() != Verify::Off);
-    let is_valid = shown.map(|shown| shown.is_valid(clients.as_ref(), *version, options.intermediates_max()));
+    let is_valid =
+        shown.map(|shown| shown.is_valid(authority, authority.version, options.intermediates_max()));
     let verdict = match (is_valid, options.verify()) {
         (Some(true), _) => "SUCCESS",
         (Some(false), Verify::OptionalWithoutCa) => "FAILED:certificate verify failed",

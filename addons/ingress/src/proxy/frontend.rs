@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use keelson_base::tls::{self, Offer};
+use keelson_base::tls::{self, Offer, Verifier};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -86,7 +86,7 @@ fn server_config(shared: &Shared, listener: &Listener, base: &ServerConfig) -> O
     let mut config = match &listener.client_validation {
         None => base.clone(),
         Some(validation) => {
-            let verifier = Arc::new(client_verifier(shared, validation)?);
+            let verifier = Arc::new(Verifier::new(client_verifier(shared, validation)?));
             Arc::unwrap_or_clone(
                 tls::server_config(certificates.clone(), verifier, &[], &Offer::default()).ok()?,
             )

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use keelson_base::tls::{ServerTrust, Verifier};
 use keelson_client::Key;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 use super::remote::SYSTEM_ROOTS;
@@ -77,7 +77,7 @@ impl Materials<'_> {
         config.resumption = Resumption::disabled();
         config
             .dangerous()
-            .set_certificate_verifier(Arc::new(BackendVerifier {
+            .set_certificate_verifier(Arc::new(Verifier::new(BackendVerifier {
                 roots: authorities
                     .into_iter()
                     .map(|authority| authority.roots)
@@ -85,7 +85,7 @@ impl Materials<'_> {
                     .collect(),
                 names: names.clone(),
                 algorithms: base.crypto_provider().signature_verification_algorithms,
-            }));
+            })));
         if let Some((key, _)) = own {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
         }
@@ -164,15 +164,14 @@ impl BackendVerifier {
     }
 }
 
-impl ServerCertVerifier for BackendVerifier {
-    fn verify_server_cert(
+impl ServerTrust for BackendVerifier {
+    fn verify(
         &self,
         leaf: &CertificateDer,
         intermediates: &[CertificateDer],
         _: &ServerName,
-        _: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+    ) -> Result<(), rustls::Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
         let verdicts = self.roots.iter().map(|roots| {
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
@@ -187,31 +186,9 @@ impl ServerCertVerifier for BackendVerifier {
             .iter()
             .any(|name| match_name(leaf, name) != NameMatch::None)
         {
-            true => Ok(ServerCertVerified::assertion()),
+            true => Ok(()),
             false => Err(CertificateError::NotValidForName.into()),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }
 
@@ -239,9 +216,7 @@ mod tests {
                 names: vec![SubjectName::Host(name.to_owned())],
                 algorithms: keelson_base::tls::provider().signature_verification_algorithms,
             };
-            verifier
-                .verify_server_cert(leaf, &[], &name.try_into().unwrap(), &[], now)
-                .is_ok()
+            verifier.verify(leaf, &[], &name.try_into().unwrap(), now).is_ok()
         };
         assert!(accepts(&trusted, "shop.test", UnixTime::now()));
         assert!(!accepts(&trusted, "other.test", UnixTime::now()));

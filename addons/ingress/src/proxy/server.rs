@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keelson_base::Shutdown;
 use keelson_base::listener::{self, ConnectionLimiter};
-use keelson_base::tls::{self, Offer};
+use keelson_base::tls::{self, Offer, Verifier};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
@@ -69,7 +69,7 @@ impl Server {
             shared: shared.clone(),
             tls: Acceptors {
                 usual: config(tls::client_verifier(None)?)?.into(),
-                asking: config(Arc::new(ClientVerifier::new(None)))?.into(),
+                asking: config(Arc::new(Verifier::new(ClientVerifier::new(None))))?.into(),
             },
             workers: (0..workers)
                 .map(|_| Worker::start(shared))

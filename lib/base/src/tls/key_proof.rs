@@ -6,9 +6,9 @@ use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::tls::provider;
+use super::provider;
 
-pub(crate) fn verify_tls12(
+pub(super) fn verify_tls12(
     message: &[u8],
     cert: &CertificateDer<'_>,
     dss: &DigitallySignedStruct,
@@ -26,7 +26,7 @@ pub(crate) fn verify_tls12(
     }
 }
 
-pub(crate) fn verify_tls13(
+pub(super) fn verify_tls13(
     message: &[u8],
     cert: &CertificateDer<'_>,
     dss: &DigitallySignedStruct,
