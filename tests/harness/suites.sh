@@ -34,6 +34,8 @@ run_suite() {
     case $1 in
         rustfmt) cargo fmt --all --check ;;
         shellcheck) lint_scripts ;;
+        workflows | dependencies) "tests/tidy/$1.sh" ;;
+        book) docs/book/build.sh ;;
         reference-pages) docs/reference/generate.sh --check ;;
         unit) isolated "${nextest[@]}" "$unit_tests" ;;
 
@@ -61,6 +63,7 @@ run_suite() {
             tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
             ;;
         semver) tests/tidy/semver.sh ;;
+        release-site) deploy/release/test.sh ;;
         served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
@@ -83,7 +86,9 @@ run_suite() {
         wireguard) test_wireguard ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
-        swaps | upgrade | rollouts | edge | restore | stock-host) deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1" ;;
+        swaps | upgrade | upgrade-older | rollouts | edge | restore | stock-host)
+            deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1"
+            ;;
         *) "tests/system/machines/$1.sh" "$optimized" ;;
     esac
 }
