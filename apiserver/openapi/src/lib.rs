@@ -28,19 +28,76 @@ pub use others::Other;
 use protobuf::Protobuf;
 use schema::Form;
 
+/// What the documents describe. The functions of this crate with the names of its methods omit nothing.
+#[derive(Clone, Copy)]
+pub struct Published<'a> {
+    customs: &'a [Custom<'a>],
+    omitted: &'a [&'a ResourceInfo],
+}
+
+impl<'a> Published<'a> {
+    /// The built-in resources except `omitted`, and the custom ones.
+    pub fn new(customs: &'a [Custom<'a>], omitted: &'a [&'a ResourceInfo]) -> Self {
+        Self { customs, omitted }
+    }
+
+    pub fn v2(self, version: &str, others: &[&Other]) -> Vec<u8> {
+        swagger(Document::default(), version, self, others)
+    }
+
+    pub fn v2_protobuf(self, version: &str, others: &[&Other]) -> Vec<u8> {
+        swagger(Protobuf::v2(), version, self, others)
+    }
+
+    pub fn v3(self, path: &str, version: &str) -> Option<Vec<u8>> {
+        versioned(Document::default(), path, version, self)
+    }
+
+    pub fn v3_protobuf(self, path: &str, version: &str) -> Option<Vec<u8>> {
+        versioned(Protobuf::v3(), path, version, self)
+    }
+
+    pub fn v3_index(self, version: &str) -> Vec<u8> {
+        let entry = |path: &String| {
+            let url = format!("/openapi/v3/{path}?hash={}", self.hash(path, version, &[]));
+            (path.clone(), json!({"serverRelativeURL": url}))
+        };
+        let paths: serde_json::Map<String, Value> = self.documents().iter().map(entry).collect();
+        json!({"paths": paths}).to_string().into_bytes()
+    }
+
+    pub fn hash(self, path: &str, version: &str, others: &[&Other]) -> String {
+        digest(path, version, self, others)
+    }
+
+    pub fn documents(self) -> BTreeSet<String> {
+        let mut paths: BTreeSet<String> = self.served().map(document_of).collect();
+        paths.extend(["api", "apis", "version"].map(str::to_owned));
+        let groups = self.served().filter(|one| !one.group.is_empty());
+        paths.extend(groups.map(|one| format!("apis/{}", one.group)));
+        paths
+    }
+
+    fn served(self) -> impl Iterator<Item = &'a ResourceInfo> {
+        let built_in = resources::all().iter();
+        let built_in = built_in.filter(move |one| one.by_default && !self.omitted.contains(one));
+        built_in.chain(self.customs.iter().map(|custom| custom.info))
+    }
+}
+
 /// The whole API as OpenAPI v2 (Swagger), in JSON. `version` is the server's (`v1.36.0`).
 pub fn v2(version: &str, customs: &[Custom<'_>], others: &[&Other]) -> Vec<u8> {
-    swagger(Document::default(), version, customs, others)
+    Published::new(customs, &[]).v2(version, others)
 }
 
 /// The same in protobuf, as `openapi.v2.Document`.
 pub fn v2_protobuf(version: &str, customs: &[Custom<'_>], others: &[&Other]) -> Vec<u8> {
-    swagger(Protobuf::v2(), version, customs, others)
+    Published::new(customs, &[]).v2_protobuf(version, others)
 }
 
-fn swagger(mut out: impl Writer, version: &str, customs: &[Custom<'_>], others: &[&Other]) -> Vec<u8> {
-    let served: Vec<&ResourceInfo> = served(customs).collect();
-    let made = Definitions::of(customs);
+fn swagger(mut out: impl Writer, version: &str, published: Published<'_>, others: &[&Other]) -> Vec<u8> {
+    let served: Vec<&ResourceInfo> = published.served().collect();
+    let made = Definitions::of(published.customs);
     let descriptions = Descriptions::load();
     out.entry("swagger", &"2.0".into());
     out.entry("info", &info(version));
@@ -78,21 +135,24 @@ fn swagger(mut out: impl Writer, version: &str, customs: &[Custom<'_>], others: 
 
 /// One document of OpenAPI v3, in JSON: `api/v1`, `apis/apps/v1`; `None` where the path names none.
 pub fn v3(path: &str, version: &str, customs: &[Custom<'_>]) -> Option<Vec<u8>> {
-    versioned(Document::default(), path, version, customs)
+    Published::new(customs, &[]).v3(path, version)
 }
 
 /// The same in protobuf, as `openapi.v3.Document`.
 pub fn v3_protobuf(path: &str, version: &str, customs: &[Custom<'_>]) -> Option<Vec<u8>> {
-    versioned(Protobuf::v3(), path, version, customs)
+    Published::new(customs, &[]).v3_protobuf(path, version)
 }
 
-fn versioned(mut out: impl Writer, path: &str, version: &str, customs: &[Custom<'_>]) -> Option<Vec<u8>> {
-    let served: Vec<&ResourceInfo> = served(customs).filter(|one| document_of(one) == path).collect();
+fn versioned(mut out: impl Writer, path: &str, version: &str, published: Published<'_>) -> Option<Vec<u8>> {
+    let served: Vec<&ResourceInfo> = published
+        .served()
+        .filter(|one| document_of(one) == path)
+        .collect();
     let known = !served.is_empty();
-    if !known && !documents(customs).contains(path) {
+    if !known && !published.documents().contains(path) {
         return None;
     }
-    let made = Definitions::of(customs);
+    let made = Definitions::of(published.customs);
     out.entry("openapi", &"3.0.0".into());
     out.entry("info", &info(version));
     out.section("paths");
@@ -127,12 +187,7 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, customs: &[Custom<
 
 /// `/openapi/v3`: every document with the hash that makes it cacheable for ever.
 pub fn v3_index(version: &str, customs: &[Custom<'_>]) -> Vec<u8> {
-    let entry = |path: &String| {
-        let url = format!("/openapi/v3/{path}?hash={}", hash(path, version, customs));
-        (path.clone(), json!({"serverRelativeURL": url}))
-    };
-    let paths: serde_json::Map<String, Value> = documents(customs).iter().map(entry).collect();
-    json!({"paths": paths}).to_string().into_bytes()
+    Published::new(customs, &[]).v3_index(version)
 }
 
 /// The hash of what all documents are made from: long, and the same as long as the process lives.
@@ -157,15 +212,25 @@ pub fn hash(path: &str, version: &str, customs: &[Custom<'_>]) -> String {
 
 /// The same of `v2` and `v2.protobuf`, which others are part of.
 pub fn hash_with(path: &str, version: &str, customs: &[Custom<'_>], others: &[&Other]) -> String {
+    Published::new(customs, &[]).hash(path, version, others)
+}
+
+fn digest(path: &str, version: &str, published: Published<'_>, others: &[&Other]) -> String {
     let mut hasher = Sha512::new();
     hasher.update(*MADE_FROM);
     hasher.update(version);
     hasher.update([0]);
     hasher.update(path);
-    let published = customs
+    let is_described = |info: &ResourceInfo| path.starts_with("v2") || document_of(info) == path;
+    for info in published.omitted.iter().filter(|info| is_described(info)) {
+        hasher.update([2]);
+        hasher.update(format!("{}/{}", document_of(info), info.resource));
+    }
+    for custom in published
+        .customs
         .iter()
-        .filter(|custom| path.starts_with("v2") || document_of(custom.info) == path);
-    for custom in published {
+        .filter(|custom| is_described(custom.info))
+    {
         hasher.update([0]);
         hasher.update(&custom.stamp);
     }
@@ -182,16 +247,7 @@ pub fn hash_with(path: &str, version: &str, customs: &[Custom<'_>], others: &[&O
 
 /// The paths of the documents of OpenAPI v3.
 pub fn documents(customs: &[Custom<'_>]) -> BTreeSet<String> {
-    let mut paths: BTreeSet<String> = served(customs).map(document_of).collect();
-    paths.extend(["api", "apis", "version"].map(str::to_owned));
-    let groups = served(customs).filter(|one| !one.group.is_empty());
-    paths.extend(groups.map(|one| format!("apis/{}", one.group)));
-    paths
-}
-
-fn served<'a>(customs: &'a [Custom<'a>]) -> impl Iterator<Item = &'a ResourceInfo> {
-    let built_in = resources::all().iter().filter(|one| one.by_default);
-    built_in.chain(customs.iter().map(|custom| custom.info))
+    Published::new(customs, &[]).documents()
 }
 
 /// `api/v1` or `apis/apps/v1`.

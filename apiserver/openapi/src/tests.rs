@@ -88,7 +88,7 @@ fn the_whole_api_as_swagger() {
     let swagger = parsed(&v2(VERSION, &[], &[]));
     check_references(&swagger, &swagger);
     let definitions = swagger["definitions"].as_object().unwrap();
-    for resource in served(&[]) {
+    for resource in Published::new(&[], &[]).served() {
         let def = types::of(&resource.group, &resource.version, &resource.kind).unwrap();
         assert!(definitions.contains_key(&*def.name), "{}", def.name);
     }
