@@ -10,6 +10,7 @@ mod hooks;
 mod repairs;
 mod requests;
 mod store;
+mod versions;
 mod watches;
 
 use jiff::Timestamp;
@@ -86,6 +87,7 @@ pub struct Metrics {
     pub repairs: Repairs,
     pub aggregated: Aggregated,
     pub(crate) controllers: controllers::Controllers,
+    pub(crate) versions: versions::Versions,
     caches: Caches,
     certificate_expirations: Histogram,
     in_flight: Family<InFlightLabels, Gauge>,
@@ -108,6 +110,7 @@ impl Default for Metrics {
             repairs: Repairs::new(&registry),
             aggregated: Aggregated::new(&registry),
             controllers: controllers::Controllers::new(&registry),
+            versions: versions::Versions::new(&registry),
             caches: Caches::new(&registry),
             certificate_expirations: Histogram::new(EXPIRATIONS),
             in_flight: Family::default(),

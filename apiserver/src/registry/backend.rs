@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keelson_base::Shutdown;
-use keelson_machinery::Status;
+use keelson_machinery::{ObjectReader, Status};
 
 use super::allocators::Allocators;
 use super::crd::Followed;
 use super::effects::Batches;
 use super::reader::CacheReader;
-use super::{Hub, Registry, traits};
+use super::{Hub, Registry, peers, traits};
 use crate::cache::Progress;
 use crate::cache::feed::Feed;
-use crate::limits::CACHE_WAIT;
+use crate::limits::{CACHE_WAIT, PEERS_WAIT};
 use crate::metrics::Metrics;
 use crate::options::lifecycle::LifecycleOptions;
 use crate::outbound::webhook;
@@ -54,6 +54,20 @@ impl Backend {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// The minor version to answer a request with. While that is behind, it first learns whether another server has moved on,
+    /// so that no client sees a new resource there and then misses it here.
+    pub(crate) async fn current_minor(&self) -> u32 {
+        let minor = &self.registry.minor;
+        if minor.is_behind() {
+            // Without the store, the cache is the best that is known.
+            let _ = Box::pin(tokio::time::timeout(PEERS_WAIT, self.progress.wait_current())).await;
+            let leases = self.reader.list(&peers::LEASES, Some(peers::NAMESPACE));
+            let api_services = self.reader.list(&peers::API_SERVICES, None);
+            minor.raise(peers::reached(&peers::peers(&leases), &api_services));
+        }
+        minor.get()
     }
 
     /// Waits until the cache has a write, so that admission and authorization of the client's next request see it.

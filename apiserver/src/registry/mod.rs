@@ -3,6 +3,7 @@
 //! A built-in resource with several versions has one stored form and one cache (its hub); other versions are converted per
 //! request. Custom resources ([`crd`]) have a cache per version, or one in all if a webhook converts them.
 
+pub(crate) mod additions;
 pub mod allocators;
 mod backend;
 pub mod changes;
@@ -13,6 +14,7 @@ pub(crate) mod fixed_spec;
 pub mod hooks;
 pub mod internal;
 pub mod metadata;
+pub(crate) mod peers;
 pub mod reader;
 pub mod stored;
 pub mod traits;
@@ -133,6 +135,8 @@ pub struct Registry {
     hubs: Vec<Arc<Hub>>,
     /// Built-in resources that are hidden from clients.
     pub runtime_config: crate::options::RuntimeConfig,
+    /// Newer built-in resources are hidden too.
+    pub(crate) minor: additions::ServedMinor,
     /// Replaced as a whole, so a reader sees one consistent snapshot.
     custom_resources: RwLock<Arc<CustomResources>>,
     pub stretches: Arc<Interner>,
@@ -175,6 +179,7 @@ impl Registry {
             by_path,
             hubs,
             runtime_config: Default::default(),
+            minor: additions::ServedMinor::new(additions::BASE_MINOR),
             custom_resources: RwLock::default(),
             stretches,
         }

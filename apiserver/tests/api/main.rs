@@ -28,6 +28,7 @@ mod hostile;
 mod kms_plugin;
 mod lost_history;
 mod metrics;
+mod mixed_versions;
 mod operations;
 mod parity;
 mod patches;

@@ -57,6 +57,11 @@ impl<S: Clone + Hash + Eq, M: Clone> Family<S, M> {
     pub fn remove(&self, labels: &S) {
         self.series.write().labeled.remove(labels);
     }
+
+    /// Removes the series whose labels `keep` does not accept.
+    pub fn retain(&self, keep: impl Fn(&S) -> bool) {
+        self.series.write().labeled.retain(|labels, _| keep(labels));
+    }
 }
 
 impl<S: Clone + Hash + Eq, M: Clone + Default> Default for Family<S, M> {

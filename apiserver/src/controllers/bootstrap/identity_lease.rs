@@ -4,27 +4,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta, time};
+use keelson_base::version::MINOR;
+use keelson_machinery::{ObjectReader, Status, Value, meta, time};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 pub use crate::hostname::hostname;
 use crate::registry::Backend;
+use crate::registry::peers::{self, LEASE_DURATION_S, LEASES, Peer};
 
-const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases");
-/// `leaseDurationSeconds`, as upstream.
-const DURATION_S: i64 = 3_600;
 /// Between renewals: well within the duration, and seldom enough to cost nothing.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the Lease until shutdown.
 pub async fn keep(backend: Arc<Backend>, hostname: String, id: String) {
     let name = name(&hostname);
+    let minor = &backend.registry.minor;
     loop {
-        if let Err(error) = renew(&backend, &name, &hostname, &id).await {
+        if let Err(error) = renew(&backend, &hostname, &id, minor.get()).await {
             tracing::warn!(%error, lease = name, "cannot renew the identity Lease");
         }
-        if let Err(error) = delete_expired(&backend).await {
+        // An expired Lease may be that of an older server which is about to return.
+        if !minor.is_behind()
+            && let Err(error) = delete_expired(&backend).await
+        {
             tracing::warn!(%error, "cannot delete expired identity Leases");
         }
         tokio::select! {
@@ -44,9 +47,10 @@ pub fn name(hostname: &str) -> String {
     format!("apiserver-{}", &hash[..26])
 }
 
-async fn renew(backend: &Backend, name: &str, hostname: &str, id: &str) -> Result<(), Status> {
-    let now = time::format_micro(Timestamp::now());
-    let holder = format!("{name}_{id}");
+/// The Lease also tells the other servers this one's version, and the minor version that it serves.
+pub(super) async fn renew(backend: &Backend, hostname: &str, id: &str, served: u32) -> Result<(), Status> {
+    let (name, now) = (&name(hostname), time::format_micro(Timestamp::now()));
+    let holder = format!("{name}_{id}_{}", peers::version(MINOR));
     backend
         .update_own(&LEASES, "kube-system", name, |stored| {
             let mut lease = stored.cloned().unwrap_or_else(|| {
@@ -58,8 +62,14 @@ async fn renew(backend: &Backend, name: &str, hostname: &str, id: &str) -> Resul
                     },
                 }})
             });
+            // A periodic renewal may run beside the one that raises the version.
+            let own = Peer::of(&lease).filter(|_| lease["spec"]["holderIdentity"] == holder);
+            let served = peers::version(own.map_or(served, |own| own.served.max(served)).min(MINOR));
+            meta::set_annotation(&mut lease, peers::SERVED_VERSION, &served);
+            let awaited = backend.registry.minor.awaited().join(",");
+            meta::set_annotation(&mut lease, peers::WAITING_FOR, &awaited);
             lease["spec"]["holderIdentity"] = holder.clone().into();
-            lease["spec"]["leaseDurationSeconds"] = DURATION_S.into();
+            lease["spec"]["leaseDurationSeconds"] = LEASE_DURATION_S.into();
             lease["spec"]["renewTime"] = now.clone().into();
             Some(lease)
         })
@@ -73,7 +83,7 @@ async fn delete_expired(backend: &Backend) -> Result<(), Status> {
         let renewed = time::parse(lease["spec"]["renewTime"].as_str().unwrap_or_default());
         let duration_s = lease["spec"]["leaseDurationSeconds"]
             .as_i64()
-            .unwrap_or(DURATION_S);
+            .unwrap_or(LEASE_DURATION_S);
         meta::label(lease, "apiserver.kubernetes.io/identity") == Some("kube-apiserver")
             && renewed.is_ok_and(|at| at.as_second() + duration_s < now_s)
     };

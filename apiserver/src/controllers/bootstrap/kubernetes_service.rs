@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keelson_base::version::MINOR;
 use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
 use serde_json::json;
 
-use crate::registry::Backend;
+use crate::registry::{Backend, peers};
 
 const SERVICES: GroupResource = GroupResource::new("", "services");
 const ENDPOINTS: GroupResource = GroupResource::new("", "endpoints");
@@ -88,7 +89,8 @@ pub async fn keep(backend: Arc<Backend>, place: Place) {
 async fn beat(backend: &Backend, key: &str, place: Place) -> Result<(), Status> {
     let lease = backend.store.grant(LEASE_TTL_S).await?;
     let object = json!({
-        "kind": "Endpoints", "apiVersion": "v1", "metadata": {"creationTimestamp": null},
+        "kind": "Endpoints", "apiVersion": "v1",
+        "metadata": {"creationTimestamp": null, "annotations": {peers::OWN_VERSION: peers::version(MINOR)}},
         "subsets": [{"addresses": [{"ip": place.address.to_string()}]}],
     });
     backend
@@ -101,21 +103,29 @@ async fn beat(backend: &Backend, key: &str, place: Place) -> Result<(), Status> 
     publish(backend, place, addresses).await
 }
 
-/// The servers alive, by their keys.
+/// The addresses of the running servers, in order.
 async fn addresses(backend: &Backend) -> Result<Vec<String>, Status> {
+    let running = running(backend).await?;
+    Ok(running.into_iter().map(|(address, _)| address).collect())
+}
+
+/// The address and minor version of each other running server.
+pub(super) async fn others(backend: &Backend, place: Place) -> Result<Vec<(String, u32)>, Status> {
+    let (mut running, own) = (running(backend).await?, place.address.to_string());
+    running.retain(|(address, _)| *address != own);
+    Ok(running)
+}
+
+async fn running(backend: &Backend) -> Result<Vec<(String, u32)>, Status> {
     let prefix = backend.keys.other("masterleases/");
     let (kvs, _) = backend.store.list(&prefix).await?;
-    let mut addresses: Vec<String> = kvs
-        .iter()
-        .filter_map(|kv| {
-            std::str::from_utf8(&kv.key)
-                .ok()?
-                .strip_prefix(&prefix)
-                .map(str::to_owned)
-        })
-        .collect();
-    addresses.sort();
-    Ok(addresses)
+    let servers = kvs.iter().filter_map(|kv| {
+        let address = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
+        Some((address.to_owned(), peers::minor_of_master_lease(&kv.value)))
+    });
+    let mut servers: Vec<_> = servers.collect();
+    servers.sort();
+    Ok(servers)
 }
 
 async fn publish(backend: &Backend, place: Place, addresses: Vec<String>) -> Result<(), Status> {

@@ -3,6 +3,7 @@
 pub mod authentication_config;
 pub mod identity_lease;
 pub mod kubernetes_service;
+mod minor_version;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use crate::handlers::aggregator::register;
 use crate::registry::Backend;
 use crate::registry::allocators::repair::Repair;
+use minor_version::Follower;
 
 /// Objects written at once.
 const WRITES_MAX: usize = 32;
@@ -57,15 +59,17 @@ pub struct Identity {
 pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
     let mut pause = Duration::from_millis(20);
     let mut repair = Repair::default();
+    let id = uuid::Uuid::new_v4().to_string();
+    let mut versions = Follower::new(&backend, &identity, &id);
     loop {
         if backend.feed.is_ready() {
-            match all(&backend, &identity, &done, &mut repair).await {
+            match all(&backend, &identity, &done, &mut repair, &mut versions).await {
                 Ok(()) => {
                     done.all.store(true, Ordering::Relaxed);
-                    let id = uuid::Uuid::new_v4().to_string();
                     tokio::join!(
+                        follow_versions(&backend, versions),
                         advertise(&backend, identity.place),
-                        identity_lease::keep(backend.clone(), identity.hostname.clone(), id),
+                        identity_lease::keep(backend.clone(), identity.hostname.clone(), id.clone()),
                         repair.keep(backend.clone()),
                     );
                     return;
@@ -94,8 +98,21 @@ async fn advertise(backend: &Arc<Backend>, place: kubernetes_service::Place) {
     }
 }
 
-async fn all(backend: &Backend, identity: &Identity, done: &Done, repair: &mut Repair) -> Result<(), Status> {
-    policy(backend).await?;
+async fn follow_versions(backend: &Backend, versions: Follower<'_>) {
+    tokio::select! {
+        () = versions.run() => {}
+        () = backend.shutdown.wait() => {}
+    }
+}
+
+async fn all(
+    backend: &Backend,
+    identity: &Identity,
+    done: &Done,
+    repair: &mut Repair,
+    versions: &mut Follower<'_>,
+) -> Result<(), Status> {
+    tokio::join!(policy(backend), versions.begin()).0?;
     done.policy.send_replace(true);
     authentication_config::write(backend, &identity.authentication).await?;
     service_cidr(backend).await?;

@@ -28,7 +28,7 @@ use client::Clients;
 use remote::{Remote, Remotes};
 
 /// Who serves which group and version.
-pub const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
+pub const API_SERVICES: GroupResource = crate::registry::peers::API_SERVICES;
 
 /// What one aggregated API server told of its resources.
 #[derive(Clone, Debug, Default, PartialEq)]

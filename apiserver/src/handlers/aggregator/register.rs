@@ -15,8 +15,8 @@ use serde_json::json;
 
 use super::API_SERVICES;
 use super::availability::Verdict;
-use crate::registry::Backend;
 use crate::registry::crd::DEFINITIONS;
+use crate::registry::{Backend, additions};
 
 /// Who keeps an APIService: `onstart` or `true`.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -155,13 +155,14 @@ fn of_customs(definitions: &[Arc<Value>]) -> BTreeMap<String, Value> {
         .collect()
 }
 
-/// Registers our own groups; done once, at start.
+/// Registers our own groups: at start, and when a newer minor version is served.
 pub async fn own_groups(backend: &Backend) -> Result<(), Status> {
     let there = backend.reader.list(&API_SERVICES, None);
-    let mut wanted = own();
+    let (mut wanted, minor) = (own(), backend.current_minor().await);
     wanted.retain(|name, _| {
         let (version, group) = name.split_once('.').unwrap_or_default();
         !backend.registry.runtime_config.disables_version(group, version)
+            && additions::first_minor_of_version(group, version).is_some_and(|first| first <= minor)
     });
     apply(backend, plan(&wanted, &there, ON_START)).await
 }

@@ -91,6 +91,7 @@ pub struct Discovery {
 
 /// Documents, and the resources they tell of that come and go.
 struct Made {
+    minor: u32,
     custom_resources: Arc<CustomResources>,
     remotes: Arc<Remotes>,
     discovered: Arc<AllTold>,
@@ -112,7 +113,9 @@ impl Discovery {
         let remotes = api.aggregator.remotes(&*api.reader);
         let discovered = api.aggregator.told();
         let mut made = self.made.lock();
+        let minor = api.registry.minor.get();
         if let Some(made) = &*made
+            && made.minor == minor
             && Arc::ptr_eq(&made.custom_resources, &custom_resources)
             && Arc::ptr_eq(&made.remotes, &remotes)
             && Arc::ptr_eq(&made.discovered, &discovered)
@@ -124,6 +127,7 @@ impl Discovery {
         aggregator::discovery::add(&mut groups, &remotes, &discovered);
         let documents = Arc::new(Documents::new(groups, &self.address));
         *made = Some(Made {
+            minor,
             custom_resources,
             remotes,
             discovered,
@@ -235,6 +239,7 @@ fn add_custom_resources(groups: &mut Vec<Group>, custom_resources: &CustomResour
 
 fn is_served(registry: &Registry, info: &ResourceInfo) -> bool {
     info.by_default
+        && !registry.minor.holds_back(&info.group, &info.resource)
         && !registry
             .runtime_config
             .disables(&info.group, &info.version, &info.resource)

@@ -3,10 +3,11 @@
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_base::version::FULL;
 use keelson_machinery::Status;
-use keelson_openapi::{Custom, Other};
+use keelson_openapi::{Other, Published};
 
 use crate::handlers::Api;
 use crate::handlers::aggregator::discovery;
+use crate::registry::additions;
 use crate::request::context::Context;
 use crate::wire::body::{self, Body, Response};
 use crate::wire::negotiate;
@@ -26,18 +27,20 @@ pub fn serve(api: &Api, context: &Context, path: &str) -> Option<Result<Response
     }
     let custom_resources = api.registry.custom_resources();
     let custom_resources = custom_resources.published();
+    let held_back = additions::resources_after(api.registry.minor.get());
+    let published = Published::new(&custom_resources, &held_back);
     let discovered = api.aggregator.told();
     match path {
         "/openapi/v2" => {
             let remotes = api.aggregator.remotes(&*api.reader);
             Some(swagger(
                 context,
-                &custom_resources,
+                published,
                 &discovery::documents(&remotes, &discovered),
             ))
         }
         "/openapi/v3" => {
-            let own = keelson_openapi::v3_index(FULL, &custom_resources);
+            let own = published.v3_index(FULL);
             let remotes = api.aggregator.remotes(&*api.reader);
             Some(Ok(answer(
                 JSON,
@@ -46,26 +49,20 @@ pub fn serve(api: &Api, context: &Context, path: &str) -> Option<Result<Response
         }
         _ => {
             let name = path.strip_prefix("/openapi/v3/")?;
-            let known = keelson_openapi::documents(&custom_resources).contains(name);
-            known.then(|| versioned(context, name, &custom_resources))
+            let known = published.documents().contains(name);
+            known.then(|| versioned(context, name, published))
         }
     }
 }
 
 /// The whole API in one document.
-fn swagger(
-    context: &Context,
-    custom_resources: &[Custom<'_>],
-    others: &[&Other],
-) -> Result<Response, Status> {
+fn swagger(context: &Context, published: Published<'_>, others: &[&Other]) -> Result<Response, Status> {
     let media_type = accepted(&context.parts.headers, &[JSON, PROTOBUF_DEPRECATED, PROTOBUF])?;
-    let hash = |name: &str| keelson_openapi::hash_with(name, FULL, custom_resources, others);
+    let hash = |name: &str| published.hash(name, FULL, others);
     let mut response = if media_type == JSON {
-        document(context, &hash("v2"), JSON, || {
-            keelson_openapi::v2(FULL, custom_resources, others)
-        })
+        document(context, &hash("v2"), JSON, || published.v2(FULL, others))
     } else {
-        let make = || keelson_openapi::v2_protobuf(FULL, custom_resources, others);
+        let make = || published.v2_protobuf(FULL, others);
         document(context, &hash("v2.protobuf"), PROTOBUF, make)
     };
     let headers = response.headers_mut();
@@ -79,10 +76,10 @@ fn accepted<'a>(headers: &HeaderMap, ours: &[&'a str]) -> Result<&'a str, Status
 }
 
 /// A document of v3; one asked for by a hash that is no longer its own is sent to where it is.
-fn versioned(context: &Context, name: &str, custom_resources: &[Custom<'_>]) -> Result<Response, Status> {
+fn versioned(context: &Context, name: &str, published: Published<'_>) -> Result<Response, Status> {
     let ours = [JSON, PROTOBUF_V3_DEPRECATED, PROTOBUF_V3];
     let media_type = accepted(&context.parts.headers, &ours)?;
-    let hash = keelson_openapi::hash(name, FULL, custom_resources);
+    let hash = published.hash(name, FULL, &[]);
     let asked = context.query.get("hash");
     if asked.is_some_and(|asked| asked != hash) {
         let mut moved = body::text(StatusCode::MOVED_PERMANENTLY, "");
@@ -93,10 +90,10 @@ fn versioned(context: &Context, name: &str, custom_resources: &[Custom<'_>]) -> 
     }
     let mut response = if media_type == JSON {
         document(context, &hash, JSON, || {
-            keelson_openapi::v3(name, FULL, custom_resources).unwrap_or_default()
+            published.v3(name, FULL).unwrap_or_default()
         })
     } else {
-        let make = || keelson_openapi::v3_protobuf(name, FULL, custom_resources).unwrap_or_default();
+        let make = || published.v3_protobuf(name, FULL).unwrap_or_default();
         document(context, &hash, PROTOBUF_V3, make)
     };
     let headers = response.headers_mut();

@@ -5,7 +5,7 @@ use keelson_admission::Operation;
 use keelson_machinery::{Status, Value, meta};
 
 use super::admit::Write;
-use super::{Target, decode, owners, privileged, rules};
+use super::{Target, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::authorization::may_create;
 use crate::handlers::encoding::object;
@@ -115,6 +115,7 @@ async fn attempt_once(
     rules::dedup_admitted_owners(context, &mut object);
     // A webhook may have changed the namespace to one that was not authorized.
     rules::place(&mut object, target)?;
+    held_back::refuse_fields(api, target, &object, None).await?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
 
     rules::drop_disabled(context, target, &mut object, None);

@@ -8,6 +8,7 @@ pub mod delete;
 pub mod delete_collection;
 pub mod delete_options;
 pub mod get;
+mod held_back;
 pub mod list;
 pub mod list_options;
 pub(super) mod owners;

@@ -6,7 +6,7 @@ use keelson_kinds::ratchet;
 use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
-use super::{Target, create, decode, owners, privileged, rules};
+use super::{Target, create, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
 use crate::registry::hooks::{self, Reservation};
@@ -132,6 +132,7 @@ impl Change<'_> {
         if !self.admitted {
             write.mutate(api, context, &mut new).await?;
         }
+        held_back::refuse_fields(api, target, &new, Some(old)).await?;
         rules::dedup_admitted_owners(context, &mut new);
         let refused = self.refused_metadata(&new, old);
         rules::keep_metadata(&mut new, old);
