@@ -27,6 +27,24 @@ fn is_current_form(stored: &[u8], hub: &Hub) -> bool {
     hub.def.custom.is_none() && is_own(stored, &hub.head)
 }
 
+/// Whether a write would store the object in another version than the value has. Its encoding alone is no reason to write.
+pub(super) fn has_other_version(stored: &[u8], hub: &Hub) -> bool {
+    if hub.def.custom.is_some() && !hub.alike && hub.converted.is_none() {
+        return false;
+    }
+    let wanted = match &*hub.kind.info().storage_version {
+        "" => hub.gvk.api_version(),
+        version => version.to_owned(),
+    };
+    if stored.starts_with(codec::head(&hub.gvk.kind, &wanted).as_bytes()) {
+        return false;
+    }
+    match protobuf::unframe(stored) {
+        Ok((found, _)) => found.api_version() != wanted,
+        Err(_) => !serde_json::from_slice::<Value>(stored).is_ok_and(|found| found["apiVersion"] == wanted),
+    }
+}
+
 /// A stored value as it is served.
 pub(super) fn serve(stored: &[u8], hub: &Hub, revision: i64) -> Result<codec::Served, CodecError> {
     if !is_current_form(stored, hub) {

@@ -357,17 +357,11 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Whether the object is stored under an earlier encryption key or CRD version, so that an unchanged write migrates it.
+    /// Whether the object is stored under an earlier encryption key or version, so that an unchanged write migrates it.
     fn is_outdated(&self) -> bool {
-        if self.stored.as_ref().is_some_and(|stored| stored.is_stale) {
-            return true;
-        }
-        let differs = |stored: &Decrypted| {
-            let head = codec::head(&self.hub.gvk.kind, &self.hub.kind.info().storage_version);
-            !stored.plain.starts_with(head.as_bytes())
-        };
-        let migrates = self.hub.alike || self.hub.converted.is_some();
-        self.hub.def.custom.is_some() && migrates && self.stored.as_ref().is_some_and(differs)
+        self.stored
+            .as_ref()
+            .is_some_and(|found| found.is_stale || stored::has_other_version(&found.plain, self.hub))
     }
 
     async fn remove(&mut self, last: Option<Value>) -> Result<Option<Done>, Status> {

@@ -148,6 +148,58 @@ async fn rotates_keys_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_unchanged_write_moves_an_object_to_the_new_key() {
+    let (store, dir) = (Store::start().await, tempfile::tempdir().unwrap());
+    let old = key("aescbc", "old");
+    let flags = configure(dir.path(), &[("pods", json!([old]))]);
+    let server = Server::start_with(&store, "127.0.0.1", &flags).await;
+    let client = server.client().await;
+    let path = |name: &str| format!("/api/v1/namespaces/default/pods/{name}");
+    let pod = |name: &str| {
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+            "spec": {"containers": [{"name": "c", "image": MARKER}]}})
+    };
+    let applied = async |name: &str| client.apply(&(path(name) + "?fieldManager=m"), &pod(name)).await;
+    let ways = ["merge", "strategic", "json", "status", "apply", "put"];
+    for name in ways {
+        assert_eq!(applied(name).await.0, 201);
+    }
+    let mut both = key("aescbc", "new");
+    let keys = both["aescbc"]["keys"].as_array_mut().unwrap();
+    keys.push(old["aescbc"]["keys"][0].clone());
+    configure(dir.path(), &[("pods", json!([both]))]);
+    let hash = Sha256::digest(std::fs::read(dir.path().join("config")).unwrap());
+    wait_for_metric(&client, &format!(r#"hash="sha256:{hash:x}"}} 1"#)).await;
+    for (name, is_written) in ways.into_iter().flat_map(|name| [(name, true), (name, false)]) {
+        let (path, nothing) = (path(name), json!({}));
+        let (_, mut before) = client.get(&path).await;
+        let (code, after) = match name {
+            "merge" => {
+                let identity = ["uid", "resourceVersion"].map(|field| (field, &before["metadata"][field]));
+                let metadata = Value::from_iter(identity.map(|(field, value)| (field, value.clone())));
+                client
+                    .patch(&path, "merge-patch", &json!({"metadata": metadata}))
+                    .await
+            }
+            "strategic" => client.patch(&path, "strategic-merge-patch", &nothing).await,
+            "json" => client.patch(&path, "json-patch", &json!([])).await,
+            "status" => {
+                client
+                    .patch(&format!("{path}/status"), "merge-patch", &nothing)
+                    .await
+            }
+            "apply" => applied(name).await,
+            _ => client.put(&path, &before).await,
+        };
+        assert_eq!(code, 200, "{name}: {after}");
+        assert_eq!(before != after, is_written, "{name}");
+        before["metadata"]["resourceVersion"] = after["metadata"]["resourceVersion"].clone();
+        assert_eq!(client.get(&path).await.1, before, "{name}");
+        assert_encrypted(&store, &format!("pods/default/{name}"), "aescbc:v1:new").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn hanging_kms_fails_closed_and_recovers() {
     let (store, dir) = (Store::start().await, tempfile::tempdir().unwrap());
     let plugin = Plugin::start(dir.path());

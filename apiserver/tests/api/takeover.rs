@@ -275,6 +275,31 @@ async fn alpha_rules_and_migrations_keep_their_meaning() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unchanged_patch_moves_an_object_to_the_storage_version() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let scaler = |version: &str| {
+        json!({"apiVersion": version, "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": "h", "namespace": "default", "uid": "u", "generation": 1},
+            "spec": {"maxReplicas": 3, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"}}})
+    };
+    let key = "/registry/horizontalpodautoscalers/default/h";
+    let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/h";
+    for value in [
+        protobuf::encode(&scaler("autoscaling/v1")).unwrap(),
+        format!("{}\n", scaler("autoscaling/v1")).into_bytes(),
+    ] {
+        store.put(key, value.into()).await.unwrap();
+        let (code, migrated) = client.patch(path, "merge-patch", &json!({})).await;
+        assert_eq!(code, StatusCode::OK, "{migrated}");
+        let stored: Value = serde_json::from_slice(&store.get(key).await.unwrap()).unwrap();
+        assert_eq!(stored["apiVersion"], "autoscaling/v2");
+        assert_eq!(client.patch(path, "merge-patch", &json!({})).await.1, migrated);
+    }
+}
+
 /// Every kind's objects lie where upstream looks for them, in the version it stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_lie_where_upstream_looks_for_them() {
