@@ -2,13 +2,13 @@
 
 use keelson_admission::Operation;
 use keelson_kinds::eviction::{self, Decision};
-use keelson_machinery::{GroupResource, GroupVersionKind, ObjectReader, Status, Value};
+use keelson_machinery::{FieldErrors, GroupResource, GroupVersionKind, ObjectReader, Path, Status, Value};
 use keelson_schema::types;
 
 use super::binding::success;
 use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
-use crate::handlers::verbs::delete_options::DeleteOptions;
+use crate::handlers::verbs::delete_options::{DeleteOptions, IGNORE_READ_ERRORS};
 use crate::handlers::verbs::{Target, decode, delete, rules};
 use crate::registry::effects;
 use crate::request::context::Context;
@@ -27,6 +27,12 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     rules::name(&mut posted, target)?;
     rules::place(&mut posted, target)?;
     let mut options = DeleteOptions::parse(posted["deleteOptions"].clone())?;
+    if options.ignores_read_errors() {
+        let why = "can not be set for pod eviction, try after removing the option";
+        let mut errors = FieldErrors::default();
+        errors.invalid(&Path::new("deleteOptions").child(IGNORE_READ_ERRORS), true, why);
+        return Err(Status::invalid(&EVICTION.group_kind(), &target.name, &errors));
+    }
     options.dry_run |= context.dry_run()?;
     let mut write = Write::new(target, Operation::Create, None, options.dry_run);
     write.kind = EVICTION;

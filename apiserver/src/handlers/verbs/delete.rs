@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::admit::Write;
 use super::delete_options::{DeleteOptions, Propagation};
-use super::{Target, rules, unchanged_spec};
+use super::{Target, rules, unchanged_spec, unsafe_delete};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
 use crate::registry::traits;
@@ -22,6 +22,9 @@ const FOREGROUND: &str = "foregroundDeletion";
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let options = DeleteOptions::read(context).await?;
+    if options.ignores_read_errors() {
+        return Box::pin(unsafe_delete::serve(api, context, target, options.dry_run)).await;
+    }
     if options.propagation.is_none()
         && options.orphan.is_none()
         && let Some(warning) = traits::orphan_warning(&target.served.info)

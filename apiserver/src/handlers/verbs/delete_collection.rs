@@ -4,7 +4,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use keelson_machinery::Status;
 
-use super::delete_options::DeleteOptions;
+use super::delete_options::{DeleteOptions, refuse_ignoring_read_errors};
 use super::list_options::ListOptions;
 use super::{Target, delete, list};
 use crate::cache::Entry;
@@ -18,6 +18,10 @@ use crate::wire::Response;
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let options = DeleteOptions::read(context).await?;
+    if options.ignores_read_errors() {
+        let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
+        return Err(refuse_ignoring_read_errors(why));
+    }
     let selected = ListOptions::parse(&context.query, target, false)?;
     target.served.hub.progress().wait_current().await?;
     target

@@ -8,6 +8,9 @@ use super::decode::read_body;
 use crate::request::context::Context;
 use crate::wire::negotiate::{Encoding, body_encoding};
 
+pub(crate) const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+const KIND: GroupKind = GroupKind::new("meta.k8s.io", "DeleteOptions");
+
 /// How deletion propagates to dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
@@ -96,9 +99,19 @@ impl DeleteOptions {
         if dry_runs.iter().any(|value| *value != "All") {
             errors.not_supported(&Path::new("dryRun"), dry_runs.clone(), &["All"]);
         }
+        for field in [
+            "propagationPolicy",
+            "orphanDependents",
+            "gracePeriodSeconds",
+            "preconditions",
+        ] {
+            if value[IGNORE_READ_ERRORS] == true && !value[field].is_null() {
+                let why = format!("cannot be set together with .{field}");
+                errors.extend(ignoring_read_errors_is_invalid(&why));
+            }
+        }
         if !errors.is_empty() {
-            let kind = GroupKind::new("meta.k8s.io", "DeleteOptions");
-            return Err(Status::invalid(&kind, "", &errors));
+            return Err(Status::invalid(&KIND, "", &errors));
         }
         Ok(Self {
             grace_s: value["gracePeriodSeconds"].as_i64(),
@@ -110,6 +123,22 @@ impl DeleteOptions {
             value,
         })
     }
+
+    /// Whether the request is for the removal of an unreadable object.
+    pub(crate) fn ignores_read_errors(&self) -> bool {
+        self.value[IGNORE_READ_ERRORS] == true
+    }
+}
+
+/// 422 for a request that may not have that option.
+pub(super) fn refuse_ignoring_read_errors(why: &str) -> Status {
+    Status::invalid(&KIND, "", &ignoring_read_errors_is_invalid(why))
+}
+
+pub(super) fn ignoring_read_errors_is_invalid(why: &str) -> FieldErrors {
+    let mut errors = FieldErrors::default();
+    errors.invalid(&Path::new(IGNORE_READ_ERRORS), true, why);
+    errors
 }
 
 /// Clients frame the options under the group and version of whatever they delete.
@@ -144,8 +173,10 @@ fn from_query(context: &Context) -> Result<Value, Status> {
     if !dry_runs.is_empty() {
         value["dryRun"] = dry_runs.into();
     }
-    if let Some(orphan) = context.query.flag("orphanDependents") {
-        value["orphanDependents"] = orphan.into();
+    for field in ["orphanDependents", IGNORE_READ_ERRORS] {
+        if let Some(flag) = context.query.flag(field) {
+            value[field] = flag.into();
+        }
     }
     Ok(value)
 }

@@ -17,6 +17,7 @@ mod pod_summary;
 mod privileged;
 pub mod rules;
 mod unchanged_spec;
+mod unsafe_delete;
 pub mod update;
 pub mod watch;
 mod write_options;

@@ -17,4 +17,5 @@ mod signers;
 mod starting;
 mod stores;
 mod tokens;
+mod unsafe_deletion;
 mod workers;
