@@ -1,6 +1,7 @@
 //! HTTP building blocks that know no kind: request parsing, content negotiation and response bodies.
 
 pub mod body;
+pub(crate) mod gzip;
 pub(crate) mod idle;
 pub mod negotiate;
 pub mod pretty;

@@ -51,4 +51,5 @@ mod unchanged_spec;
 mod unreadable;
 mod upstream;
 mod wait;
+mod watch_compression;
 mod webhooks;

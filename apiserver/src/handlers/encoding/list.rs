@@ -6,7 +6,6 @@ use std::io::Write;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderValue, StatusCode, header};
 use keelson_machinery::{Status, Value};
@@ -228,14 +227,11 @@ async fn in_protobuf(
     ))
 }
 
-/// Upstream's level for lists.
-const GZIP_LEVEL: Compression = Compression::new(1);
-
 /// Compresses piece by piece.
 fn gzip(
     mut pieces: impl FnMut(&mut Rope) -> bool + Send + 'static,
 ) -> impl FnMut(&mut Rope) -> bool + Send + 'static {
-    let mut encoder = Some(GzEncoder::new(Vec::new(), GZIP_LEVEL));
+    let mut encoder = Some(GzEncoder::new(Vec::new(), crate::wire::gzip::LEVEL));
     move |out| {
         let Some(mut writer) = encoder.take() else {
             return false;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use http::StatusCode;
+use http::{HeaderValue, StatusCode, header};
 use jiff::Timestamp;
 use keelson_machinery::Status;
 use rand::Rng;
@@ -25,7 +25,7 @@ use crate::registry::{Backend, Hub, Served};
 use crate::request::context::Context;
 use crate::wire::body::{self, Body, Response};
 use crate::wire::negotiate::{Encoding, Shape};
-use crate::wire::{Rope, idle};
+use crate::wire::{Rope, gzip, idle};
 
 /// Between bookmarks, as upstream.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -94,9 +94,26 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         )?;
         return Ok(response.map(Body::wrap));
     }
-    let mut response = body::response(StatusCode::OK, content_type(target.form), Body::stream(stream));
+    let mut response = respond(target, &options, stream);
     response.headers_mut().insert(epoch::HEADER, epoch.header());
     Ok(response)
+}
+
+/// Only a WatchList is compressed: other watches send too little at a time.
+fn respond(
+    target: &Target,
+    options: &ListOptions,
+    frames: impl Stream<Item = Rope> + Send + 'static,
+) -> Response {
+    let content_type = content_type(target.form);
+    if !target.form.gzip || options.send_initial_events != Some(true) {
+        return body::response(StatusCode::OK, content_type, Body::stream(frames));
+    }
+    let mut response = body::response(StatusCode::OK, content_type, Body::stream(gzip::stream(frames)));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    headers.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    response
 }
 
 /// The revision to watch from; `None`: from the state now.
