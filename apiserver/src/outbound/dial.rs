@@ -76,12 +76,16 @@ impl Services {
             namespace: parts.next().unwrap_or_default(),
             port,
         };
+        let by_endpoint = self.is_reached_by_endpoint(&wanted);
+        service::resolve(&*self.reader, &wanted, by_endpoint).map_err(io::Error::other)
+    }
+
+    /// A headless Service has only endpoints, an ExternalName Service has none.
+    pub(super) fn is_reached_by_endpoint(&self, wanted: &service::Service) -> bool {
         let found = self.reader.get(&SERVICES, Some(&wanted.namespace), &wanted.name);
-        // A headless Service has only endpoints, an ExternalName Service has none.
-        let by_endpoint = found.is_some_and(|found| {
+        found.is_some_and(|found| {
             let spec = &found["spec"];
             spec["type"] != "ExternalName" && (self.by_endpoint || spec["clusterIP"] == "None")
-        });
-        service::resolve(&*self.reader, &wanted, by_endpoint).map_err(io::Error::other)
+        })
     }
 }

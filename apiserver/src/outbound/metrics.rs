@@ -43,13 +43,19 @@ pub(crate) fn register(registry: &Registry) {
     );
 }
 
-/// Records a call. It has no status if it failed.
-pub(super) fn record(method: &Method, uri: &Uri, status: Option<StatusCode>, took: Duration) {
+/// Records a call. It has no status if it failed. `host` names the Service if the URI has the address of an endpoint.
+pub(super) fn record(
+    method: &Method,
+    uri: &Uri,
+    host: Option<&str>,
+    status: Option<StatusCode>,
+    took: Duration,
+) {
     // The authority may begin with credentials.
     let authority = uri
         .authority()
         .and_then(|authority| authority.as_str().rsplit('@').next());
-    let host = bounded(authority.unwrap_or_default());
+    let host = bounded(host.or(authority).unwrap_or_default());
     // A proxied request may have any method.
     let method = match method.as_str() {
         known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "CONNECT") => known,

@@ -4,6 +4,7 @@ pub mod dial;
 pub mod identities;
 pub mod kubeconfig;
 pub(crate) mod metrics;
+mod own_slices;
 pub(crate) mod proxy;
 pub mod service;
 pub mod trust;
@@ -94,6 +95,7 @@ impl Client {
         bytes_max: usize,
     ) -> Result<Response<Bytes>, Error> {
         let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
+        let host = request.headers().get(http::header::HOST).cloned();
         let request = request.map(|body| Either::Right(Full::new(body)));
         let exchange = async {
             let (head, body) = self.send(request).await?.into_parts();
@@ -106,6 +108,7 @@ impl Client {
         metrics::record(
             &method,
             &uri,
+            host.as_ref().and_then(|host| host.to_str().ok()),
             outcome.as_ref().ok().map(Response::status),
             started.elapsed(),
         );

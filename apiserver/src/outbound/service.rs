@@ -8,6 +8,9 @@ use rand::seq::IndexedRandom;
 pub const SERVICES: GroupResource = GroupResource::new("", "services");
 pub const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
 
+/// The label that ties an EndpointSlice to its Service.
+pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
 /// A port of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
@@ -74,7 +77,7 @@ pub(super) fn authority(host: &str, port: u16) -> String {
 pub fn endpoints(slices: &[Arc<Value>], service: &str, port: &str) -> Vec<(String, u16)> {
     let mut found = Vec::new();
     for slice in slices {
-        if meta::label(slice, "kubernetes.io/service-name") != Some(service) {
+        if meta::label(slice, SERVICE_NAME) != Some(service) {
             continue;
         }
         let ports = slice["ports"].as_array().into_iter().flatten();

@@ -1,20 +1,27 @@
 //! Calls admission and conversion webhooks. Uses HTTP/1.1, as upstream, so that a Service balances the connections.
+//!
+//! Where the server chooses the endpoint itself, it does so for each call, and keeps connections by endpoint.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::request::Builder;
 use http::{Request, StatusCode, header};
-use hyper_rustls::HttpsConnector;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector};
 use keelson_admission::dynamic::webhook::Place;
 use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 
 use super::dial::{Dial, Services};
 use super::identities::{Identities, Identity};
 use super::kubeconfig::present_certificate;
+use super::own_slices::OwnSlices;
 use super::proxy::ExternalDial;
-use super::{Client, trust};
+use super::{Client, service, trust};
+use crate::cache::ResourceCache;
 use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_CLIENTS_MAX};
 
 /// The target and timeout of a webhook call.
@@ -27,12 +34,23 @@ pub struct Call<'a> {
     pub identities: Option<&'a Identities>,
 }
 
-/// Whether the webhook is a Service, its CA bundle, and the identity presented to it.
-type Key = (bool, Vec<u8>, Option<String>);
+/// How a call reaches its webhook.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Route {
+    Url,
+    /// Through the Service's cluster IP or external name.
+    Service,
+    /// To an endpoint, whose certificate must have this name.
+    Endpoint(String),
+}
+
+/// The route, the CA bundle, and the identity presented to the webhook.
+type Key = (Route, Vec<u8>, Option<String>);
 
 /// One pooled client per CA bundle and identity.
 pub struct Clients {
     services: Services,
+    slices: Option<Arc<ResourceCache>>,
     /// Never locked during a call.
     by_bundle: Mutex<HashMap<Key, Client>>,
 }
@@ -41,14 +59,50 @@ impl Clients {
     pub fn new(services: Services) -> Self {
         Self {
             services,
+            slices: None,
             by_bundle: Mutex::default(),
         }
     }
 
-    fn client(&self, call: Call<'_>, identity: Option<&Identity>) -> Result<Client, String> {
-        let by_service = matches!(call.place, Place::Service { .. });
+    /// Finds a Service's EndpointSlices by this cache's label index.
+    pub(crate) fn with_slices(self, slices: Option<Arc<ResourceCache>>) -> Self {
+        Self { slices, ..self }
+    }
+
+    /// The route of one call, and the start of its request. `address` is the webhook's URL.
+    fn route(&self, place: &Place, address: &str) -> Result<(Route, Builder), Failure> {
+        let Place::Service {
+            namespace,
+            name,
+            port,
+            ..
+        } = place
+        else {
+            return Ok((Route::Url, Request::post(address)));
+        };
+        let wanted = service::Service {
+            namespace: namespace.clone(),
+            name: name.clone(),
+            port: *port,
+        };
+        if !self.services.is_reached_by_endpoint(&wanted) {
+            return Ok((Route::Service, Request::post(address)));
+        }
+        let reader = OwnSlices {
+            reader: &*self.services.reader,
+            slices: self.slices.as_deref(),
+            service: name,
+        };
+        let endpoint = service::resolve(&reader, &wanted, true).map_err(Failure::new)?;
+        let server_name = format!("{name}.{namespace}.svc");
+        let host = format!("{server_name}:{port}");
+        let request = Request::post(address.replacen(&host, &endpoint, 1)).header(header::HOST, host);
+        Ok((Route::Endpoint(server_name), request))
+    }
+
+    fn client(&self, call: Call<'_>, route: Route, identity: Option<&Identity>) -> Result<Client, String> {
         let key = (
-            by_service,
+            route,
             call.ca_bundle.to_vec(),
             identity.map(|identity| identity.key.clone()),
         );
@@ -60,14 +114,21 @@ impl Clients {
             // CA bundles rotate, and nothing signals that an old one is unused.
             clients.clear();
         }
-        let services = by_service.then(|| self.services.clone());
         let mut tls = trust::config(call.ca_bundle).map_err(|error| error.to_string())?;
         if let Some(identity) = identity {
             present_certificate(&mut tls, &identity.user)?;
         }
-        let client = match services {
-            Some(_) => Client::new(HttpsConnector::from((Dial { services }, tls))),
-            None => Client::external(HttpsConnector::from((ExternalDial::from_environment(), tls))),
+        let client = match &key.0 {
+            Route::Url => Client::external(HttpsConnector::from((ExternalDial::from_environment(), tls))),
+            Route::Service => {
+                let services = Some(self.services.clone());
+                Client::new(HttpsConnector::from((Dial { services }, tls)))
+            }
+            Route::Endpoint(name) => {
+                let name = ServerName::try_from(name.clone()).map_err(|error| error.to_string())?;
+                let name = Arc::new(FixedServerNameResolver::new(name));
+                Client::new(HttpsConnector::new(Dial { services: None }, tls, true, name))
+            }
         };
         clients.insert(key, client.clone());
         Ok(client)
@@ -82,9 +143,12 @@ impl Clients {
         let failed = |why: &str| Failure::new(why.to_owned());
         let broken = |why: &str| failed(&format!("Post {address:?}: {why}"));
         let identity = call.identities.and_then(|identities| identities.find(&address));
-        let client = self.client(call, identity).map_err(|why| failed(&why))?;
+        let (route, request) = self
+            .route(call.place, &address)
+            .map_err(|why| broken(&why.told))?;
+        let client = self.client(call, route, identity).map_err(|why| failed(&why))?;
         let body = serde_json::to_vec(review).map_err(|error| failed(&error.to_string()))?;
-        let mut request = Request::post(&address)
+        let mut request = request
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json, */*")
             .header(header::USER_AGENT, "kube-apiserver-admission")

@@ -12,7 +12,7 @@ use crate::cache::feed::Feed;
 use crate::controllers::bootstrap::identity_lease;
 use crate::metrics::Metrics;
 use crate::options::{Options, RuntimeConfig};
-use crate::outbound::{dial, webhook};
+use crate::outbound::{dial, service, webhook};
 use crate::registry::allocators::Allocators;
 use crate::registry::crd;
 use crate::registry::reader::CacheReader;
@@ -74,6 +74,9 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         reader: reader.clone(),
         by_endpoint: options.authn.enable_aggregator_routing,
     };
+    let slices = registry
+        .cached(&service::SLICES)
+        .map(|served| served.hub.cache.clone());
     Ok(Backend {
         allocators: Allocators::new(options, &keys)?,
         store: progress.store().clone(),
@@ -86,7 +89,7 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         batches: Default::default(),
         followed: crd::Followed::default(),
         reader,
-        webhooks: webhook::Clients::new(services),
+        webhooks: webhook::Clients::new(services).with_slices(slices),
         metrics,
         lifecycle: options.lifecycle.clone(),
         terminating: shutdown.clone(),

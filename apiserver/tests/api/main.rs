@@ -52,4 +52,5 @@ mod unreadable;
 mod upstream;
 mod wait;
 mod watch_compression;
+mod webhook_endpoints;
 mod webhooks;
