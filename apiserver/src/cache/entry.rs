@@ -7,6 +7,7 @@ use bytes::Bytes;
 use keelson_machinery::{Status, Value};
 
 use super::fields::Fields;
+use super::labels::Labels;
 use super::text::{Interner, Text};
 use crate::cache::message::Message;
 use crate::cache::row::Row;
@@ -22,7 +23,7 @@ pub struct Entry {
     /// The whole object's JSON as served, resourceVersion included.
     pub text: Text,
     metadata: Range<u32>,
-    labels: Range<u32>,
+    labels: Labels,
     fields: Fields,
     /// The parsed object, of resources small and often read by the server itself.
     parsed: Option<OnceLock<Arc<Value>>>,
@@ -49,12 +50,13 @@ impl Entry {
         keep_parsed: bool,
         stretches: &Interner,
     ) -> Self {
+        let labels = served.json.get(wide(&served.labels)).unwrap_or_default();
         Self {
             key: key.into(),
             revision,
+            labels: Labels::new(labels, stretches),
             text: Text::of(served.json, wide(&served.metadata), stretches),
             metadata: served.metadata,
-            labels: served.labels,
             fields: Fields::new(fields),
             parsed: keep_parsed.then(OnceLock::new),
             row: OnceLock::new(),
@@ -97,17 +99,16 @@ impl Entry {
     /// The same object at the revision of its deletion; of an object without metadata, which has no revision, a copy.
     fn at(&self, revision: i64) -> Self {
         let json = self.json();
-        let served = codec::with_revision(&json, revision).unwrap_or_else(|| codec::Served {
-            json,
-            metadata: self.metadata.clone(),
-            labels: self.labels.clone(),
-        });
+        let (json, metadata) = match codec::with_revision(&json, revision) {
+            Some(served) => (served.json, served.metadata),
+            None => (json, self.metadata.clone()),
+        };
         Self {
             key: self.key.clone(),
             revision,
-            text: Text::whole(served.json),
-            metadata: served.metadata,
-            labels: served.labels,
+            text: Text::whole(json),
+            metadata,
+            labels: self.labels.clone(),
             fields: self.fields.clone(),
             parsed: None,
             row: OnceLock::new(),
@@ -154,9 +155,11 @@ impl Entry {
 
     /// The labels as a map, or null.
     pub fn labels(&self) -> Value {
-        // Labels stand before the owned fields.
-        let labels = self.text.front().get(wide(&self.labels));
-        serde_json::from_slice(labels.unwrap_or_default()).unwrap_or(Value::Null)
+        self.labels.to_value()
+    }
+
+    pub(super) fn label_set(&self) -> &Labels {
+        &self.labels
     }
 
     /// The whole object's JSON; where the text shares stretches, a copy.

@@ -8,6 +8,7 @@ pub(crate) mod epoch;
 pub mod feed;
 mod fields;
 pub(crate) mod incomplete;
+mod labels;
 pub mod message;
 pub mod progress;
 pub mod resource;

@@ -4,18 +4,19 @@
 //! section that reads what it starts from, so it misses nothing and sees nothing twice; a watcher that does not keep
 //! up is dropped, never waited for.
 
+mod label_index;
 mod listing;
 mod loading;
 mod watchers;
 mod window;
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use keelson_machinery::Status;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{mpsc, watch};
 
 use super::entry::{Entry, Event};
@@ -23,7 +24,8 @@ use super::progress::Progress;
 use super::selection::Selection;
 use crate::limits::{HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
 use crate::wire::idle;
-use watchers::{Trigger, Watchers};
+use label_index::LabelIndex;
+use watchers::Watchers;
 use window::Window;
 
 /// A resource's objects, changes and watchers.
@@ -45,6 +47,7 @@ struct State {
     objects: BTreeSet<ByKey>,
     /// Those that name a node, by node.
     on_node: HashMap<Box<str>, BTreeSet<ByKey>>,
+    labeled: LabelIndex,
     /// The placeholders among the objects.
     unreadable: BTreeSet<ByKey>,
     window: Window,
@@ -109,6 +112,16 @@ impl Borrow<str> for ByKey {
 const NODE: &str = "spec.nodeName";
 
 impl State {
+    /// Stores or deletes an object, and returns its former state.
+    fn set(&mut self, key: &str, new: Option<&Arc<Entry>>) -> Option<Arc<Entry>> {
+        let old = self.remove(key);
+        if let Some(new) = new {
+            self.insert(new);
+        }
+        self.labeled.update(old.as_ref(), new);
+        old
+    }
+
     #[expect(
         clippy::mutable_key_type,
         reason = "ordered by the key alone, which never changes"
@@ -196,7 +209,6 @@ pub struct Subscription {
     /// Later changes, unselected.
     pub events: mpsc::Receiver<Arc<Event>>,
     id: watchers::Id,
-    trigger: Option<Trigger>,
     cache: Arc<ResourceCache>,
 }
 
@@ -210,20 +222,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = self.cache.state.write();
-        match &self.trigger {
-            None => drop(state.watchers.all.remove(&self.id)),
-            Some(trigger) => {
-                let senders = state.watchers.indexed.get_mut(trigger);
-                let empty = senders.is_some_and(|senders| {
-                    senders.remove(&self.id);
-                    senders.is_empty()
-                });
-                if empty {
-                    state.watchers.indexed.remove(trigger);
-                }
-            }
-        }
+        self.cache.state.write().watchers.remove(self.id);
     }
 }
 
@@ -310,8 +309,8 @@ impl ResourceCache {
             .get(&*entry.key)
             .is_some_and(|found| found.0.revision == entry.revision)
         {
-            state.remove(&entry.key);
-            state.insert(&Arc::new(entry));
+            let entry = Arc::new(entry);
+            state.set(&entry.key, Some(&entry));
             state.interrupt();
         }
     }
@@ -348,8 +347,7 @@ impl ResourceCache {
 
     /// Number of watchers.
     pub fn watchers(&self) -> usize {
-        let state = self.state.read();
-        state.watchers.all.len() + state.watchers.indexed.values().map(BTreeMap::len).sum::<usize>()
+        self.state.read().watchers.len()
     }
 
     /// Returns the counters and resets them.
@@ -367,13 +365,17 @@ impl ResourceCache {
         from: Option<i64>,
         selection: &Selection,
     ) -> Result<Subscription, BeyondWindow> {
-        let trigger = selection
-            .key(self.namespaced)
-            .map(Trigger::Key)
-            .or_else(|| selection.node.clone().map(Trigger::Node))
-            .or_else(|| selection.namespace.clone().map(Trigger::Namespace));
         let (sender, events) = mpsc::channel(WATCHER_EVENTS_MAX);
         let mut state = self.state.write();
+        let floor = state.window.floor;
+        if from.is_some_and(|from| from < floor) {
+            return Err(BeyondWindow { floor });
+        }
+        let id = state
+            .watchers
+            .add(idle::connection(), selection, self.namespaced, sender);
+        // Readers may go on, but no change comes between the registration and the state that the watch starts from.
+        let state = RwLockWriteGuard::downgrade(state);
         let (mut initial, mut backlog) = (Arc::default(), Vec::new());
         let revision = match from {
             None => {
@@ -387,32 +389,17 @@ impl ResourceCache {
                 };
                 self.progress.revision().max(state.last)
             }
-            Some(from) if from < state.window.floor => {
-                return Err(BeyondWindow {
-                    floor: state.window.floor,
-                });
-            }
             Some(from) => {
                 backlog.extend(state.window.after(from).map(Event::for_watchers));
                 from
             }
         };
-        state.watchers.next_id += 1;
-        let id = (idle::connection(), state.watchers.next_id);
-        if !state.watchers.is_over {
-            let senders = match &trigger {
-                None => &mut state.watchers.all,
-                Some(trigger) => state.watchers.indexed.entry(trigger.clone()).or_default(),
-            };
-            senders.insert(id, sender);
-        }
         Ok(Subscription {
             initial,
             backlog,
             revision,
             events,
             id,
-            trigger,
             cache: self.clone(),
         })
     }
@@ -477,6 +464,7 @@ fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
     for entry in entries {
         state.insert(&Arc::new(entry));
     }
+    state.labeled = LabelIndex::of(state.objects.iter().map(|found| &found.0));
     state.window = Window::starting_at(revision);
     state.last = revision;
     state.interrupt();
@@ -492,10 +480,7 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
             continue;
         }
         let new = change.entry.map(Arc::new);
-        let old = state.remove(&change.key);
-        if let Some(new) = &new {
-            state.insert(new);
-        }
+        let old = state.set(&change.key, new.as_ref());
         state.last = state.last.max(change.revision);
         state.figures.received += 1;
         if old.is_none() && new.is_none() {
@@ -510,5 +495,7 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
     state.window.trim(now);
 }
 
+#[cfg(test)]
+mod selector_tests;
 #[cfg(test)]
 mod tests;

@@ -83,7 +83,7 @@ impl Selection {
         }
         self.labels
             .as_ref()
-            .is_none_or(|labels| labels.matches(&entry.labels()))
+            .is_none_or(|labels| entry.label_set().matches(labels))
     }
 
     /// The event type under this selection; `None` if it is not selected.

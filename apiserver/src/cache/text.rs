@@ -210,7 +210,7 @@ impl Text {
     }
 }
 
-/// The stretches that texts share; those that no text has any more are forgotten in time.
+/// The stretches and label sets that objects share; those that no text has any more are forgotten in time.
 #[derive(Debug, Default)]
 pub struct Interner {
     known: Mutex<Known>,
@@ -229,7 +229,7 @@ const SWEEP_MIN: usize = 1_024;
 
 impl Interner {
     /// The one copy of this text.
-    fn of(&self, text: &[u8]) -> Bytes {
+    pub(super) fn of(&self, text: &[u8]) -> Bytes {
         let mut known = self.known.lock();
         match known.inserts_until_sweep.checked_sub(1) {
             Some(left) => known.inserts_until_sweep = left,

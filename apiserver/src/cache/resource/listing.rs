@@ -72,10 +72,12 @@ impl ResourceCache {
         state: &'a State,
         selection: &Selection,
         after: &str,
-    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let objects = match &selection.node {
+    ) -> Box<dyn Iterator<Item = &'a Arc<Entry>> + 'a> {
+        // Pods without a node are not in the node index.
+        let node = selection.node.as_deref().filter(|node| !node.is_empty());
+        let objects = match node {
             // The node index lacks unreadable objects.
-            Some(node) if state.unreadable.is_empty() => state.on_node.get(node.as_str()),
+            Some(node) if state.unreadable.is_empty() => state.on_node.get(node),
             _ => Some(&state.objects),
         };
         let (prefix, most) = match (selection.key(self.namespaced), &selection.namespace) {
@@ -87,12 +89,25 @@ impl ResourceCache {
             true => Bound::Excluded(after),
             false => Bound::Included(prefix.as_str()),
         };
+        // The label index lacks unreadable objects too.
+        let is_wide = node.is_none() && most > 1 && state.unreadable.is_empty();
+        if let Some(selector) = selection.labels.as_ref().filter(|_| is_wide) {
+            if let Some(found) = state.labeled.with_values(selector, from, &prefix) {
+                return Box::new(found);
+            }
+            if prefix.is_empty()
+                && let Some(found) = state.labeled.with_rare_key(selector, from)
+            {
+                return Box::new(found.into_iter());
+            }
+        }
         let range = objects.map(|objects| objects.range::<str, _>((from, Bound::Unbounded)));
-        range
-            .unwrap_or_default()
-            .map(|found| &found.0)
-            .take_while(move |entry| entry.key.starts_with(&prefix))
-            .take(most)
+        let found = range.unwrap_or_default().map(|found| &found.0);
+        Box::new(
+            found
+                .take_while(move |entry| entry.key.starts_with(&prefix))
+                .take(most),
+        )
     }
 
     fn take_page<'a>(

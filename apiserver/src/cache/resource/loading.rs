@@ -63,10 +63,7 @@ impl ResourceCache {
         // These bring every object to `last`. The states in between never existed, so they make no events.
         let later = changes.split_off(changes.partition_point(|change| change.revision <= last));
         for change in changes {
-            state.remove(&change.key);
-            if let Some(entry) = change.entry {
-                state.insert(&entry.into());
-            }
+            state.set(&change.key, change.entry.map(Into::into).as_ref());
         }
         take_in(&mut state, later);
         drop(state);

@@ -1,74 +1,198 @@
-//! The watchers of a resource, indexed by key, node or namespace so that a change wakes only those it may concern.
+//! The watchers of a resource, indexed by key, node, label or namespace so that a change wakes only those it may concern.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use keelson_machinery::labels::Selector;
 use tokio::sync::mpsc;
 
 use super::NODE;
-use crate::cache::entry::Event;
+use crate::cache::labels::{self, Digest, Term, digest};
+use crate::cache::{Entry, Event, Selection};
 
-/// The index value whose changes wake a watcher.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Trigger {
-    Key(String),
-    Node(String),
-    Namespace(String),
+/// A property of an object whose changes wake a watcher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Trigger {
+    Key(Digest),
+    Node(Digest),
+    Label(Scope, Term),
+    LabelKey(Scope, Digest),
+    Any(Scope),
 }
+
+/// A namespace; `None`: all.
+type Scope = Option<Digest>;
 
 /// A watcher's connection and number. In this order, a connection has a change for all its watchers by the time it runs.
 pub type Id = (u64, u64);
 
-type Senders = BTreeMap<Id, mpsc::Sender<Arc<Event>>>;
+#[derive(Debug)]
+struct Watcher {
+    sender: mpsc::Sender<Arc<Event>>,
+    /// Every object that it selects has one of these.
+    triggers: Vec<Trigger>,
+}
 
-/// The running watches, by trigger and ID.
+impl Watcher {
+    fn is_by_label(&self) -> bool {
+        matches!(
+            self.triggers.first(),
+            Some(Trigger::Label(..) | Trigger::LabelKey(..))
+        )
+    }
+}
+
+/// The running watches.
 #[derive(Debug, Default)]
 pub struct Watchers {
-    pub next_id: u64,
-    pub all: Senders,
-    pub indexed: HashMap<Trigger, Senders>,
+    next_number: u64,
+    by_id: HashMap<Id, Watcher>,
+    by_trigger: HashMap<Trigger, BTreeSet<Id>>,
+    /// Watchers that have labels as their triggers.
+    by_label: usize,
     /// The cache is closed: new watches end immediately.
     pub is_over: bool,
 }
 
 impl Watchers {
-    /// Returns the number of watchers that were ended because their queue is full.
-    pub fn send(&mut self, event: &Event) -> u64 {
-        let copy = LazyCell::new(|| event.for_watchers());
-        let deliver = |senders: &mut Senders| {
-            let before = senders.len();
-            senders.retain(|_, sender| sender.try_send(Arc::clone(&copy)).is_ok());
-            (before - senders.len()) as u64
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub fn add(
+        &mut self,
+        connection: u64,
+        selection: &Selection,
+        namespaced: bool,
+        sender: mpsc::Sender<Arc<Event>>,
+    ) -> Id {
+        self.next_number += 1;
+        let id = (connection, self.next_number);
+        if !self.is_over {
+            let triggers = self.choose_triggers(selection, namespaced);
+            for trigger in &triggers {
+                self.by_trigger.entry(*trigger).or_default().insert(id);
+            }
+            let watcher = Watcher { sender, triggers };
+            self.by_label += usize::from(watcher.is_by_label());
+            self.by_id.insert(id, watcher);
+        }
+        id
+    }
+
+    pub fn remove(&mut self, id: Id) {
+        let Some(watcher) = self.by_id.remove(&id) else {
+            return;
         };
-        let mut terminated = deliver(&mut self.all);
-        if self.indexed.is_empty() {
-            return terminated;
-        }
-        if event.check().is_err() {
-            // The node of an unreadable object is unknown.
-            return terminated + self.indexed.values_mut().map(deliver).sum::<u64>();
-        }
-        let entries = [&event.old, &event.new].map(Option::as_ref);
-        let mut triggers: Vec<Trigger> = Vec::with_capacity(6);
-        for entry in entries.into_iter().flatten() {
-            triggers.push(Trigger::Key(entry.key.to_string()));
-            triggers.push(Trigger::Namespace(entry.namespace().to_owned()));
-            triggers.extend(entry.field(NODE).map(|node| Trigger::Node(node.to_owned())));
-        }
-        triggers.dedup();
-        for (position, trigger) in triggers.iter().enumerate() {
-            if !triggers[..position].contains(trigger)
-                && let Some(senders) = self.indexed.get_mut(trigger)
+        self.by_label -= usize::from(watcher.is_by_label());
+        for trigger in &watcher.triggers {
+            if let Some(ids) = self.by_trigger.get_mut(trigger)
+                && ids.remove(&id)
+                && ids.is_empty()
             {
-                terminated += deliver(senders);
+                self.by_trigger.remove(trigger);
             }
         }
-        terminated
+    }
+
+    fn choose_triggers(&self, selection: &Selection, namespaced: bool) -> Vec<Trigger> {
+        if let Some(key) = selection.key(namespaced) {
+            return vec![Trigger::Key(digest(key))];
+        }
+        if let Some(node) = selection.node.as_ref().filter(|node| !node.is_empty()) {
+            return vec![Trigger::Node(digest(node))];
+        }
+        let scope = selection.namespace.as_ref().map(digest);
+        let by_label = selection
+            .labels
+            .as_ref()
+            .and_then(|labels| self.label_triggers(labels, scope));
+        by_label.unwrap_or_else(|| vec![Trigger::Any(scope)])
+    }
+
+    /// Takes the requirement that the fewest watchers use. Those of `app=web,instance=N` thus spread over the instances.
+    fn label_triggers(&self, selector: &Selector, scope: Scope) -> Option<Vec<Trigger>> {
+        let triggers =
+            |terms: Vec<Term>| Vec::from_iter(terms.into_iter().map(|term| Trigger::Label(scope, term)));
+        let users = |trigger| self.by_trigger.get(&trigger).map_or(0, BTreeSet::len);
+        let by_value = labels::required_terms(selector).map(triggers);
+        let by_value = by_value.min_by_key(|triggers| triggers.iter().copied().map(users).sum::<usize>());
+        by_value.or_else(|| {
+            let keys = labels::required_keys(selector).map(|key| Trigger::LabelKey(scope, key));
+            keys.min_by_key(|trigger| users(*trigger))
+                .map(|trigger| vec![trigger])
+        })
+    }
+
+    /// Returns the number of watchers that were ended because their queue is full.
+    pub fn send(&mut self, event: &Event) -> u64 {
+        if self.by_id.is_empty() {
+            return 0;
+        }
+        let copy = LazyCell::new(|| event.for_watchers());
+        let mut ids = self.concerned(event);
+        ids.retain(|id| self.by_id[id].sender.try_send(Arc::clone(&copy)).is_err());
+        for id in &ids {
+            self.remove(*id);
+        }
+        ids.len() as u64
+    }
+
+    fn concerned(&self, event: &Event) -> Vec<Id> {
+        let mut ids = Vec::new();
+        if event.check().is_err() {
+            // The node and labels of an unreadable object are unknown.
+            ids.extend(self.by_id.keys());
+        } else {
+            let mut visit = |trigger| ids.extend(self.by_trigger.get(&trigger).into_iter().flatten());
+            let mut states = event.old.iter().chain(&event.new).map(Arc::as_ref);
+            if let Some(first) = states.next() {
+                self.visit_triggers(first, states.next(), &mut visit);
+            }
+        }
+        ids.sort();
+        ids.dedup();
+        ids
+    }
+
+    /// `later` is another state of the same object.
+    fn visit_triggers(&self, entry: &Entry, later: Option<&Entry>, visit: &mut impl FnMut(Trigger)) {
+        let scopes = [None, Some(digest(entry.namespace()))];
+        visit(Trigger::Key(digest(&*entry.key)));
+        scopes.into_iter().map(Trigger::Any).for_each(&mut *visit);
+        let moved = later.filter(|later| later.field(NODE) != entry.field(NODE));
+        for node in moved
+            .into_iter()
+            .chain([entry])
+            .filter_map(|state| state.field(NODE))
+        {
+            visit(Trigger::Node(digest(node)));
+        }
+        if self.by_label == 0 {
+            return;
+        }
+        let relabeled = later.filter(|later| later.label_set() != entry.label_set());
+        for term in relabeled
+            .into_iter()
+            .chain([entry])
+            .flat_map(|state| state.label_set().terms())
+        {
+            for scope in scopes {
+                visit(Trigger::Label(scope, term));
+                visit(Trigger::LabelKey(scope, term.key));
+            }
+        }
     }
 
     pub fn clear(&mut self) {
-        self.all.clear();
-        self.indexed.clear();
+        self.by_id.clear();
+        self.by_trigger.clear();
+        self.by_label = 0;
+    }
+
+    #[cfg(test)]
+    pub fn triggers(&self) -> usize {
+        self.by_trigger.len()
     }
 }
