@@ -41,6 +41,11 @@ pub const WINDOW_EVENTS_MAX: usize = 100 * 1_024;
 pub const WINDOW_BYTES_MAX: usize = 96 * 1024 * 1024;
 /// Events a window keeps whatever they weigh.
 pub const WINDOW_EVENTS_MIN: usize = 100;
+/// Protobuf messages that are kept for cached pods, and for all other objects. Further ones are encoded for each request.
+pub(crate) const POD_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The same for table rows.
+pub(crate) const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Changes held for a cache that is being filled; where there were more the store is read again.
 pub const HELD_CHANGES_MAX: usize = 4_096;
 /// Revisions of the store before its start that a server reads into its windows.

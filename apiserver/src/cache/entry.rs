@@ -1,11 +1,13 @@
-//! Immutable object versions and change events. Table rows and protobuf encodings are cached on first use.
+//! Immutable object versions and change events. Table rows and protobuf encodings are cached on first use, within a budget.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
 
+use super::budget::{self, Budget, Charged};
 use super::fields::Fields;
 use super::labels::Labels;
 use super::text::{Interner, Text};
@@ -27,8 +29,10 @@ pub struct Entry {
     fields: Fields,
     /// The parsed object, of resources small and often read by the server itself.
     parsed: Option<OnceLock<Arc<Value>>>,
-    row: OnceLock<Box<Row>>,
-    message: OnceLock<Box<Message>>,
+    row: OnceLock<Box<Charged<Row>>>,
+    message: OnceLock<Box<Charged<Message>>>,
+    /// The length of the message, also if it is not kept; 0 until it was made.
+    message_length: AtomicU32,
     unreadable: Option<Box<Unreadable>>,
 }
 
@@ -61,6 +65,7 @@ impl Entry {
             parsed: keep_parsed.then(OnceLock::new),
             row: OnceLock::new(),
             message: OnceLock::new(),
+            message_length: AtomicU32::new(0),
             unreadable: None,
         }
     }
@@ -113,6 +118,7 @@ impl Entry {
             parsed: None,
             row: OnceLock::new(),
             message: OnceLock::new(),
+            message_length: AtomicU32::new(0),
             unreadable: None,
         }
     }
@@ -131,6 +137,7 @@ impl Entry {
             parsed: None,
             row: OnceLock::new(),
             message: OnceLock::new(),
+            message_length: AtomicU32::new(0),
             unreadable: None,
         })
     }
@@ -193,25 +200,65 @@ impl Entry {
 
     /// The object's table row, if it was made.
     pub fn row(&self) -> Option<&Row> {
-        self.row.get().map(Box::as_ref)
+        self.row.get().map(|row| &row.value)
     }
 
-    /// Keeps the object's table row for later readers.
+    /// Keeps the object's table row for later readers, if there is room.
     pub fn keep_row(&self, row: Row) {
-        // A row that another reader kept meanwhile is the same.
-        let _ = self.row.set(Box::new(row));
+        let heap = row.heap_bytes();
+        if let Ok(row) = budget::ROWS.admit(row, heap) {
+            // A row that another reader kept meanwhile is the same.
+            let _ = self.row.set(row);
+        }
     }
 
-    /// The object's protobuf message, made once.
+    /// The object's protobuf message, made once and kept even beyond the budget.
     ///
     /// # Errors
     /// The error of `make`; nothing is cached.
     pub fn message(&self, make: impl FnOnce(&Self) -> Result<Message, Status>) -> Result<&Message, Status> {
-        if let Some(kept) = self.message.get() {
+        if let Some(kept) = self.kept_message() {
             return Ok(kept);
         }
         let made = make(self)?;
-        Ok(self.message.get_or_init(|| Box::new(made)))
+        let heap = made.heap_bytes();
+        Ok(&self
+            .message
+            .get_or_init(|| self.message_budget().force(made, heap))
+            .value)
+    }
+
+    pub(crate) fn kept_message(&self) -> Option<&Message> {
+        self.message.get().map(|kept| &kept.value)
+    }
+
+    /// Keeps the object's message for later readers, or returns it if there is no room.
+    pub(crate) fn keep_message(&self, message: Message) -> Result<&Message, Message> {
+        let (length, heap) = (u32::try_from(message.length()).unwrap_or(0), message.heap_bytes());
+        self.message_length.store(length, Ordering::Relaxed);
+        let charged = self.message_budget().admit(message, heap)?;
+        Ok(&self.message.get_or_init(|| charged).value)
+    }
+
+    /// The length of the object's message, if it was ever made.
+    pub(crate) fn message_length(&self) -> Option<usize> {
+        Some(self.message_length.load(Ordering::Relaxed) as usize).filter(|length| *length > 0)
+    }
+
+    /// Takes the whole budget until this entry is dropped.
+    #[cfg(test)]
+    pub(crate) fn fill_message_budget(&self, message: Message) {
+        let charged = self
+            .message_budget()
+            .force(message, crate::limits::POD_MESSAGE_BYTES_MAX);
+        self.message.set(charged).unwrap();
+    }
+
+    fn message_budget(&self) -> &'static Budget {
+        match self.text.is_compressed() {
+            true => &budget::POD_MESSAGES,
+            false => &budget::MESSAGES,
+        }
     }
 }
 

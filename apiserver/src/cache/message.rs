@@ -64,6 +64,10 @@ impl Message {
         self.length
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.own.len() + size_of_val(&*self.shared)
+    }
+
     /// Appends the whole message.
     pub fn write(&self, text: &Text, out: &mut Rope) {
         self.write_until(self.own.len(), text, out);

@@ -3,6 +3,7 @@
 //! One feed lists and watches the whole key space, so all resources share one revision. A read that waits for it sees every
 //! acknowledged write. Readers share the cached bytes, so memory does not grow with their number.
 
+mod budget;
 pub mod entry;
 pub(crate) mod epoch;
 pub mod feed;

@@ -53,6 +53,10 @@ impl Row {
         })
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.text.len() + size_of_val(&*self.ages)
+    }
+
     /// Appends the cells as they are at `now`.
     pub fn write(&self, now: Timestamp, out: &mut Rope) {
         let mut written = 0;

@@ -118,6 +118,10 @@ impl Text {
         self.length == 0
     }
 
+    pub(super) fn is_compressed(&self) -> bool {
+        self.tail.is_some()
+    }
+
     /// The text before the first interned or compressed part.
     pub fn front(&self) -> &[u8] {
         let end = self.shared.first().map_or(self.own.len(), |stretch| stretch.at);

@@ -210,7 +210,7 @@ async fn in_protobuf(
     };
     for some in entries.chunks(LIST_TURN) {
         for entry in some {
-            list.expect(Raw::of(served, entry, shape)?.length());
+            list.expect(Raw::length_of(served, entry, shape)?);
         }
         // Many messages take long to make: others have their turn in between.
         tokio::task::yield_now().await;

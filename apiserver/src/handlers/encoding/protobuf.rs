@@ -41,10 +41,17 @@ impl<'a> Raw<'a> {
         if served.def.custom.is_some() {
             return metadata_of(entry).map(Self::Converted);
         }
-        let kept = || entry.message(|entry| Message::of(&entry.text, &served.hub.def));
         match (&served.conversion, shape) {
-            (_, Shape::Metadata) => Ok(Self::Metadata(kept()?, &entry.text)),
-            (None, _) => Ok(Self::Kept(kept()?, &entry.text)),
+            (_, Shape::Metadata) | (None, _) => {
+                let kept = match entry.kept_message() {
+                    Some(message) => Ok(message),
+                    None => entry.keep_message(Message::of(&entry.text, &served.hub.def)?),
+                };
+                Ok(match kept {
+                    Ok(message) => Self::part(message, &entry.text, shape),
+                    Err(message) => Self::copied(&message, &entry.text, shape),
+                })
+            }
             (Some(conversion), _) => {
                 let mut value = Value::clone(&entry.value());
                 (conversion.from_hub)(&mut value);
@@ -52,6 +59,28 @@ impl<'a> Raw<'a> {
                 raw.map(Self::Converted)
                     .map_err(|error| Status::internal(error.to_string()))
             }
+        }
+    }
+
+    fn part(message: &'a Message, text: &'a Text, shape: Shape) -> Self {
+        match shape {
+            Shape::Metadata => Self::Metadata(message, text),
+            _ => Self::Kept(message, text),
+        }
+    }
+
+    /// For a message that is not kept.
+    fn copied(message: &Message, text: &Text, shape: Shape) -> Self {
+        let mut out = Rope::default();
+        Raw::part(message, text, shape).write(&mut out);
+        Self::Converted(out.join().into())
+    }
+
+    /// The length of [`Self::of`]. A message that was made before is not made again for it.
+    pub(super) fn length_of(served: &Served, entry: &'a Entry, shape: Shape) -> Result<usize, Status> {
+        match entry.message_length() {
+            Some(length) if shape == Shape::Whole && served.conversion.is_none() => Ok(length),
+            _ => Ok(Self::of(served, entry, shape)?.length()),
         }
     }
 
@@ -277,6 +306,36 @@ mod tests {
         raws.iter().for_each(|raw| List::item(raw, &mut out));
         out.share(List::foot());
         assert_eq!(out.join(), protobuf::encode(&pods).unwrap());
+    }
+
+    #[tokio::test]
+    async fn objects_beyond_the_budget_are_encoded_alike_and_not_kept() {
+        use crate::cache::Progress;
+        use crate::cache::feed::Decode;
+        let progress = Progress::start(crate::storage::Etcd::nowhere(), "/progress");
+        let served = crate::registry::Registry::new(&progress)
+            .find("", "v1", "pods")
+            .unwrap();
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
+            "spec": {"hostname": "x".repeat(1_000)}});
+        let entry = || served.hub.entry("n/p", pod.to_string().as_bytes(), 1).unwrap();
+        let encoded = |entry: &Entry, shape| {
+            let mut out = Rope::default();
+            Raw::of(&served, entry, shape).unwrap().write(&mut out);
+            assert_eq!(Raw::length_of(&served, entry, shape), Ok(out.len()));
+            out.join()
+        };
+        let (within, beyond, filler) = (entry(), entry(), entry());
+        let expected = [Shape::Whole, Shape::Metadata].map(|shape| (shape, encoded(&within, shape)));
+        assert!(within.kept_message().is_some());
+        filler.fill_message_budget(Message::of(&filler.text, &served.hub.def).unwrap());
+        for (shape, bytes) in &expected {
+            assert_eq!(encoded(&beyond, *shape), bytes);
+        }
+        assert!(beyond.kept_message().is_none());
+        drop(filler);
+        assert_eq!(encoded(&beyond, Shape::Whole), expected[0].1);
+        assert!(beyond.kept_message().is_some());
     }
 
     #[test]
