@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
+use parking_lot::RwLock;
 
 use super::budget::{self, Budget, Charged};
 use super::fields::Fields;
@@ -28,12 +29,20 @@ pub struct Entry {
     labels: Labels,
     fields: Fields,
     /// The parsed object, of resources small and often read by the server itself.
-    parsed: Option<OnceLock<Arc<Value>>>,
+    parsed: RwLock<Parsed>,
     row: OnceLock<Box<Charged<Row>>>,
     message: OnceLock<Box<Charged<Message>>>,
     /// The length of the message, also if it is not kept; 0 until it was made.
     message_length: AtomicU32,
     unreadable: Option<Box<Unreadable>>,
+}
+
+#[derive(Debug, Default)]
+enum Parsed {
+    #[default]
+    NotKept,
+    Wanted,
+    Kept(Arc<Value>),
 }
 
 /// Marks an entry that stands in for an object that exists but cannot be decrypted or decoded.
@@ -62,7 +71,11 @@ impl Entry {
             text: Text::of(served.json, wide(&served.metadata), stretches),
             metadata: served.metadata,
             fields: Fields::new(fields),
-            parsed: keep_parsed.then(OnceLock::new),
+            parsed: RwLock::new(if keep_parsed {
+                Parsed::Wanted
+            } else {
+                Parsed::NotKept
+            }),
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
@@ -115,7 +128,7 @@ impl Entry {
             metadata,
             labels: self.labels.clone(),
             fields: self.fields.clone(),
-            parsed: None,
+            parsed: RwLock::default(),
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
@@ -134,7 +147,7 @@ impl Entry {
             metadata: self.metadata.start..self.metadata.end - removed,
             labels: self.labels.clone(),
             fields: Fields::default(),
-            parsed: None,
+            parsed: RwLock::default(),
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
@@ -191,11 +204,37 @@ impl Entry {
 
     /// The object parsed.
     pub fn value(&self) -> Arc<Value> {
-        let parse = || Arc::new(serde_json::from_slice(&self.json()).unwrap_or(Value::Null));
-        match &self.parsed {
-            Some(kept) => kept.get_or_init(parse).clone(),
-            None => parse(),
+        if let Parsed::Kept(value) = &*self.parsed.read() {
+            return value.clone();
         }
+        let value = Arc::new(serde_json::from_slice(&self.json()).unwrap_or(Value::Null));
+        let mut parsed = self.parsed.write();
+        match &*parsed {
+            Parsed::Kept(first) => return first.clone(),
+            Parsed::Wanted => *parsed = Parsed::Kept(value.clone()),
+            Parsed::NotKept => {}
+        }
+        value
+    }
+
+    /// Frees the parsed form of a version that only the history still needs.
+    pub(super) fn retire(&self) {
+        *self.parsed.write() = Parsed::NotKept;
+    }
+
+    /// The memory of a retired version beside its successor's. Messages and rows have their own budgets.
+    fn held_bytes(&self, successor: Option<&Self>) -> usize {
+        let labels = match successor.is_some_and(|next| next.labels == self.labels) {
+            true => 0,
+            false => self.labels.heap_bytes(),
+        };
+        let encrypted = self.unreadable().and_then(|why| why.encrypted.as_ref());
+        size_of::<Self>()
+            + self.key.len()
+            + self.text.held_bytes(successor.map(|next| &next.text))
+            + self.fields.heap_bytes()
+            + labels
+            + encrypted.map_or(0, Bytes::len)
     }
 
     /// The object's table row, if it was made.
@@ -392,6 +431,12 @@ impl Event {
         }
         let made = make()?;
         Ok(slot.get_or_init(|| made).clone())
+    }
+
+    /// The memory that a history holds for the event. The new state is either current or counted with a later event.
+    pub(super) fn held_bytes(&self) -> usize {
+        let old = self.old.as_ref();
+        size_of::<Self>() + old.map_or(0, |old| old.held_bytes(self.new.as_deref()))
     }
 
     /// The size of the objects that the event references.

@@ -22,6 +22,10 @@ impl Fields {
         Self(bytes.into())
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let mut texts = self.0.split(|byte| *byte == END);
         let mut pairs = std::iter::from_fn(|| texts.next().zip(texts.next()));

@@ -43,6 +43,10 @@ impl Labels {
         Self(interner.of(&bytes))
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.0.len()
+    }
+
     fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut start = 0;
         let mut texts = memchr::memchr_iter(END, &self.0)

@@ -119,7 +119,7 @@ impl State {
             self.insert(new);
         }
         self.labeled.update(old.as_ref(), new);
-        old
+        old.inspect(|old| old.retire())
     }
 
     #[expect(

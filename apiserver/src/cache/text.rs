@@ -122,6 +122,23 @@ impl Text {
         self.tail.is_some()
     }
 
+    /// The memory that it holds beside `successor`. A stretch that only other objects share is counted too.
+    pub(super) fn held_bytes(&self, successor: Option<&Self>) -> usize {
+        let mut kept: Vec<_> = successor
+            .into_iter()
+            .flat_map(Self::stretches)
+            .map(|bytes| bytes.as_ptr())
+            .collect();
+        kept.sort_unstable();
+        let alone = self
+            .stretches()
+            .filter(|bytes| kept.binary_search(&bytes.as_ptr()).is_err());
+        self.own.len()
+            + size_of_val(&*self.shared)
+            + alone.map(Bytes::len).sum::<usize>()
+            + self.tail.as_deref().map_or(0, Packed::held_bytes)
+    }
+
     /// The text before the first interned or compressed part.
     pub fn front(&self) -> &[u8] {
         let end = self.shared.first().map_or(self.own.len(), |stretch| stretch.at);

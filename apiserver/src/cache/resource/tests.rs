@@ -152,6 +152,41 @@ async fn the_window_is_bounded_by_events_and_by_bytes() {
 }
 
 #[tokio::test]
+async fn the_window_counts_compressed_objects_at_their_real_size() {
+    let (cache, interner) = (cache(), Interner::default());
+    let (size, changes) = (100_000, 1_500);
+    assert!(size * changes > WINDOW_BYTES_MAX);
+    for revision in 1..=i64::try_from(changes).unwrap() {
+        let mut pod = entry("ns/x", "", revision, size);
+        pod.compress(&interner);
+        cache.apply(vec![Change {
+            key: "ns/x".to_owned(),
+            revision,
+            entry: Some(pod),
+        }]);
+    }
+    let watch = cache.watch(Some(0), &Selection::all(None)).unwrap();
+    assert_eq!(watch.backlog.len(), changes);
+}
+
+#[tokio::test]
+async fn the_window_keeps_no_parsed_objects() {
+    let cache = cache();
+    let served = codec::with_revision(br#"{"metadata":{}}"#, 1).unwrap();
+    let fields = [(NODE, String::new())];
+    cache.replace(
+        vec![Entry::new("ns/x", 1, served, &fields, true, &Interner::default())],
+        1,
+    );
+    let first = cache.get("ns/x").unwrap();
+    let parsed = Arc::downgrade(&first.value());
+    assert!(parsed.upgrade().is_some());
+    put(&cache, "ns/x", "", 2);
+    assert!(parsed.upgrade().is_none());
+    assert_eq!(first.value()["metadata"]["resourceVersion"], "1");
+}
+
+#[tokio::test]
 async fn pods_are_found_by_their_node() {
     let cache = cache();
     let on = |node: &str| Selection {

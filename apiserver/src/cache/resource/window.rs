@@ -14,8 +14,16 @@ pub struct Window {
     /// The window holds every change after this revision.
     pub floor: i64,
     /// Watchers get copies, so that the frames encoded for them are freed once they are sent.
-    events: VecDeque<(Instant, Event)>,
+    events: VecDeque<Recorded>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Recorded {
+    arrived: Instant,
+    /// What the event held when it arrived.
+    bytes: usize,
+    event: Event,
 }
 
 impl Window {
@@ -27,37 +35,42 @@ impl Window {
     }
 
     pub fn push(&mut self, event: Event, now: Instant) {
-        self.bytes += event.weight();
-        self.events.push_back((now, event));
+        let bytes = event.held_bytes();
+        self.bytes += bytes;
+        self.events.push_back(Recorded {
+            arrived: now,
+            bytes,
+            event,
+        });
     }
 
     /// The changes after a revision, oldest first.
     pub fn after(&self, revision: i64) -> impl Iterator<Item = &Event> {
         let start = self
             .events
-            .partition_point(|(_, event)| event.revision <= revision);
-        self.events.range(start..).map(|(_, event)| event)
+            .partition_point(|recorded| recorded.event.revision <= revision);
+        self.events.range(start..).map(|recorded| &recorded.event)
     }
 
     /// The newest `count` changes, oldest first, if there are that many.
     pub fn last(&self, count: usize) -> Option<impl Iterator<Item = &Event>> {
         let start = self.events.len().checked_sub(count)?;
-        Some(self.events.range(start..).map(|(_, event)| event))
+        Some(self.events.range(start..).map(|recorded| &recorded.event))
     }
 
     pub fn trim(&mut self, now: Instant) {
         while self.events.len() > WINDOW_EVENTS_MIN
-            && let Some((arrived, oldest)) = self.events.front()
+            && let Some(oldest) = self.events.front()
         {
-            let (events_max, bytes_max) = match now.duration_since(*arrived) < WINDOW_DURATION {
+            let (events_max, bytes_max) = match now.duration_since(oldest.arrived) < WINDOW_DURATION {
                 true => (WINDOW_EVENTS_MAX, WINDOW_BYTES_MAX),
                 false => (WINDOW_EVENTS_IDLE, WINDOW_BYTES_IDLE),
             };
             if self.events.len() <= events_max && self.bytes <= bytes_max {
                 return;
             }
-            self.bytes -= oldest.weight();
-            self.floor = oldest.revision;
+            self.bytes -= oldest.bytes;
+            self.floor = oldest.event.revision;
             self.events.pop_front();
         }
     }

@@ -31,6 +31,11 @@ impl Packed {
         self.length
     }
 
+    /// Its own bytes, and its share of the dictionary's.
+    pub(super) fn held_bytes(&self) -> usize {
+        size_of::<Self>() + self.block.len() + self.dictionary.0.len() / Arc::strong_count(&self.dictionary)
+    }
+
     pub(super) fn unpack(&self) -> Vec<u8> {
         block::decompress_with_dict(&self.block, self.length, &self.dictionary.0)
             .expect("the block was compressed with this dictionary")
