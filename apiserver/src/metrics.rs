@@ -55,6 +55,9 @@ struct InFlightLabels {
     request_kind: &'static str,
 }
 
+/// Whether a group has a resource.
+type HasResource<'a> = &'a dyn Fn(&str, &str) -> bool;
+
 /// What is left of a client certificate's life: from half an hour to a year.
 const EXPIRATIONS: [f64; 14] = [
     0.0,
@@ -175,6 +178,21 @@ impl Metrics {
                 .get_or_create(&InFlightLabels { request_kind })
                 .set(used);
         }
+    }
+
+    /// Removes the series of resources that no longer exist.
+    pub(crate) fn retain_resources(&self, exists: HasResource<'_>) {
+        let is_named = |name: &str| {
+            let (resource, group) = name.split_once('.').unwrap_or((name, ""));
+            exists(group, resource)
+        };
+        self.objects.retain(|of| is_named(&of.resource));
+        self.resource_objects.retain(|of| exists(&of.group, &of.resource));
+        self.caches.retain(exists);
+        self.conversions.retain(is_named);
+        self.requests.retain(exists);
+        self.store.retain(exists);
+        self.watches.retain(exists);
     }
 
     /// Sets the gauges of one resource from its cache.

@@ -5,7 +5,7 @@ use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::GroupResourceLabels;
+use super::{GroupResourceLabels, HasResource};
 use crate::cache::resource::Figures;
 
 /// Figures of all caches, by resource.
@@ -41,6 +41,14 @@ impl Caches {
             caches.revisions.clone(),
         );
         caches
+    }
+
+    pub(super) fn retain(&self, exists: HasResource<'_>) {
+        let keep = |of: &GroupResourceLabels| exists(&of.group, &of.resource);
+        for family in [&self.received, &self.initializations, &self.terminated] {
+            family.retain(keep);
+        }
+        self.revisions.retain(keep);
     }
 
     /// What one cache counted since it was last asked.

@@ -70,6 +70,11 @@ impl Conversions {
         conversions
     }
 
+    /// `exists` takes the name of a CRD.
+    pub(super) fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.by_version.retain(|of| exists(&of.crd_name));
+    }
+
     /// A webhook was asked.
     pub fn asked(&self, conversion: Conversion<'_>) {
         let took = conversion.took.as_secs_f64();

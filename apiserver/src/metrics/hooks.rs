@@ -116,6 +116,19 @@ impl Hooks {
         hooks
     }
 
+    /// Removes the series of webhooks that no longer exist.
+    pub(crate) fn retain_webhooks(&self, exists: impl Fn(&str) -> bool) {
+        self.durations.retain(|of| exists(&of.name));
+        self.requests.retain(|of| exists(&of.name));
+        self.rejections.retain(|of| exists(&of.name));
+        self.failed_open.retain(|of| exists(&of.name));
+    }
+
+    /// Removes the series of policy bindings that no longer exist.
+    pub(crate) fn retain_bindings(&self, exists: impl Fn(&str) -> bool) {
+        self.checks.retain(|of| exists(&of.policy_binding));
+    }
+
     /// A webhook was asked.
     pub fn asked(&self, asked: &Asked<'_>) {
         let (name, operation) = (asked.name.to_owned(), asked.operation.as_str());

@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use super::HasResource;
 use crate::request::Running;
 use crate::request::context::Context;
 use crate::wire::{Body, RequestInfo, Response, Rope};
@@ -163,6 +164,20 @@ impl Requests {
             requests.deprecated.clone(),
         );
         requests
+    }
+
+    pub(super) fn retain(&self, exists: HasResource<'_>) {
+        // Requests for unknown resources are counted without a name.
+        let keep = |of: &Labels| of.resource.is_empty() || exists(&of.group, &of.resource);
+        self.requests.retain(|labels| keep(&labels.of.of));
+        self.durations.retain(|labels| keep(&labels.of));
+        self.sli_durations.retain(keep);
+        self.sizes.retain(keep);
+        self.running.retain(keep);
+        self.terminations.retain(|labels| keep(&labels.of));
+        self.aborts
+            .retain(|of| of.resource.is_empty() || exists(&of.group, &of.resource));
+        self.deprecated.retain(|of| exists(&of.group, &of.resource));
     }
 
     /// A long-running request runs, from the first call on until the last holder lets go.

@@ -11,6 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::HasResource;
 use crate::storage::StoreError;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -90,6 +91,13 @@ impl StoreCalls {
             self.errors.get_or_create(&labels).inc();
         }
         outcome
+    }
+
+    pub(super) fn retain(&self, exists: HasResource<'_>) {
+        let keep = |of: &CallLabels| exists(&of.group, &of.resource);
+        self.durations.retain(keep);
+        self.requests.retain(keep);
+        self.errors.retain(keep);
     }
 
     /// The store's size, as it last said.

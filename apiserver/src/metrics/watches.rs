@@ -8,6 +8,8 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use super::HasResource;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
     group: Name,
@@ -45,6 +47,12 @@ impl Watches {
             watches.sizes.clone(),
         );
         watches
+    }
+
+    pub(super) fn retain(&self, exists: HasResource<'_>) {
+        let keep = |of: &Labels| exists(&of.group, &of.resource);
+        self.events.retain(keep);
+        self.sizes.retain(keep);
     }
 
     pub fn of(&self, info: &ResourceInfo) -> WatchEvents {

@@ -54,6 +54,7 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
 async fn refresh_gauges(server: &Server) {
     let api = &server.api;
     api.metrics.set_in_flight(server.filters.in_flight.in_use());
+    super::stale_series::remove(api);
     let minor = &api.registry.minor;
     api.metrics.versions.set(minor.get(), &minor.awaited());
     for hub in api.registry.hubs().iter().filter(|hub| !hub.cache.is_loading()) {

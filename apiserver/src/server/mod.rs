@@ -5,6 +5,7 @@ pub mod connection;
 pub mod health;
 pub mod routing;
 pub mod sending;
+mod stale_series;
 pub mod zpages;
 
 use std::sync::Arc;

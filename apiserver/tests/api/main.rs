@@ -46,6 +46,7 @@ mod samples;
 mod security;
 mod separators;
 mod services;
+mod stale_series;
 mod takeover;
 mod unchanged_spec;
 mod unreadable;
