@@ -13,7 +13,6 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
 use http::{HeaderValue, Request, Response, Uri};
-use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
@@ -26,8 +25,8 @@ use crate::config::{certificate_files, with_current_certificate};
 pub use crate::config::{load_config, load_config_at};
 use crate::token_file::TokenFile;
 use crate::watch_epochs::Epochs;
-use crate::watch_spreading::Watches;
-use crate::{limits, metrics};
+use crate::watch_spreading::{Placed, Slot, Watches};
+use crate::{limits, metrics, selection};
 
 /// Why no client could be made.
 #[derive(Debug, thiserror::Error)]
@@ -192,7 +191,7 @@ impl Transport {
         })
     }
 
-    fn pool(&self, request: &Request<Body>) -> Pool {
+    fn pool(&self, request: &Request<Body>) -> (Pool, Option<Slot>) {
         let shared = &self.shared;
         let mut current = shared.current.lock();
         if !shared.files.is_empty() && current.checked.elapsed() >= limits::CERTIFICATE_CHECK_PERIOD {
@@ -217,8 +216,9 @@ impl Transport {
 }
 
 impl Current {
-    fn choose(&mut self, request: &Request<Body>, config: &kube::Config) -> Pool {
-        let at = self.watched.connection_for(request);
+    fn choose(&mut self, request: &Request<Body>, config: &kube::Config) -> (Pool, Option<Slot>) {
+        let slot = selection::is_watch(request.uri()).then(|| self.watched.open());
+        let at = slot.as_ref().map_or(0, |slot| slot.connection);
         while self.pools.len() <= at {
             match pool(config) {
                 Ok(pool) => self.pools.push(pool),
@@ -231,14 +231,14 @@ impl Current {
                 }
             }
         }
-        self.pools[at.min(self.pools.len() - 1)].clone()
+        (self.pools[at.min(self.pools.len() - 1)].clone(), slot)
     }
 }
 
 impl Service<Request<Body>> for Transport {
-    type Response = Response<Incoming>;
+    type Response = Response<Placed>;
     type Error = HyperError;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Incoming>, HyperError>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Placed>, HyperError>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), HyperError>> {
         Poll::Ready(Ok(()))
@@ -247,7 +247,7 @@ impl Service<Request<Body>> for Transport {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let shared = self.shared.clone();
         let watch = shared.epochs.lock().prepare(&mut request);
-        let (pool, start) = (self.pool(&request), Instant::now());
+        let ((pool, slot), start) = (self.pool(&request), Instant::now());
         let method = request.method().clone();
         let host = request.uri().authority().map(|host| host.as_str().to_owned());
         Box::pin(async move {
@@ -257,7 +257,7 @@ impl Service<Request<Body>> for Transport {
             }
             let code = answer.as_ref().ok().map(|answer| answer.status().as_u16());
             metrics::answered(&method, &host.unwrap_or_default(), code, start.elapsed());
-            answer
+            Ok(answer?.map(|body| Placed::new(body, slot)))
         })
     }
 }

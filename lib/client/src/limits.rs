@@ -38,7 +38,7 @@ pub const ACQUIRE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Watches on one connection: upstream's API server takes 100 streams on each, and requests need some.
 pub const WATCHES_PER_CONNECTION: usize = 64;
-/// Watches whose connection is remembered.
+/// Watches whose epoch is remembered in each of two generations.
 pub const WATCHED_PATHS_MAX: usize = 4096;
 /// Events that a decoding thread may be ahead of their cache.
 pub(crate) const DECODED_EVENTS_MAX: usize = 512;

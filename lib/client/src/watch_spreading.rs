@@ -1,41 +1,67 @@
 //! Spreads watches over connections. A server limits the streams of each connection, and a watch keeps its stream.
 
-use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use http::header::ACCEPT;
-use http::{HeaderValue, Request};
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
-use crate::limits::{WATCHED_PATHS_MAX, WATCHES_PER_CONNECTION};
-use crate::selection;
+use crate::limits::WATCHES_PER_CONNECTION;
 
-/// The connection of each watch, by its path, selectors and `Accept` header.
+/// Counts the open watches of each connection, as the clones of its token.
 #[derive(Default)]
-pub struct Watches {
-    connections: HashMap<(String, Option<HeaderValue>), usize>,
-    /// Watches that came after `connections` was full.
-    overflow: usize,
+pub(crate) struct Watches(Vec<Arc<()>>);
+
+/// A watch's place on a connection, until it is dropped.
+pub(crate) struct Slot {
+    pub(crate) connection: usize,
+    _token: Arc<()>,
 }
 
 impl Watches {
-    /// The index of the connection for `request`. Other requests share the first one.
-    pub fn connection_for<B>(&mut self, request: &Request<B>) -> usize {
-        if !selection::is_watch(request.uri()) {
-            return 0;
+    /// Takes a place on the first connection that has one.
+    pub(crate) fn open(&mut self) -> Slot {
+        let has_room = |token| Arc::strong_count(token) <= WATCHES_PER_CONNECTION;
+        let connection = self.0.iter().position(has_room).unwrap_or(self.0.len());
+        if connection == self.0.len() {
+            self.0.push(Arc::default());
         }
-        let key = (
-            selection::key(request.uri()),
-            request.headers().get(ACCEPT).cloned(),
-        );
-        if let Some(known) = self.connections.get(&key) {
-            return *known;
+        Slot {
+            connection,
+            _token: self.0[connection].clone(),
         }
-        let next = self.connections.len() / WATCHES_PER_CONNECTION;
-        if self.connections.len() < WATCHED_PATHS_MAX {
-            self.connections.insert(key, next);
-            return next;
-        }
-        self.overflow += 1;
-        1 + self.overflow % next
+    }
+}
+
+/// A response body. That of a watch holds its place.
+pub(crate) struct Placed {
+    body: Incoming,
+    _slot: Option<Slot>,
+}
+
+impl Placed {
+    pub(crate) fn new(body: Incoming, slot: Option<Slot>) -> Self {
+        Self { body, _slot: slot }
+    }
+}
+
+impl Body for Placed {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -44,22 +70,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_watches_of_one_path_separately() {
+    fn only_open_watches_take_places() {
         let mut watches = Watches::default();
-        let mut place = |query: &str, accept: &str| {
-            watches.connection_for(
-                &Request::get(format!("/secrets?{query}"))
-                    .header(ACCEPT, accept)
-                    .body(())
-                    .unwrap(),
-            )
-        };
-        for name in 0..WATCHES_PER_CONNECTION {
-            assert_eq!(place(&format!("watch=true&fieldSelector={name}"), "json"), 0);
+        for _ in 0..10_000 {
+            assert_eq!(watches.open().connection, 0);
         }
-        assert_eq!(place("watch=true&fieldSelector=0", "metadata"), 1);
-        assert_eq!(place("watch=true&fieldSelector=other", "json"), 1);
-        assert_eq!(place("watch=true&fieldSelector=0&resourceVersion=7", "json"), 0);
-        assert_eq!(place("limit=1", "json"), 0);
+        let mut open: Vec<Slot> = (0..=WATCHES_PER_CONNECTION).map(|_| watches.open()).collect();
+        let last = &open[WATCHES_PER_CONNECTION - 1..];
+        assert_eq!((last[0].connection, last[1].connection), (0, 1));
+        assert_eq!(watches.open().connection, 1);
+        open.remove(0);
+        assert_eq!(watches.open().connection, 0);
     }
 }
