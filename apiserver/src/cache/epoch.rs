@@ -3,10 +3,7 @@
 //! Such a store reuses revisions. An epoch lasts from one list of the store to the next. No earlier epoch of this server can
 //! have served a revision later than the one at which the present epoch began, unless the store went back.
 
-use http::{HeaderName, HeaderValue};
-
-/// Sent with each watch. A client may return it when it resumes that watch.
-pub(crate) const HEADER: HeaderName = HeaderName::from_static("keelson-watch-epoch");
+use http::HeaderValue;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Epoch {

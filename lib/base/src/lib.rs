@@ -10,6 +10,7 @@ pub mod error;
 pub mod fatal;
 pub mod files;
 mod footprint;
+pub mod headers;
 pub mod health;
 pub mod kubeconfig;
 pub mod listener;

@@ -10,8 +10,7 @@ pub(crate) fn is_watch(uri: &Uri) -> bool {
     parameters(uri).any(|part| matches!(part, "watch=true" | "watch=1"))
 }
 
-/// The path and selectors, which a list shares with the watches that follow it.
-pub(crate) fn key(uri: &Uri) -> String {
-    let selectors = parameters(uri).filter(|part| part.contains("Selector="));
-    Vec::from_iter(selectors.chain([uri.path()])).join("&")
+/// The selectors, which a list shares with the watches that follow it.
+pub(crate) fn selectors(uri: &Uri) -> String {
+    Vec::from_iter(parameters(uri).filter(|part| part.contains("Selector="))).join("&")
 }

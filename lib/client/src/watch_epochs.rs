@@ -4,45 +4,64 @@
 
 use std::collections::HashMap;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
+use http::{HeaderMap, HeaderValue, Method, Request};
+use keelson_base::headers::WATCH_EPOCH;
 
 use crate::limits::WATCHED_PATHS_MAX;
 use crate::selection;
 
-const HEADER: HeaderName = HeaderName::from_static("keelson-watch-epoch");
+/// A path and its selectors.
+pub(crate) type Key = (String, String);
+
+/// Epochs by path and selectors, so that a request for a path that nobody watches costs one lookup.
+type Generation = HashMap<String, HashMap<String, HeaderValue>>;
 
 /// The epoch of the latest watch of each selection, in two generations, so that unused selections are forgotten.
 #[derive(Default)]
 pub(crate) struct Epochs {
-    recent: HashMap<String, HeaderValue>,
-    older: HashMap<String, HeaderValue>,
+    recent: Generation,
+    recent_count: usize,
+    older: Generation,
 }
 
 impl Epochs {
     /// Adds the epoch to a watch, and returns the key for `record`. A list makes the epoch obsolete.
-    pub(crate) fn prepare<B>(&mut self, request: &mut Request<B>) -> Option<String> {
-        let key = (request.method() == Method::GET).then(|| selection::key(request.uri()))?;
-        if !selection::is_watch(request.uri()) {
-            self.recent.remove(&key);
-            self.older.remove(&key);
+    pub(crate) fn prepare<B>(&mut self, request: &mut Request<B>) -> Option<Key> {
+        if request.method() != Method::GET {
             return None;
         }
-        if let Some(epoch) = self.recent.get(&key).or_else(|| self.older.get(&key)) {
-            request.headers_mut().insert(HEADER, epoch.clone());
+        let uri = request.uri();
+        if !selection::is_watch(uri) {
+            if let Some(epochs) = self.recent.get_mut(uri.path()) {
+                self.recent_count -= usize::from(epochs.remove(&selection::selectors(uri)).is_some());
+                if epochs.is_empty() {
+                    self.recent.remove(uri.path());
+                }
+            }
+            if let Some(epochs) = self.older.get_mut(uri.path()) {
+                epochs.remove(&selection::selectors(uri));
+            }
+            return None;
         }
-        Some(key)
+        let (path, selectors) = (uri.path().to_owned(), selection::selectors(uri));
+        let mut generations = [&self.recent, &self.older].into_iter();
+        if let Some(epoch) = generations.find_map(|epochs| epochs.get(&path)?.get(&selectors)) {
+            request.headers_mut().insert(WATCH_EPOCH, epoch.clone());
+        }
+        Some((path, selectors))
     }
 
-    pub(crate) fn record(&mut self, key: String, response: &HeaderMap) {
+    pub(crate) fn record(&mut self, (path, selectors): Key, response: &HeaderMap) {
         // A copy, because the header would keep the connection's read buffer alive.
         let copy = |epoch: &HeaderValue| HeaderValue::from_bytes(epoch.as_bytes()).ok();
-        let Some(epoch) = response.get(HEADER).and_then(copy) else {
+        let Some(epoch) = response.get(WATCH_EPOCH).and_then(copy) else {
             return;
         };
-        if self.recent.len() >= WATCHED_PATHS_MAX {
-            self.older = std::mem::take(&mut self.recent);
+        if self.recent_count >= WATCHED_PATHS_MAX {
+            (self.older, self.recent_count) = (std::mem::take(&mut self.recent), 0);
         }
-        self.recent.insert(key, epoch);
+        let replaced = self.recent.entry(path).or_default().insert(selectors, epoch);
+        self.recent_count += usize::from(replaced.is_none());
     }
 }
 
@@ -56,10 +75,10 @@ mod tests {
         if let Some(key) = epochs.prepare(&mut request) {
             epochs.record(
                 key,
-                &HeaderMap::from_iter(answer.map(|epoch| (HEADER, epoch.into()))),
+                &HeaderMap::from_iter(answer.map(|epoch| (WATCH_EPOCH, epoch.into()))),
             );
         }
-        request.headers_mut().remove(HEADER)
+        request.headers_mut().remove(WATCH_EPOCH)
     }
 
     #[test]

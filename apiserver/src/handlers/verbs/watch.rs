@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use jiff::Timestamp;
+use keelson_base::headers::WATCH_EPOCH;
 use keelson_machinery::Status;
 use rand::Rng;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, Sleep};
 use super::list_options::ListOptions;
 use super::{Target, pod_summary};
 use crate::cache::entry::Event;
-use crate::cache::{Entry, Selection, Subscription, epoch};
+use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
 use crate::handlers::encoding::watch::{Framer, content_type, unframe};
 use crate::handlers::streams;
@@ -53,7 +54,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         .then(|| Converting::new(api, &options.selection));
     let selection = converting.as_ref().map_or(&options.selection, |own| &own.place);
     let epoch = hub.progress().epoch();
-    let seen_in = context.parts.headers.get(epoch::HEADER);
+    let seen_in = context.parts.headers.get(WATCH_EPOCH);
     let subscription = match from.filter(|_| from == options.revision) {
         Some(asked) if epoch.has_lost(asked, seen_in) || hub.progress().is_in_future(asked).await? => Err(
             Status::expired(format!("resource version {asked} is not in the store's history")),
@@ -95,7 +96,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         return Ok(response.map(Body::wrap));
     }
     let mut response = respond(target, &options, stream);
-    response.headers_mut().insert(epoch::HEADER, epoch.header());
+    response.headers_mut().insert(WATCH_EPOCH, epoch.header());
     Ok(response)
 }
 
