@@ -67,9 +67,8 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use rcgen::{CertificateParams, DnType, KeyPair};
-    use rustls::server::danger::ClientCertVerifier;
 
-    use super::super::{ClientAuth, FollowingVerifier, RELOAD_INTERVAL};
+    use super::super::{ClientAuth, ClientTrust, FollowingVerifier, RELOAD_INTERVAL};
     use super::*;
 
     fn authority(name: &str) -> String {
@@ -78,10 +77,10 @@ mod tests {
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
     }
 
-    fn names(verifier: &dyn ClientCertVerifier) -> Vec<String> {
+    fn names(subjects: &[DistinguishedName]) -> Vec<String> {
         use x509_parser::prelude::{FromDer, X509Name};
-        let subjects = verifier.root_hint_subjects().iter();
         subjects
+            .iter()
             .map(|name| X509Name::from_der(name.as_ref()).unwrap().1.to_string())
             .collect()
     }
@@ -91,13 +90,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, authority("old")).unwrap();
         let verifier = FollowingVerifier::new(file.path(), ClientAuth::Required).unwrap();
-        assert_eq!(names(&verifier), ["CN=old"]);
+        assert_eq!(names(verifier.hints()), ["CN=old"]);
         std::fs::write(&file, authority("new") + &authority("next")).unwrap();
         file.as_file()
             .set_modified(SystemTime::now() + Duration::from_secs(1))
             .unwrap();
         verifier.followed.state.lock().unwrap().looked -= RELOAD_INTERVAL;
-        assert_eq!(names(&verifier), ["CN=new", "CN=next"]);
+        assert_eq!(names(verifier.hints()), ["CN=new", "CN=next"]);
     }
 
     #[test]
@@ -108,7 +107,7 @@ mod tests {
             file
         });
         let verifier = crate::any_client_of(&[files[0].path(), files[1].path()]).unwrap();
-        assert_eq!(names(&*verifier), ["CN=clients", "CN=proxies"]);
+        assert_eq!(names(verifier.root_hint_subjects()), ["CN=clients", "CN=proxies"]);
     }
 
     #[test]
