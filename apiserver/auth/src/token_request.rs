@@ -61,16 +61,7 @@ pub fn create(
     let mut expiration_s = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_EXPIRATION_S);
     validate(expiration_s)?;
     let binding = binding(&request["spec"]["boundObjectRef"], &name, &namespace, reader)?;
-    let mut warnings = Vec::new();
-    if spec
-        .as_object_mut()
-        .is_some_and(|spec| spec.remove("attestations").is_some())
-    {
-        warnings.push(
-            "attestations was dropped: the APIServerWebhookAuthenticationToken feature is disabled"
-                .to_owned(),
-        );
-    }
+    let mut warnings = Vec::from_iter(drop_attestations(spec));
     if config.max_expiration_s > 0 && expiration_s > config.max_expiration_s {
         let max = config.max_expiration_s;
         warnings.push(format!(
@@ -124,6 +115,12 @@ pub fn create(
     response["metadata"]["creationTimestamp"] = time::format_rfc3339(now).into();
     response["status"] = json!({"token": token, "expirationTimestamp": time::format_rfc3339(expires)});
     Ok(Issued { response, warnings })
+}
+
+/// Returns the warning if the spec had this gated field.
+fn drop_attestations(spec: &mut Value) -> Option<String> {
+    spec.as_object_mut()?.remove("attestations")?;
+    Some("attestations was dropped: the APIServerWebhookAuthenticationToken feature is disabled".to_owned())
 }
 
 /// A UID in the request is a precondition, so that a recreated account's token is not issued by mistake.

@@ -70,13 +70,7 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
     }
     let feed = new_feed(&progress, routes);
     let reader = Arc::new(CacheReader::new(registry.clone()));
-    let services = dial::Services {
-        reader: reader.clone(),
-        by_endpoint: options.authn.enable_aggregator_routing,
-    };
-    let slices = registry
-        .cached(&service::SLICES)
-        .map(|served| served.hub.cache.clone());
+    let webhooks = webhook_clients(options, &registry, &reader);
     Ok(Backend {
         allocators: Allocators::new(options, &keys)?,
         store: progress.store().clone(),
@@ -89,12 +83,23 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         batches: Default::default(),
         followed: crd::Followed::default(),
         reader,
-        webhooks: webhook::Clients::new(services).with_slices(slices),
+        webhooks,
         metrics,
         lifecycle: options.lifecycle.clone(),
         terminating: shutdown.clone(),
         shutdown: Shutdown::default(),
     })
+}
+
+fn webhook_clients(options: &Options, registry: &Registry, reader: &Arc<CacheReader>) -> webhook::Clients {
+    let services = dial::Services {
+        reader: reader.clone(),
+        by_endpoint: options.authn.enable_aggregator_routing,
+    };
+    let slices = registry
+        .cached(&service::SLICES)
+        .map(|served| served.hub.cache.clone());
+    webhook::Clients::new(services).with_slices(slices)
 }
 
 fn registry(

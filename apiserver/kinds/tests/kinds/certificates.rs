@@ -144,11 +144,17 @@ fn request_bounds_its_lifetime_and_needs_domains_in_annotations() {
     }
 }
 
+fn at(clock: &str) -> Value {
+    json!(format!("2030-01-01T{clock}:00Z"))
+}
+
+fn condition(name: &str) -> Value {
+    json!({"type": name, "status": "True", "reason": name, "lastTransitionTime": at("00:00")})
+}
+
 #[test]
 fn status_is_set_once_and_must_fit_the_request() {
     let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-    let at = |clock: &str| json!(format!("2030-01-01T{clock}:00Z"));
-    let condition = |name: &str| json!({"type": name, "status": "True", "reason": name, "lastTransitionTime": at("00:00")});
     let mut pending = request(&stub(&key));
     pending["spec"]["maxExpirationSeconds"] = 3600.into();
     let chain = certificate(&key, "a", 3600);
