@@ -89,7 +89,7 @@ async fn node_requests_for_its_pods_and_only_the_signer_issues() {
     );
     assert_refused(&changed("signerName", "a.b/d").await, 403, "does not mount");
     for field in ["nodeUID", "podName", "podUID", "serviceAccountUID"] {
-        assert_refused(&changed(field, "other").await, 500, "other");
+        assert_refused(&changed(field, "other").await, 409, "other");
     }
     let rule =
         json!({"apiGroups": [GROUP], "resources": ["a.b:d"], "verbs": ["request-podcertificate-signer"]});

@@ -53,8 +53,8 @@ pub(super) fn check(request: &Request<'_>) -> Verdict {
     })
 }
 
-/// The object that the request's fields `SUBJECTName` and `SUBJECTUID` name. The cache may be behind, so a miss is not a
-/// 403: the kubelet should try again.
+/// The object that the request's fields `SUBJECTName` and `SUBJECTUID` name. The cache may be behind, so a miss is a
+/// conflict: the kubelet should try again.
 fn named(
     request: &Request<'_>,
     resource: &'static str,
@@ -70,7 +70,12 @@ fn named(
         }
         None => format!("the {subject} {name:?} named in the PodCertificateRequest was not found"),
     };
-    Err(Refusal::Missing(Status::internal(message)))
+    let requests = GroupResource::new("certificates.k8s.io", "podcertificaterequests");
+    Err(Refusal::Missing(Status::conflict(
+        &requests,
+        meta::name(request.object),
+        &message,
+    )))
 }
 
 /// The signer is the resource, with a colon for its slash, and the service account is the name.
