@@ -86,7 +86,7 @@ run_suite() {
         wireguard) test_wireguard ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
-        swaps | upgrade | upgrade-older | rollouts | edge | restore | stock-host)
+        swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host)
             deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1"
             ;;
         *) "tests/system/machines/$1.sh" "$optimized" ;;
