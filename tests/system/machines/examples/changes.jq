@@ -7,5 +7,7 @@ def leaves($at):
 map([leaves("")] | add) as [$before, $after, $example]
 # A new add-on entry is stored with an empty list of flags.
 | [$before + $after | keys[] | select($before[.] != $after[.] and [$before[.], $after[.]] != [null, []])]
+# An empty list that gains entries changes only by those entries, which have their own paths.
+| map(select(. as $path | $before[$path] == [] and $after[$path] == null and ($after | keys | any(startswith($path))) | not))
 # caFile and passwordFile set ca and password.
 | {all: ., unnamed: map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}
