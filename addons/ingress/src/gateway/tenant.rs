@@ -12,10 +12,9 @@ use super::references::Grants;
 use super::route::{CompiledRoute, Outline, Services};
 use super::service::ExposedPorts;
 use super::spec;
-use crate::limits::namespace::{HOST_BYTES, LISTENERS, ROUTE_BACKENDS, ROUTE_MATCHES, TEXT_BYTES};
 use crate::routing::backend::{self, BackendError};
 use crate::routing::expression::Expressions;
-use crate::routing::quota::{self, Exceeded};
+use crate::routing::quota::{Exceeded, Resource, Usage};
 
 /// A Gateway or ListenerSet.
 #[derive(PartialEq)]
@@ -52,39 +51,20 @@ pub struct TenantCompiler {
     routes: HashMap<String, Arc<CompiledRoute>>,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Usage {
-    matches: usize,
-    backends: usize,
-    host_bytes: usize,
-    text_bytes: usize,
-}
-
-impl Usage {
-    fn add(&mut self, route: &Outline, factor: usize) -> Result<(), Exceeded> {
-        let (parents, hosts) = (route.parents.len().max(1), &route.hostnames);
-        let sum = Self {
-            matches: self.matches + parents * hosts.len().max(1) * route.matches.max(1),
-            backends: self.backends + route.backends,
-            text_bytes: self.text_bytes
-                + route
-                    .object
-                    .options()
-                    .map(|(name, value)| name.len() + value.len())
-                    .sum::<usize>(),
-            host_bytes: self.host_bytes + parents * hosts.iter().map(|host| host.len() + 1).sum::<usize>(),
-        };
-        quota::check(
-            sum.matches,
-            ROUTE_MATCHES * factor,
-            "matches, counted for each hostname and parent",
-        )?;
-        quota::check(sum.backends, ROUTE_BACKENDS * factor, "backend references")?;
-        quota::check(sum.host_bytes, HOST_BYTES, "bytes of host names")?;
-        quota::check(sum.text_bytes, TEXT_BYTES * factor, "bytes of annotations")?;
-        *self = sum;
-        Ok(())
-    }
+fn count_route(usage: &mut Usage, route: &Outline) -> Result<(), Exceeded> {
+    let (parents, hosts) = (route.parents.len().max(1), &route.hostnames);
+    let matches = hosts.len().max(1) * route.matches.max(1);
+    let host_bytes: usize = hosts.iter().map(|host| host.len() + 1).sum();
+    let text_bytes = route
+        .object
+        .options()
+        .map(|(name, value)| name.len() + value.len());
+    *usage = usage
+        .plus(Resource::RouteMatches, parents * matches)?
+        .plus(Resource::RouteBackends, route.backends)?
+        .plus(Resource::HostBytes, parents * host_bytes)?
+        .plus(Resource::RouteTextBytes, text_bytes.sum())?;
+    Ok(())
 }
 
 fn oldest_first(cluster: &dyn Cluster, kinds: &[Kind], namespace: &str) -> Vec<(Kind, Arc<Object>)> {
@@ -113,15 +93,15 @@ impl TenantCompiler {
             exposed: ExposedPorts::read(&cluster.services(namespace)),
             ..Tenant::default()
         };
-        let mut listeners = 0;
+        let mut usage = Usage::new(limit_factor);
         for (kind, object) in oldest_first(cluster, &[Kind::Gateway, Kind::ListenerSet], namespace) {
-            let parent = self.parent(kind, &object, |count| {
-                quota::check(listeners + count, LISTENERS * limit_factor, "listeners")
-            });
-            listeners += parent.spec.listeners.len();
+            let parent = self.parent(kind, &object, usage);
+            usage = usage
+                .plus(Resource::Listeners, parent.listener_count)
+                .unwrap_or(usage);
             tenant.parents.insert(object.uid().to_owned(), parent);
         }
-        let (mut usage, mut known) = (Usage::default(), self.tenant.services.clone());
+        let mut known = self.tenant.services.clone();
         for (kind, object) in oldest_first(cluster, &Kind::ROUTES, namespace) {
             let route = self.route(kind, &object, &mut usage, &mut known, limit_factor);
             tenant.services.extend(route.services.iter().cloned());
@@ -144,13 +124,8 @@ impl TenantCompiler {
         self.tenant.clone()
     }
 
-    fn parent(
-        &self,
-        kind: Kind,
-        object: &Arc<Object>,
-        admit: impl Fn(usize) -> Result<(), Exceeded>,
-    ) -> Arc<Parent> {
-        let refusal = |count| admit(count).err().map(Problem::from);
+    fn parent(&self, kind: Kind, object: &Arc<Object>, usage: Usage) -> Arc<Parent> {
+        let refusal = |count| usage.plus(Resource::Listeners, count).err().map(Problem::from);
         if let Some(kept) = self.tenant.parents.get(object.uid())
             && kept.object.is_equivalent(object)
             && kept.refusal == refusal(kept.listener_count)
@@ -191,7 +166,7 @@ impl TenantCompiler {
                 &read
             }
         };
-        let excess = usage.add(outline, limit_factor).err().map(Problem::from);
+        let excess = count_route(usage, outline).err().map(Problem::from);
         // Asking for the expressions again counts them against this version's limits.
         let is_unchanged =
             |(text, compiled): &(String, bool)| self.expressions.get(text, limit_factor).is_ok() == *compiled;

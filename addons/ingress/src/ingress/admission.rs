@@ -6,9 +6,8 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 
-use crate::limits::namespace::{CERTIFICATES, HOST_BYTES, HOSTS, INGRESSES, PATHS, TEXT_BYTES};
 use crate::routing::hosts::{named_hosts, namespace};
-use crate::routing::quota::{Exceeded, check};
+use crate::routing::quota::{Exceeded, Resource, Usage};
 use crate::routing::settings::Settings;
 
 #[derive(Default)]
@@ -19,12 +18,16 @@ pub struct Admission {
 
 /// Admits `ingresses` in the given order. A refused one leaves its room to later ones.
 pub fn admit(ingresses: &[Arc<Ingress>], settings: &Settings) -> Admission {
-    let mut usage: HashMap<&str, Usage> = HashMap::new();
+    let mut shares = HashMap::new();
     let mut admission = Admission::default();
     for ingress in ingresses {
         let namespace = namespace(ingress);
-        let usage = usage.entry(namespace).or_default();
-        match usage.add(ingress, settings.limit_factor(namespace)) {
+        let share = shares.entry(namespace).or_insert_with(|| Share {
+            usage: Usage::new(settings.limit_factor(namespace)),
+            hosts: HashSet::new(),
+            secrets: HashSet::new(),
+        });
+        match share.add(ingress) {
             Ok(()) => admission.admitted.push(ingress.clone()),
             Err(exceeded) => admission.refused.push((ingress.clone(), exceeded)),
         }
@@ -32,51 +35,45 @@ pub fn admit(ingresses: &[Arc<Ingress>], settings: &Settings) -> Admission {
     admission
 }
 
-#[derive(Default)]
-struct Usage<'a> {
-    ingresses: usize,
-    paths: usize,
-    text_bytes: usize,
-    host_bytes: usize,
+/// A namespace's usage, with the names that count only once.
+struct Share<'a> {
+    usage: Usage,
     hosts: HashSet<&'a str>,
     secrets: HashSet<&'a str>,
 }
 
-impl<'a> Usage<'a> {
+impl<'a> Share<'a> {
     /// The cheap checks come first, because refused Ingresses are examined again at every change.
-    fn add(&mut self, ingress: &'a Ingress, factor: usize) -> Result<(), Exceeded> {
-        check(self.ingresses + 1, INGRESSES * factor, "Ingresses")?;
-        let paths = self.paths + path_count(ingress);
-        check(paths, PATHS * factor, "paths and TLS hosts")?;
-        let text_bytes = self.text_bytes + text_bytes(ingress);
-        check(text_bytes, TEXT_BYTES * factor, "bytes of paths and annotations")?;
-        let hosts = additions(&self.hosts, named_hosts(ingress), HOSTS * factor, "hosts")?;
+    fn add(&mut self, ingress: &'a Ingress) -> Result<(), Exceeded> {
+        let mut usage = self
+            .usage
+            .plus(Resource::Ingresses, 1)?
+            .plus(Resource::Paths, path_count(ingress))?
+            .plus(Resource::IngressTextBytes, text_bytes(ingress))?;
+        let hosts = additions(&self.hosts, named_hosts(ingress), &mut usage, Resource::Hosts)?;
         let entry_bytes = |host: &&str| host.len() + namespace(ingress).len();
-        let host_bytes = self.host_bytes + hosts.iter().map(entry_bytes).sum::<usize>();
-        check(host_bytes, HOST_BYTES, "bytes of host names")?;
+        usage = usage.plus(Resource::HostBytes, hosts.iter().map(entry_bytes).sum())?;
         let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let secrets = tls.filter_map(|tls| tls.secret_name.as_deref());
-        let secrets = additions(&self.secrets, secrets, CERTIFICATES * factor, "certificates")?;
+        let secrets = additions(&self.secrets, secrets, &mut usage, Resource::Certificates)?;
 
-        self.ingresses += 1;
-        (self.paths, self.text_bytes, self.host_bytes) = (paths, text_bytes, host_bytes);
+        self.usage = usage;
         self.hosts.extend(hosts);
         self.secrets.extend(secrets);
         Ok(())
     }
 }
 
-/// The `names` that `known` lacks, if both together are within the limit.
+/// Counts and returns the `names` that `known` lacks.
 fn additions<'a>(
     known: &HashSet<&'a str>,
     names: impl Iterator<Item = &'a str>,
-    limit: usize,
-    unit: &'static str,
+    usage: &mut Usage,
+    resource: Resource,
 ) -> Result<HashSet<&'a str>, Exceeded> {
     let mut new = HashSet::new();
     for name in names.filter(|name| !known.contains(name)) {
-        new.insert(name);
-        check(known.len() + new.len(), limit, unit)?;
+        *usage = usage.plus(resource, new.insert(name).into())?;
     }
     Ok(new)
 }

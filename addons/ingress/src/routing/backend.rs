@@ -14,8 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::proxy_ports::{ProxyPorts, is_own};
 pub use super::proxy_ports::{SERVICE_LABEL, service_of};
-use super::quota::{self, Exceeded, Held};
-use crate::limits::namespace::ENDPOINTS;
+use super::quota::{Exceeded, Held, Resource, Usage};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
@@ -242,7 +241,7 @@ pub fn update_all<'a>(
         slices.push(slice.clone());
         *size += 1 + slice.ports.as_ref().map_or(0, Vec::len) + slice.endpoints.as_ref().map_or(0, Vec::len);
     }
-    let mut total = 0;
+    let mut usage = Usage::new(limit_factor);
     for backend in backends {
         let name = Some(&backend.service.name);
         let service = services.get(&backend.service.name);
@@ -253,11 +252,10 @@ pub fn update_all<'a>(
             + service
                 .and_then(|service| service.spec.as_ref()?.ports.as_ref())
                 .map_or(0, Vec::len);
-        if let Err(exceeded) = quota::check(total + size, ENDPOINTS * limit_factor, "endpoints") {
+        if let Err(exceeded) = usage.plus(Resource::Endpoints, size).map(|sum| usage = sum) {
             backend.fail(exceeded.into());
             continue;
         }
-        total += size;
         if let Some(port) = service.and_then(|service| backend.port_of(service).ok())
             && (service.is_some_and(is_own)
                 || own

@@ -2,6 +2,70 @@
 
 use std::sync::Arc;
 
+use crate::limits::namespace;
+
+/// What the objects of a namespace take from its quota.
+#[derive(Clone, Copy)]
+pub(crate) enum Resource {
+    Ingresses,
+    Paths,
+    IngressTextBytes,
+    Hosts,
+    HostBytes,
+    Certificates,
+    Listeners,
+    RouteMatches,
+    RouteBackends,
+    RouteTextBytes,
+    Endpoints,
+}
+
+impl Resource {
+    const COUNT: usize = Self::Endpoints as usize + 1;
+
+    /// With its unit.
+    fn limit(self, factor: usize) -> (usize, &'static str) {
+        match self {
+            Self::Ingresses => (namespace::INGRESSES * factor, "Ingresses"),
+            Self::Paths => (namespace::PATHS * factor, "paths and TLS hosts"),
+            Self::IngressTextBytes => (namespace::TEXT_BYTES * factor, "bytes of paths and annotations"),
+            Self::Hosts => (namespace::HOSTS * factor, "hosts"),
+            Self::HostBytes => (namespace::HOST_BYTES, "bytes of host names"),
+            Self::Certificates => (namespace::CERTIFICATES * factor, "certificates"),
+            Self::Listeners => (namespace::LISTENERS * factor, "listeners"),
+            Self::RouteMatches => (
+                namespace::ROUTE_MATCHES * factor,
+                "matches, counted for each hostname and parent",
+            ),
+            Self::RouteBackends => (namespace::ROUTE_BACKENDS * factor, "backend references"),
+            Self::RouteTextBytes => (namespace::TEXT_BYTES * factor, "bytes of annotations"),
+            Self::Endpoints => (namespace::ENDPOINTS * factor, "endpoints"),
+        }
+    }
+}
+
+/// What the admitted objects of one namespace have taken. A refused object leaves it unchanged.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    limit_factor: usize,
+    amounts: [usize; Resource::COUNT],
+}
+
+impl Usage {
+    pub(crate) fn new(limit_factor: usize) -> Self {
+        Self {
+            limit_factor,
+            amounts: [0; Resource::COUNT],
+        }
+    }
+
+    pub(crate) fn plus(mut self, resource: Resource, amount: usize) -> Result<Self, Exceeded> {
+        let (limit, unit) = resource.limit(self.limit_factor);
+        self.amounts[resource as usize] += amount;
+        check(self.amounts[resource as usize], limit, unit).map(|()| self)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the namespace would exceed its limit of {limit} {unit}")]
 pub struct Exceeded {
