@@ -4,6 +4,7 @@ mod addresses;
 mod copies;
 mod credentials;
 mod gateway;
+mod holds;
 mod owners;
 mod pacing;
 mod plans;
@@ -35,7 +36,7 @@ use crate::routing::options::secrets::Reference;
 use crate::watches::{Watches, blocking};
 use copies::{Found, Original, Outcomes};
 use gateway::uses::{Checked, Uses};
-use owners::NamespaceState;
+use holds::NamespaceState;
 use pacing::Reports;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -239,15 +240,9 @@ impl Controller {
     }
 
     fn namespace_state(&self, name: &str) -> NamespaceState {
-        let is_complete = self.namespaces.has_synced();
-        match self
-            .namespaces
-            .get("", name)
-            .map(|namespace| namespace.metadata.deletion_timestamp.clone())
-        {
-            Some(Some(since)) => NamespaceState::Terminating { since: since.0 },
-            None if is_complete => NamespaceState::Gone,
-            _ => NamespaceState::Active,
+        match self.namespaces.has_synced() {
+            true => NamespaceState::of(self.namespaces.get("", name).as_deref()),
+            false => NamespaceState::Active,
         }
     }
 

@@ -4,30 +4,23 @@ use std::collections::{BTreeMap, HashMap};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use keelson_controller::{Action, Plan};
+use keelson_controller::Plan;
 use keelson_machinery::time::format_rfc3339;
 use kube::ResourceExt;
 
-use super::plans::own_metadata;
+use super::holds::{Holds, NamespaceState};
+use super::plans::{write_config_map, write_record};
 use crate::ingress::record::{self, HOSTLESS_ANNOTATION, NAME_PREFIX, SUMMARY};
 use crate::ingress::{Owner, Table};
 use crate::limits::RECORD_BYTES_MAX;
 use crate::limits::namespace::RECORDED_HOSTS;
-use crate::routing::settings::Settings;
 
 type Data = BTreeMap<String, String>;
-
-#[derive(Clone, Copy)]
-pub enum NamespaceState {
-    Active,
-    Terminating { since: Timestamp },
-    Gone,
-}
 
 /// Records the owner of each host and reports the table's warnings.
 ///
 /// Every write is based on the record that the table was compiled from, so one from an outdated table fails.
-pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Timestamp) -> Plan {
+pub(super) fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     plan.report.notes = table.warnings().collect();
     let recorded = table.record.by_namespace.keys();
@@ -46,25 +39,17 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
         hosts.sort_by_key(|(_, owner)| (!owner.is_served, !owner.is_named));
         hosts.truncate(RECORDED_HOSTS * table.settings.limit_factor(namespace));
         let current = table.record.by_namespace.get(*namespace).map(AsRef::as_ref);
-        let data = entries(
-            hosts,
-            &awaited,
-            current,
-            &table.settings,
-            state_of(namespace),
+        let holds = Holds {
+            settings: &table.settings,
+            state: state_of(namespace),
             now,
-            &mut plan,
-        );
-        plan.actions.extend(match current {
-            Some(current) if data.is_empty() => Some(Action::delete(current)),
-            None if data.is_empty() => None,
-            _ => write(format!("{NAME_PREFIX}{namespace}"), current, |map| {
-                map.data = Some(data)
-            }),
-        });
+        };
+        let data = entries(hosts, &awaited, current, &holds, &mut plan);
+        plan.actions
+            .extend(write_record(format!("{NAME_PREFIX}{namespace}"), current, data));
     }
     let established = Vec::from_iter(table.unlisted.established.iter().map(String::as_str)).join(",");
-    plan.actions.extend(write(
+    plan.actions.extend(write_config_map(
         SUMMARY.to_owned(),
         table.record.summary.as_deref(),
         |map| {
@@ -76,32 +61,20 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
     plan
 }
 
-/// One namespace's entries. Hosts that it no longer names stay for a while, if there is room. A deleted
-/// namespace holds only those that another was already waiting for, so that a site can move to a new namespace at once.
+/// One namespace's entries. Hosts that it no longer names stay for a while, if there is room.
 fn entries(
     hosts: &[(String, &Owner)],
     awaited: &HashMap<&str, Timestamp>,
     current: Option<&ConfigMap>,
-    settings: &Settings,
-    state: NamespaceState,
-    now: Timestamp,
+    holds: &Holds,
     plan: &mut Plan,
 ) -> Data {
     let named = hosts.iter().filter(|(_, owner)| owner.is_named);
     let mut entries: Vec<_> = named.map(|(key, _)| (key.clone(), String::new())).collect();
     for (key, _) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
         let recorded = current.and_then(|map| map.data.as_ref()?.get(key)?.parse().ok());
-        let released: Timestamp = recorded.unwrap_or(now);
-        let left = settings.hold_left(released, now);
         let awaited_since = awaited.get(record::host(key).as_str()).copied();
-        let was_awaited = |deleted| awaited_since.is_some_and(|since| since < deleted);
-        let is_held = match state {
-            NamespaceState::Active => true,
-            NamespaceState::Terminating { since } => was_awaited(since),
-            NamespaceState::Gone => was_awaited(released),
-        };
-        if is_held && !left.is_zero() {
-            plan.again_after(left);
+        if let Some(released) = holds.plan(recorded, awaited_since, plan) {
             entries.push((key.clone(), format_rfc3339(released)));
         }
     }
@@ -132,23 +105,11 @@ fn fitting(entries: impl Iterator<Item = (String, String)>) -> Data {
         .collect()
 }
 
-fn write(name: String, current: Option<&ConfigMap>, change: impl FnOnce(&mut ConfigMap)) -> Option<Action> {
-    let mut wanted = current.cloned().unwrap_or_else(|| ConfigMap {
-        metadata: own_metadata(name),
-        ..ConfigMap::default()
-    });
-    change(&mut wanted);
-    match current {
-        Some(current) => (*current != wanted).then(|| Action::update(&wanted)),
-        None => Some(Action::create(&wanted)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use keelson_controller::Verb;
+    use keelson_controller::{Action, Verb};
     use serde_json::{Value, from_value, json};
 
     use super::*;

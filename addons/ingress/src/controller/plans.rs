@@ -2,9 +2,10 @@
 //!
 //! A plan has only a few writes for each namespace. Each write changes a watched object, which leads to the next plan.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress as Address};
 use keelson_controller::{Action, Plan, Verb};
 use kube::api::ObjectMeta;
@@ -21,6 +22,34 @@ pub fn own_metadata(name: String) -> ObjectMeta {
         namespace: Some(COMPONENT.to_owned()),
         name: Some(name),
         ..ObjectMeta::default()
+    }
+}
+
+/// A record without entries is deleted.
+pub(super) fn write_record(
+    name: String,
+    current: Option<&ConfigMap>,
+    data: BTreeMap<String, String>,
+) -> Option<Action> {
+    match data.is_empty() {
+        true => current.map(Action::delete),
+        false => write_config_map(name, current, |map| map.data = Some(data)),
+    }
+}
+
+pub(super) fn write_config_map(
+    name: String,
+    current: Option<&ConfigMap>,
+    change: impl FnOnce(&mut ConfigMap),
+) -> Option<Action> {
+    let mut wanted = current.cloned().unwrap_or_else(|| ConfigMap {
+        metadata: own_metadata(name),
+        ..ConfigMap::default()
+    });
+    change(&mut wanted);
+    match current {
+        Some(current) => (*current != wanted).then(|| Action::update(&wanted)),
+        None => Some(Action::create(&wanted)),
     }
 }
 

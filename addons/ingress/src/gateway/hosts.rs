@@ -3,16 +3,19 @@
 //! Changes mark hosts, and `publish` builds only those again.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+
+use jiff::Timestamp;
 
 use super::attachment::{Attachment, Claim};
 use super::objects::{Kind, Object};
 use super::problem::Problem;
 use super::route::CompiledRoute;
 use crate::limits::gateway::SHARING_ROUTES_MAX;
+use crate::routing::election::{self, Awaited, Election, Mention, NOBODY, claim_time};
 use crate::routing::frontend::{Listeners, VirtualHost, VirtualHosts};
-use crate::routing::ownership::{HostClaim, HostOwner, Owners, SHARE_ANNOTATION, Standing};
+use crate::routing::ownership::{Conflict, HostOwner, Owners, SHARE_ANNOTATION};
 use crate::routing::settings::Settings;
 
 #[derive(Default)]
@@ -22,8 +25,12 @@ pub struct Hosts {
     /// By the UID of a route.
     patterns: HashMap<String, Vec<String>>,
     owners: Owners,
-    /// Claimed, but without an owner because of a related host.
+    /// Claimed, but without an owner.
     waiting: BTreeSet<String>,
+    /// Those of `waiting` whose claims cannot be ordered.
+    undecided: BTreeSet<String>,
+    /// By the pattern of refused claims.
+    awaited: HashMap<String, Vec<Awaited>>,
     changed: BTreeSet<String>,
 }
 
@@ -45,6 +52,7 @@ struct Binding {
 #[derive(Clone, Copy, PartialEq)]
 enum Refusal {
     Owned,
+    Undecided,
     OtherKind,
 }
 
@@ -86,7 +94,10 @@ impl Host {
             if binding.claim == Claim::Required
                 && !owner.as_ref().is_some_and(|owner| owner.admits(namespace))
             {
-                refusal = Some(Refusal::Owned);
+                refusal = Some(match &owner {
+                    Some(owner) if owner.namespace == NOBODY => Refusal::Undecided,
+                    _ => Refusal::Owned,
+                });
             } else if is_named
                 && taken
                     .get(&(!is_grpc, listeners.parent))
@@ -183,28 +194,31 @@ impl Hosts {
     pub fn publish(&mut self, settings: &Settings, affected: &mut BTreeSet<String>) {
         let mut built = HashMap::new();
         while !self.changed.is_empty() {
-            let mut changed = Vec::from_iter(std::mem::take(&mut self.changed));
-            changed.sort_by_cached_key(|pattern| {
-                let host = self.hosts.get(pattern)?;
-                Some((
-                    host.recorded.is_empty(),
-                    host.claims().next().map(|oldest| oldest.object().seniority().0),
-                ))
-            });
-            let mut is_released = false;
-            for pattern in changed {
+            // An undecided wildcard and the names that contest it are decided together.
+            if !self.undecided.is_empty() {
+                self.changed.extend(self.waiting.iter().cloned());
+            }
+            let changed = std::mem::take(&mut self.changed).into_iter();
+            let changed = Vec::from_iter(changed.map(|pattern| (self.owners.release(&pattern), pattern)));
+            self.elect(&changed, settings);
+            let mut concerns_waiting = false;
+            for (previous, pattern) in changed {
                 let mut host = self.hosts.remove(&pattern).unwrap_or_default();
-                let previous = self.owners.release(&pattern);
-                let owner = self.elect(&pattern, &host, previous.as_ref(), settings);
+                let mut owner = self.owners.get(&pattern).cloned();
                 if owner != previous {
-                    is_released |= previous.is_some();
+                    concerns_waiting |= previous.is_some() || !self.undecided.is_empty();
                     affected.extend(owner.iter().chain(&previous).map(|owner| owner.namespace.clone()));
                 }
                 match owner.is_none() && host.claims().next().is_some() {
                     true => self.waiting.insert(pattern.clone()),
                     false => self.waiting.remove(&pattern),
                 };
-
+                if self.undecided.contains(&pattern) {
+                    owner = Some(HostOwner {
+                        namespace: NOBODY.to_owned(),
+                        guests: BTreeSet::new(),
+                    });
+                }
                 let is_used = !host.bindings.is_empty() || !host.recorded.is_empty();
                 built.insert(
                     pattern.clone(),
@@ -212,7 +226,7 @@ impl Hosts {
                 );
                 self.hosts.extend(is_used.then_some((pattern, host)));
             }
-            if is_released {
+            if concerns_waiting {
                 self.changed.clone_from(&self.waiting);
             }
         }
@@ -225,44 +239,54 @@ impl Hosts {
         }
     }
 
-    /// The record decides, then the present owner, then the oldest route. An edited route may not have named the host
-    /// for as long as it exists, so it comes last.
-    fn elect(
-        &mut self,
-        pattern: &str,
-        host: &Host,
-        previous: Option<&HostOwner>,
-        settings: &Settings,
-    ) -> Option<HostOwner> {
-        let claimants = host.claims().map(Binding::object);
-
-        let kept = previous.map(|owner| owner.namespace.as_str());
-        let kept = kept.filter(|owner| claimants.clone().any(|route| route.namespace() == *owner));
-        let settled = host.recorded.iter().map(String::as_str).chain(kept);
-        let unedited = claimants
-            .clone()
-            .filter(|route| route.metadata.generation == Some(1));
-        let new = unedited
-            .chain(claimants)
-            .map(|route| (route.namespace(), Standing::New));
-        let mut tried = HashSet::new();
-        for (namespace, standing) in settled.map(|namespace| (namespace, Standing::Settled)).chain(new) {
-            let claim = HostClaim {
-                host: pattern,
-                namespace,
-                standing,
-                precedes_wildcard: false,
+    /// `changed` has each pattern with its previous owner.
+    fn elect(&mut self, changed: &[(Option<HostOwner>, String)], settings: &Settings) {
+        let (mut bindings, mut recorded, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        for (previous, pattern) in changed {
+            let pattern = pattern.as_str();
+            self.undecided.remove(pattern);
+            self.awaited.remove(pattern);
+            let Some(host) = self.hosts.get(pattern) else {
+                continue;
             };
-            let own = host
-                .claims()
-                .filter(|binding| binding.object().namespace() == namespace);
-            let lists = own.filter_map(|binding| binding.route.outline.guests.clone());
-            let guests = || lists.take(SHARING_ROUTES_MAX).collect();
-            if tried.insert(namespace) && self.owners.claim(&claim, &settings.reservations, guests).is_ok() {
-                break;
-            }
+            bindings.extend(host.claims().map(|binding| (pattern, binding)));
+            recorded.extend(host.recorded.iter().map(|owner| (pattern, owner.as_str())));
+            kept.extend(previous.iter().map(|owner| (pattern, owner.namespace.as_str())));
         }
-        self.owners.get(pattern).cloned()
+        bindings.sort_by_key(|&(_, binding)| rank(&binding.route));
+        let owners = std::mem::take(&mut self.owners);
+        let mut election = Election::new(owners, &settings.reservations, SHARING_ROUTES_MAX);
+        for (pattern, binding) in bindings {
+            let mention = Mention {
+                since: claim_time(&binding.object().metadata),
+                guests: binding.route.outline.guests.as_ref(),
+                is_exempt: binding.claim == Claim::Exempt,
+            };
+            election.add((pattern, binding.object().namespace()), mention);
+        }
+        election.settle(recorded, |_| false);
+        // Related hosts are not decided again, so a wildcard must not yield to the names that its guests took.
+        kept.retain(|claim| election.has(*claim));
+        election.settle(kept, |_| false);
+        election.decide(|_| false);
+        for ((pattern, _), awaited) in election.refused() {
+            self.awaited
+                .entry(pattern.to_owned())
+                .or_default()
+                .extend(awaited);
+        }
+        let undecided = election
+            .winners
+            .into_iter()
+            .filter(|(_, winner)| *winner == NOBODY);
+        self.undecided
+            .extend(undecided.map(|(pattern, _)| pattern.to_owned()));
+        self.owners = election.owners;
+    }
+
+    /// The patterns that refused claims wait for, and since when.
+    pub(crate) fn awaited(&self) -> HashMap<&str, Timestamp> {
+        election::earliest(self.awaited.values().flatten())
     }
 
     /// Why a bound route is not served under this attachment.
@@ -281,6 +305,10 @@ impl Hosts {
                         "Host {pattern} is ignored: another namespace owns or holds it, or a related name. \
                          The owner's route or the Gateway can share it with the annotation {SHARE_ANNOTATION}"
                     ),
+                ),
+                Refusal::Undecided => Problem::new(
+                    "HostConflict",
+                    format_args!("Host {pattern} is ignored: {}", Conflict::Undecided),
                 ),
                 Refusal::OtherKind => Problem::new(
                     "HostnameConflict",

@@ -75,5 +75,8 @@ mod tests {
         );
         let owned = (UID.to_owned(), "shop.example.com".to_owned());
         assert_eq!(read_hosts(Some(&hosts)), HostRecord::from([(owned, None)]));
+        // After a rollback, that release reads what this one has written.
+        assert_eq!(Some(render_hosts(read_hosts(Some(&hosts)))), hosts.data);
+        assert_eq!(Some(render_ports(read_ports(Some(&ports)))), ports.data);
     }
 }

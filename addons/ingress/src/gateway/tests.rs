@@ -26,6 +26,7 @@ use crate::routing::settings::Settings;
 pub struct Objects {
     objects: BTreeMap<(Kind, Key), Arc<Object>>,
     labels: BTreeMap<String, Value>,
+    pub deleted_namespace: Option<&'static str>,
     pub services: BTreeMap<Key, Arc<Service>>,
     /// By namespace.
     pub slices: BTreeMap<String, Vec<Arc<EndpointSlice>>>,
@@ -66,6 +67,7 @@ impl Cluster for Objects {
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
         from_value(json!({"metadata": {"labels": self.labels.get(name)}}))
             .ok()
+            .filter(|_| self.deleted_namespace != Some(name))
             .map(Arc::new)
     }
 
@@ -455,5 +457,28 @@ fn listener_that_lost_its_port_does_not_conflict_with_its_siblings() {
             .iter()
             .map(|listener| listener.refusal.as_ref().map(|problem| problem.reason));
         assert_eq!(Vec::from_iter(reasons), expected);
+    }
+}
+
+#[test]
+fn waiting_route_does_not_take_an_edited_routes_host_when_the_record_is_lost() {
+    for (other, guests, expected) in [
+        ("b/shop", "", ["HostConflict", "HostConflict"]),
+        ("b/shop", "b", ["Accepted", "Accepted"]),
+        ("edge/shop", "", ["Accepted", "Accepted"]),
+    ] {
+        let mut before = Fixture::new();
+        for name in ["a/shop", "a/shop", other] {
+            before.apply(Kind::HttpRoute, name, &route(&["shop.test"]));
+        }
+        before.annotate(Kind::HttpRoute, "a/shop", &[("share-hosts-with", guests)]);
+        let mut after = Fixture {
+            cluster: before.cluster,
+            ..Fixture::default()
+        };
+        after.update(&["edge", "a", "b"]);
+        assert_eq!(["a/shop", other].map(|name| after.reason(name)), expected);
+        after.delete(Kind::HttpRoute, other);
+        assert_eq!(after.reason("a/shop"), "Accepted");
     }
 }

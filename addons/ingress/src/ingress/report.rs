@@ -11,6 +11,7 @@ use keelson_controller::Note;
 use super::table::{CertificateUse, Report, Table};
 use super::tenant::Admitted;
 use crate::routing::backend::Backend;
+use crate::routing::election;
 use crate::routing::hosts::{age, namespace, rule_hosts};
 use crate::routing::path::is_challenge;
 use crate::routing::warnings::Warnings;
@@ -142,15 +143,10 @@ impl Table {
 
     /// For each pattern that other namespaces wait for, the earliest time at which they can have claimed it.
     pub(crate) fn awaited(&self) -> HashMap<&str, Timestamp> {
-        let mut awaited = HashMap::new();
-        for (pattern, since) in self
-            .reports
-            .values()
-            .flat_map(|report| report.excluded.values().flatten())
-        {
-            let earliest = awaited.entry(pattern.as_str()).or_insert(*since);
-            *earliest = Timestamp::min(*since, *earliest);
-        }
-        awaited
+        election::earliest(
+            self.reports
+                .values()
+                .flat_map(|report| report.excluded.values().flatten()),
+        )
     }
 }

@@ -8,11 +8,12 @@ use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
 use super::actions;
-use super::claims::{NOBODY, Ownership};
+use super::claims::Ownership;
 use super::index::Scope;
 use super::table::{CertificateUse, Owner, Report, Site, Table};
 use super::tenant::{Admitted, Path};
 use crate::limits::{COMPARED_RULES_MAX, SPARE_SECRETS_MAX};
+use crate::routing::election::NOBODY;
 use crate::routing::hosts::{aliases, namespace, rule_hosts, tls_hosts, wildcard_for};
 use crate::routing::options::Options;
 use crate::routing::options::tls::Verify;
@@ -61,7 +62,11 @@ impl<'a> Builder<'a> {
         let tenants = &table.tenants;
         let namespaces = scope.contains("").then(|| tenants.keys()).into_iter().flatten();
         let hostless = namespaces.map(|namespace| ("", namespace.as_str()));
-        let hosts = ownership.owners.iter().map(|(&host, &owner)| (host, owner));
+        let hosts = ownership
+            .election
+            .winners
+            .iter()
+            .map(|(&host, &owner)| (host, owner));
         let is_closed =
             |(host, owner): &(&str, &str)| tenants.get(*owner).is_some_and(|tenant| tenant.closes(host));
         Self {
@@ -82,7 +87,7 @@ impl<'a> Builder<'a> {
     }
 
     fn owns(&self, ingress: &Ingress, host: &str) -> bool {
-        self.ownership.owners.get(host) == Some(&namespace(ingress))
+        self.ownership.election.winners.get(host) == Some(&namespace(ingress))
     }
 
     /// The wildcard that covers `host`, if `namespace` may use it.
@@ -92,7 +97,7 @@ impl<'a> Builder<'a> {
 
     fn may_use(&mut self, ingress: &'a Ingress, host: &'a str) -> bool {
         let claimant = namespace(ingress);
-        let Some(conflict) = self.ownership.conflict(host, claimant) else {
+        let Some(conflict) = self.ownership.election.conflict(host, claimant) else {
             return true;
         };
         let mut remark = "";
@@ -134,7 +139,7 @@ impl<'a> Builder<'a> {
                 .is_some_and(|to| paths.any(|one| one.path.as_ref() != Some(&to.text)));
             if (options.use_regex || rewrites)
                 && !options.canary.enabled
-                && self.ownership.conflict(host, namespace).is_none()
+                && self.ownership.election.conflict(host, namespace).is_none()
             {
                 self.expression_users.entry(host).or_default().insert(namespace);
             }
@@ -198,7 +203,7 @@ impl<'a> Builder<'a> {
 
     /// A host without a certificate gets its wildcard's, unless that belongs to an unrelated namespace.
     pub fn inherit_certificates(&mut self) {
-        for (&host, &owner) in &self.ownership.owners {
+        for (&host, &owner) in &self.ownership.election.winners {
             let shared = self.own_wildcard(host, owner);
             let mut inherited = shared.and_then(|wildcard| self.part.certificates.get(&wildcard)?.clone());
             let certificate = self.part.certificates.entry(host.to_owned()).or_default();
@@ -385,7 +390,8 @@ impl<'a> Builder<'a> {
         let Admitted { ingress, options, .. } = admitted;
         let owner = self
             .ownership
-            .owners
+            .election
+            .winners
             .get(host)
             .copied()
             .unwrap_or(namespace(ingress));
@@ -461,13 +467,13 @@ impl<'a> Builder<'a> {
         for site in self.part.sites.values_mut() {
             site.has_protections = site.routes.iter().any(|route| route.is_protected());
         }
-        for ((host, claimant), awaited) in self.ownership.refused() {
+        for ((host, claimant), awaited) in self.ownership.election.refused() {
             self.part
                 .report(host)
                 .excluded
                 .insert(claimant.to_owned(), awaited);
         }
-        for (&host, &owner) in &self.ownership.owners {
+        for (&host, &owner) in &self.ownership.election.winners {
             // A host that appears only in `spec.tls` is protected too.
             let is_blocked = self.blocked_hosts.contains(&(host, owner));
             let wildcard = self.own_wildcard(host, owner);

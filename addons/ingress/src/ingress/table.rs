@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::HeaderValue;
-use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 use keelson_controller::Note;
@@ -13,6 +12,7 @@ use super::lookup::Lookup;
 use super::record::Record;
 use super::tenant::{Admitted, Tenants};
 use super::unlisted::Unlisted;
+use crate::routing::election::Awaited;
 use crate::routing::hosts::wildcard_for;
 use crate::routing::options::secrets::Reference;
 use crate::routing::options::tls::ClientAuth;
@@ -88,8 +88,8 @@ pub(super) struct Report {
     /// The owner, which may be `NOBODY`.
     pub holder: Option<String>,
     pub has_tls_options: bool,
-    /// The namespaces that name the host and may not use it. Some wait for a pattern, at most since the given time.
-    pub excluded: BTreeMap<String, Option<(String, Timestamp)>>,
+    /// The namespaces that name the host and may not use it.
+    pub excluded: BTreeMap<String, Option<Awaited>>,
     pub certificate_uses: Vec<CertificateUse>,
     /// The certificate is that of a wildcard which its namespace does not own.
     pub inherits_certificate: bool,

@@ -7,6 +7,7 @@ pub mod challenges;
 pub mod conditions;
 pub mod configuration;
 pub mod cors;
+pub(crate) mod election;
 pub mod expression;
 pub mod frontend;
 pub mod hosts;

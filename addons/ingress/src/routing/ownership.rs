@@ -1,6 +1,6 @@
 //! Decides which namespace owns a host. The Ingresses together are one scope of ownership, and so is each Gateway.
 //!
-//! A scope presents its claims in order: the recorded ones, those that it granted before, and new ones by age.
+//! Only an `Election` presents claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl HostOwner {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Standing {
+pub(super) enum Standing {
     /// Only a reservation takes the host away.
     Settled,
     /// It was granted before, but yields to settled claims on related hosts.
@@ -51,7 +51,7 @@ pub enum Standing {
     New,
 }
 
-pub struct HostClaim<'a> {
+pub(super) struct HostClaim<'a> {
     pub host: &'a str,
     pub namespace: &'a str,
     pub standing: Standing,
@@ -93,7 +93,7 @@ impl Owners {
     }
 
     /// Returns true if the claimant becomes the owner, and false if the present owner admits it.
-    pub fn claim(
+    pub(super) fn claim(
         &mut self,
         claim: &HostClaim,
         reservations: &Reservations,

@@ -1,12 +1,13 @@
 //! Plans the records of ports and of host owners.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_controller::{Action, Plan};
 
-use crate::controller::plans::own_metadata;
+use crate::controller::holds::{Holds, NamespaceState};
+use crate::controller::plans::write_record;
 use crate::credentials;
 use crate::gateway::model::{Gateway, Model};
 use crate::gateway::objects::Cluster;
@@ -17,19 +18,6 @@ use crate::limits::namespace::GATEWAY_PORTS;
 
 /// The ports of Gateways for which none is left, as the record identifies them.
 pub type Denied = BTreeSet<String>;
-
-fn write(name: String, current: Option<&ConfigMap>, data: BTreeMap<String, String>) -> Option<Action> {
-    match (current, (!data.is_empty()).then_some(data)) {
-        (None, None) => None,
-        (None, data) => Some(Action::create(&ConfigMap {
-            metadata: own_metadata(name),
-            data,
-            ..ConfigMap::default()
-        })),
-        (Some(map), None) => Some(Action::delete(map)),
-        (Some(map), data) => (map.data != data).then(|| Action::update(&ConfigMap { data, ..map.clone() })),
-    }
-}
 
 /// The search for a free port starts at a hash. A lost record thus comes back nearly unchanged, and a port that was just
 /// freed, which a Service may still lead to, is rarely used again.
@@ -66,7 +54,7 @@ pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> (Option<Action>, Deni
     }
     denied.retain(|id| !ports.contains_key(id));
     (
-        write(
+        write_record(
             record::PORTS.to_owned(),
             current.as_deref(),
             record::render_ports(ports),
@@ -75,7 +63,7 @@ pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> (Option<Action>, Deni
     )
 }
 
-/// A host that no route names any more is held for a while, unless its namespace is gone.
+/// Records the hosts that a namespace owns or holds at each Gateway.
 pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Timestamp) -> Plan {
     let (name, mut plan) = (record::hosts_name(namespace), Plan::nothing());
     let current = cluster.record(&name);
@@ -83,24 +71,27 @@ pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Ti
     let uid = |gateway: &Gateway| gateway.layout.gateway().object.uid().to_owned();
     // A Gateway that is not served may come back, for example with its class.
     let served = BTreeSet::from_iter(model.gateways.values().map(uid));
-    let mut held = Vec::from_iter(recorded.iter().filter(|((uid, _), _)| !served.contains(uid)));
+    let unserved = recorded.iter().filter(|((uid, _), _)| !served.contains(uid));
+    let mut held = Vec::from_iter(unserved.map(|entry| (entry, None)));
     for gateway in model.gateways.values() {
+        let awaited = LazyCell::new(|| gateway.hosts.awaited());
         for (host, is_named) in gateway.hosts.owned_by(namespace) {
-            match is_named {
-                true => _ = hosts.insert((uid(gateway), host), None),
-                false => held.extend(recorded.get_key_value(&(uid(gateway), host))),
+            let key = (uid(gateway), host);
+            if is_named {
+                hosts.insert(key, None);
+            } else if let Some(entry) = recorded.get_key_value(&key) {
+                held.push((entry, awaited.get(key.1.as_str()).copied()));
             }
         }
     }
-    for (entry, released) in held
-        .into_iter()
-        .filter(|_| cluster.namespace(namespace).is_some())
-    {
-        let released = released.unwrap_or(now).min(now);
-        let left = model.settings.hold_left(released, now);
-        if !left.is_zero() {
-            plan.again_after(left);
-            hosts.insert(entry.clone(), Some(released));
+    let holds = Holds {
+        settings: &model.settings,
+        state: NamespaceState::of(cluster.namespace(namespace).as_deref()),
+        now,
+    };
+    for ((key, released), awaited_since) in held {
+        if let Some(released) = holds.plan(*released, awaited_since, &mut plan) {
+            hosts.insert(key.clone(), Some(released));
         }
     }
     let mut data = record::render_hosts(hosts.clone());
@@ -113,12 +104,13 @@ pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Ti
         hosts.retain(|_, released| released.is_none());
         data = record::render_hosts(hosts);
     }
-    plan.actions.extend(write(name, current.as_deref(), data));
+    plan.actions.extend(write_record(name, current.as_deref(), data));
     plan
 }
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
     use keelson_controller::Verb;
 
     use super::*;
@@ -185,7 +177,10 @@ mod tests {
         fixture.expose("edge/main", "LoadBalancer", 80);
         let before = assign_ports(&mut fixture);
         let damaged = before.keys().map(|id| ("22".to_owned(), id.clone())).collect();
-        execute(&mut fixture, write(record::PORTS.to_owned(), None, damaged));
+        execute(
+            &mut fixture,
+            write_record(record::PORTS.to_owned(), None, damaged),
+        );
         assert!(fixture.model.frontends().is_empty());
         assert_eq!(assign_ports(&mut fixture), before);
     }
@@ -227,5 +222,29 @@ mod tests {
             [1000, 1299, 1300].map(|second| reason_at(&mut fixture, second)),
             ["HostConflict", "HostConflict", "Accepted"]
         );
+    }
+
+    #[test]
+    fn deleted_namespace_holds_a_host_only_against_earlier_routes() {
+        // The other route is created in the fourth second.
+        for (second, expected) in [(0, "Accepted"), (1000, "HostConflict")] {
+            let (mut fixture, now) = (Fixture::new(), Timestamp::from_second(second).unwrap());
+            let record = |fixture: &mut Fixture| {
+                execute(
+                    fixture,
+                    plan_hosts(&fixture.model, &fixture.cluster, "a", now)
+                        .actions
+                        .pop(),
+                );
+            };
+            for name in ["a/shop", "b/shop"] {
+                fixture.apply(Kind::HttpRoute, name, &route(&["shop.test"]));
+            }
+            record(&mut fixture);
+            fixture.cluster.deleted_namespace = Some("a");
+            fixture.delete(Kind::HttpRoute, "a/shop");
+            record(&mut fixture);
+            assert_eq!(fixture.reason("b/shop"), expected);
+        }
     }
 }
