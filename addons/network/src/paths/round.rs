@@ -2,6 +2,9 @@
 //!
 //! Every probe is followed by a control packet. A probe counts as lost only if its control is answered, so a node that
 //! is down, busy or too old to answer changes nothing.
+//!
+//! A node that is joining or booting would forward pod addresses to its default gateway. So where they are expected to
+//! arrive, a round begins with a control alone, which the node answers only once its routes are set.
 
 use super::packet::{Lane, Message, Probe, SMALL_BYTES};
 use super::{Path, Target, Way};
@@ -22,6 +25,8 @@ pub struct Round {
     /// The largest MTU known to work and the smallest known to fail, once the way is chosen.
     bounds: Option<(u32, u32)>,
     trial: Trial,
+    /// Whether a control must be answered before the first probe.
+    awaits_node: bool,
 }
 
 /// The nonces and answers for one way or size.
@@ -42,6 +47,7 @@ impl Round {
             was_answered: false,
             bounds: None,
             trial: Trial::default(),
+            awaits_node: target.has_choice() && !path.is_tunnelled,
         };
         if !target.has_choice() {
             round.choose(path.is_tunnelled);
@@ -60,6 +66,9 @@ impl Round {
 
     /// Returns at most two packets to send, or `None` when the round is over.
     pub fn tick(&mut self, nonce: &mut impl FnMut() -> u128) -> Option<Vec<Probe>> {
+        if self.awaits_node && self.trial.losses > 0 {
+            (self.awaits_node, self.trial) = (false, Trial::default());
+        }
         let losses_max = self.bounds.map_or(ROUTE_LOSSES, |_| SIZE_LOSSES);
         if self.trial.has_arrived || self.trial.losses >= losses_max {
             self.conclude()?;
@@ -77,10 +86,9 @@ impl Round {
         self.trial.controls.push(control);
         self.trial.wait_ticks = PATIENCE_TICKS;
         let message = Message::Request(probe);
-        Some(vec![
-            Probe { lane, message, bytes },
-            Probe::small(control_lane, Message::Request(control)),
-        ])
+        let probe = (!self.awaits_node).then_some(Probe { lane, message, bytes });
+        let control = Probe::small(control_lane, Message::Request(control));
+        Some(probe.into_iter().chain([control]).collect())
     }
 
     /// The lane and size of the probe, and the lane of its control.

@@ -104,6 +104,18 @@ fn a_silent_node_keeps_its_installed_path() {
 }
 
 #[test]
+fn sends_no_pod_address_to_a_node_that_does_not_answer() {
+    let mut bed = Bed::new(2, Backend::Auto, Path::default());
+    // It joins, runs, and reboots.
+    for is_running in [false, true, false] {
+        bed.run(55, |probe| {
+            assert!(is_running || !is_direct(probe));
+            is_running
+        });
+    }
+}
+
+#[test]
 fn the_vxlan_backend_never_becomes_direct() {
     assert_eq!(
         Bed::new(2, Backend::Vxlan, Path::default()).run(60, |_| true),
@@ -143,11 +155,11 @@ fn packets_without_the_nonce_change_no_path() {
 }
 
 #[test]
-fn a_large_cluster_costs_twenty_probes_a_second() {
+fn a_large_cluster_costs_25_probes_a_second() {
     let mut bed = Bed::new(1001, Backend::Auto, Path::default());
     bed.run(400, |_| true);
     assert!(bed.paths.is_settled());
-    assert_eq!(bed.sent, 400 * 20);
+    assert_eq!(bed.sent, 400 * 25);
 }
 
 #[test]
