@@ -263,7 +263,10 @@ cluster_is_made_from_files() {
 # The replacement is the ptp plugin with static routes between the nodes.
 pod_network_is_replaced() {
     local name own=0 conflist=etc/cni/net.d/20-other.conflist
-    machine one kubeadm init --token abcdef.0123456789abcdef --addons none --skip-phases addon/network > "$work/init.log"
+    # Such routes need a network that carries pod addresses.
+    outside nft flush ruleset bridge
+    machine one kubeadm init --token abcdef.0123456789abcdef --addons none --skip-phases addon/network \
+        --pod-network-cidr 10.250.0.0/16 > "$work/init.log"
     cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
     machine two kubeadm join --config /root/join.yaml > "$work/join.log"
     until_true 60 "pods can be created" k get serviceaccount default

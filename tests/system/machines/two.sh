@@ -4,11 +4,13 @@
 # while, its power cut and back; the first machine shut down and back; kubeadm reset on both; the same machines once
 # more, from configuration files, and with another pod network.
 #   two.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
+# The machines have a firewall, and their bridge drops pod addresses, unless KEELSON_PROFILES names other profiles.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$here/../../..
 bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release}
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
+export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
 base=$state/base work=$state/two programs=$state/programs
 . "$here/machine.sh"
 . "$here/assert.sh"
