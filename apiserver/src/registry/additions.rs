@@ -5,15 +5,12 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use keelson_base::version::MINOR;
+use keelson_base::version::{FIRST_MINOR, MINOR};
 use keelson_machinery::{Path, Value, meta};
 use keelson_schema::resources::{self, ResourceInfo};
 use parking_lot::Mutex;
 
 use Addition::{Projection, Resource};
-
-/// The minor version without any addition, and that of a server which does not state its own.
-pub(crate) const BASE_MINOR: u32 = 36;
 
 enum Addition {
     /// A group and a resource.
@@ -40,7 +37,7 @@ pub(crate) fn first_minor(group: &str, resource: &str) -> u32 {
     let row = ADDITIONS
         .iter()
         .find(|(addition, _)| matches!(addition, Resource(g, r) if *g == group && *r == resource));
-    row.map_or(BASE_MINOR, |(_, minor)| *minor)
+    row.map_or(FIRST_MINOR, |(_, minor)| *minor)
 }
 
 /// The first minor version that serves any resource of a built-in group and version.
@@ -148,7 +145,7 @@ mod tests {
         let rows = ADDITIONS
             .iter()
             .filter(|(addition, _)| matches!(addition, Resource(..)));
-        assert_eq!(resources_after(BASE_MINOR).len(), rows.count());
+        assert_eq!(resources_after(FIRST_MINOR).len(), rows.count());
         assert!(resources_after(MINOR).is_empty());
         assert_eq!(first_minor_of_version("storagemigration.k8s.io", "v1"), Some(37));
         assert_eq!(first_minor_of_version("certificates.k8s.io", "v1"), Some(36));

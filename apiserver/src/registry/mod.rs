@@ -179,7 +179,7 @@ impl Registry {
             by_path,
             hubs,
             runtime_config: Default::default(),
-            minor: additions::ServedMinor::new(additions::BASE_MINOR),
+            minor: additions::ServedMinor::new(keelson_base::version::FIRST_MINOR),
             custom_resources: RwLock::default(),
             stretches,
         }

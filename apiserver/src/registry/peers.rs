@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keelson_base::version::FIRST_MINOR;
 use keelson_machinery::{GroupResource, Value, meta, time};
 
-use super::additions::{BASE_MINOR, first_minor_of_version};
+use super::additions::first_minor_of_version;
 
 pub(crate) const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases");
 pub(crate) const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
@@ -61,8 +62,8 @@ impl Peer {
         let host = meta::label(lease, "kubernetes.io/hostname").unwrap_or(meta::name(lease));
         Some(Self {
             host: host.to_owned(),
-            minor: minor.unwrap_or(BASE_MINOR),
-            served: minor.and(served).unwrap_or(BASE_MINOR),
+            minor: minor.unwrap_or(FIRST_MINOR),
+            served: minor.and(served).unwrap_or(FIRST_MINOR),
             renewed_s: time::parse(text("renewTime")).map_or(0, |at| at.as_second()),
             silent_s: 0,
         })
@@ -87,7 +88,7 @@ pub(crate) fn peers(leases: &[Arc<Value>]) -> Vec<Peer> {
 pub(crate) fn minor_of_master_lease(value: &[u8]) -> u32 {
     let lease: Value = serde_json::from_slice(value).unwrap_or_default();
     let minor = meta::annotation(&lease, OWN_VERSION).and_then(parse_version);
-    minor.unwrap_or(BASE_MINOR)
+    minor.unwrap_or(FIRST_MINOR)
 }
 
 /// The newest minor version that any server has begun to serve. Upstream's shows in the groups that it registers at start.
@@ -100,7 +101,7 @@ pub(crate) fn reached(peers: &[Peer], api_services: &[Arc<Value>]) -> u32 {
         )
     });
     let stated = peers.iter().map(|peer| peer.served);
-    stated.chain(registered).fold(BASE_MINOR, u32::max)
+    stated.chain(registered).fold(FIRST_MINOR, u32::max)
 }
 
 /// What one server knows.

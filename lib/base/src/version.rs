@@ -11,6 +11,9 @@ macro_rules! kubernetes_minor {
 /// The minor version of Kubernetes that this build serves.
 pub const MINOR: u32 = kubernetes_minor!();
 
+/// The minor version of Kubernetes that the first release served.
+pub const FIRST_MINOR: u32 = 36;
+
 /// The Kubernetes version that this build serves, as `v1.MINOR.0`.
 pub const KUBERNETES: &str = concat!("v1.", kubernetes_minor!(), ".0");
 

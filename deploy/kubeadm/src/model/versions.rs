@@ -3,10 +3,7 @@
 //! `kubernetesVersion` is not a setting: the installed release decides what a node runs. In `kubeadm-config` it states
 //! the oldest minor version among the nodes, because kubeadm 0.3 and earlier refuse a ConfigMap with a later one.
 
-use keelson_base::version::{KUBERNETES, MINOR};
-
-/// The minor version of the first release. Files and scripts that were written for it keep working.
-const FIRST_MINOR: u32 = 36;
+use keelson_base::version::{FIRST_MINOR, KUBERNETES, MINOR};
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}: this kubeadm supports v1.{FIRST_MINOR} to v1.{MINOR} only, and installs {KUBERNETES}")]
