@@ -20,7 +20,22 @@ pub fn tmpfs(dir: &Path, size_bytes: Option<i64>) -> io::Result<()> {
         .unwrap_or_default();
     // `noswap` keeps Secrets off the disk; it needs Linux 6.4.
     virtual_filesystem("tmpfs", dir, &format!("noswap,{size}"))
-        .or_else(|_| virtual_filesystem("tmpfs", dir, &size))
+        .or_else(|_| virtual_filesystem("tmpfs", dir, &size))?;
+    if let Err(error) = inherit_selinux_label(dir) {
+        tracing::debug!(%error, "a volume keeps its default SELinux label");
+    }
+    Ok(())
+}
+
+/// A new tmpfs gets a label that is private to the kubelet, which a confined runtime may not replace with the pod's.
+fn inherit_selinux_label(dir: &Path) -> rustix::io::Result<()> {
+    const ATTRIBUTE: &str = "security.selinux";
+    const LABEL_BYTES_MAX: usize = 1024;
+    let mut label = [0; LABEL_BYTES_MAX];
+    match rustix::fs::getxattr(dir.join(".."), ATTRIBUTE, &mut label) {
+        Err(rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP) => Ok(()),
+        length => rustix::fs::setxattr(dir, ATTRIBUTE, &label[..length?], rustix::fs::XattrFlags::empty()),
+    }
 }
 
 /// Mounts a file system that has no device.
