@@ -1,9 +1,12 @@
 //! The state of SELinux, and the labels of the files that kubeadm creates.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use crate::io::{files, process};
+use crate::model::addons::optional::LOCAL_STORAGE;
+use crate::model::layout::Layout;
 
 const MODE: &str = "/sys/fs/selinux/enforce";
 
@@ -29,11 +32,41 @@ impl Enforcing {
 
 /// Gives a tree the policy's labels. A hard link has those of its origin, which systemd may not be allowed to run.
 pub(super) fn restore_labels(dir: &Path) -> anyhow::Result<()> {
+    match restorecon() {
+        Some(mut command) => process::output(command.arg("-R").arg(dir)).map(drop),
+        None => Ok(()),
+    }
+}
+
+/// Creates the directories that the runtime shares with the node's components, with the policy's labels.
+///
+/// They would otherwise inherit those of `/var`, which a confined runtime cannot use. Their contents are left alone,
+/// because volumes are mounted there.
+pub(crate) fn label_shared_directories(layout: &Layout) -> anyhow::Result<()> {
+    let Some(mut command) = restorecon().filter(|_| !layout.is_local()) else {
+        return Ok(());
+    };
+    for (dir, mode) in [
+        (layout.kubelet(), 0o755),
+        (layout.kubelet().join("pods"), 0o750),
+        (layout.pod_logs(), 0o755),
+        ("/var/lib/cni".into(), 0o755),
+        (layout.addon_data(LOCAL_STORAGE.name), 0o700),
+    ] {
+        if !dir.exists() {
+            files::create_dirs(&dir)?;
+            std::fs::set_permissions(&dir, PermissionsExt::from_mode(mode))?;
+        }
+        command.arg(dir);
+    }
+    process::output(&mut command).map(drop)
+}
+
+fn restorecon() -> Option<Command> {
     // SELinux gives every process a full context once a policy is loaded.
     let has_policy = Path::new(MODE).exists()
         && files::read("/proc/self/attr/current".as_ref()).is_ok_and(|context| context.contains(':'));
-    match process::find("restorecon").filter(|_| has_policy) {
-        Some(program) => process::output(Command::new(program).arg("-R").arg(dir)).map(drop),
-        None => Ok(()),
-    }
+    process::find("restorecon")
+        .filter(|_| has_policy)
+        .map(Command::new)
 }

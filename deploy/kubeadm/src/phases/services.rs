@@ -89,6 +89,7 @@ pub async fn kubelet(run: &mut Run, _: &str) -> anyhow::Result<()> {
     if run.found.is_none() {
         create_manifest_directory(settings)?;
     }
+    crate::host::selinux::label_shared_directories(&settings.layout)?;
     crate::host::plugin_link::create(&settings.layout);
     if let Err(error) = super::runtime::import_pause_image(settings).await {
         crate::io::output::warn(format!(

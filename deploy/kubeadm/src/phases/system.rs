@@ -121,19 +121,23 @@ fn security_modules(facts: &Facts, labels_containers: Option<bool>) -> Vec<Findi
             format!("restorecon must label the programs: {remedy}"),
         ));
     }
-    if labels_containers == Some(false) {
-        findings.push(Finding::Warn(
-            "SELinux is enforcing, but does not separate containers: set enable_selinux in \
-             /etc/containerd/config.toml and restart containerd"
-                .to_owned(),
-        ));
-    } else if labels_containers == Some(true) && !selinux.has_container_policy {
-        let remedy = distribution.install("selinux-policy-default", "container-selinux");
-        findings.push(Finding::Refuse(
+    let get_policy = match distribution {
+        Distribution::Debian => "use the policy of Debian 13 or later".to_owned(),
+        _ => distribution.install("selinux-policy-default", "container-selinux"),
+    };
+    let setting = "enable_selinux in /etc/containerd/config.toml and restart containerd";
+    let unseparated = "SELinux is enforcing, but does not separate containers";
+    findings.extend(match (labels_containers, selinux.has_container_policy) {
+        (Some(false), true) => Some(Finding::Warn(format!("{unseparated}: set {setting}"))),
+        (Some(false), false) => Some(Finding::Warn(format!(
+            "{unseparated}: {get_policy}, then set {setting}"
+        ))),
+        (Some(true), false) => Some(Finding::Refuse(
             "SELinux",
-            format!("the SELinux policy has no types for containers: {remedy}"),
-        ));
-    }
+            format!("the SELinux policy has no types for containers: turn off {setting}, or {get_policy}"),
+        )),
+        _ => None,
+    });
     findings
 }
 
@@ -204,6 +208,20 @@ mod tests {
                 "{found:?}"
             );
         }
+    }
+
+    #[test]
+    fn gives_advice_that_debian_12_can_follow() {
+        let facts = Facts {
+            distribution: Distribution::Debian,
+            ..without_container_policy()
+        };
+        let found = [true, false].map(|labels| security_modules(&facts, Some(labels)).remove(0));
+        assert!(
+            matches!(&found, [Finding::Refuse(_, refusal), Finding::Warn(warning)]
+                if refusal.contains("turn off enable_selinux") && warning.contains("Debian 13")),
+            "{found:?}"
+        );
     }
 
     #[test]

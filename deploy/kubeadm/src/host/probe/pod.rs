@@ -102,14 +102,14 @@ impl Pod {
     }
 
     fn create_link(&self) -> anyhow::Result<()> {
-        let (link, mtu, namespace) = (self.owner.link(), self.network.mtu, self.namespace.path()?);
+        let (link, mtu) = (self.owner.link(), self.network.mtu);
         // A fixed address keeps the host's neighbour cache valid across restarts.
         let mac = format!("02:6b:70:00:00:{:02x}", self.owner as u8);
-        let peer = format!("peer name eth0 address {mac} mtu {mtu} netns {namespace}");
-        run(
-            "ip",
-            &format!("link add {link} mtu {mtu} master {BRIDGE} up type veth {peer}"),
-        )?;
+        // SELinux does not let `ip` open this process's namespace files, so a thread's id names the host's.
+        let peer = format!("peer name {link} mtu {mtu} netns {}", nix::unistd::gettid());
+        let pair = format!("link add eth0 address {mac} mtu {mtu} type veth {peer}");
+        self.namespace.enter(|| run("ip", &pair))??;
+        run("ip", &format!("link set {link} master {BRIDGE} up"))?;
         self.namespace
             .enter(|| run("ip", "link set lo up").and(run("ip", "link set eth0 up")))?
             .map(drop)
