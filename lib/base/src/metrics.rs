@@ -41,7 +41,8 @@ impl Registry {
 
     /// The same with the process's own figures.
     pub fn render(&self) -> String {
-        let (text, own) = (self.render_registered(), process_figures() + &file_figures());
+        let text = self.render_registered();
+        let own = process_figures() + &file_figures() + &task_figures();
         match text.strip_suffix("# EOF\n") {
             Some(body) => format!("{body}{own}# EOF\n"),
             None => text + &own,
@@ -115,6 +116,18 @@ fn file_figures() -> String {
     )
 }
 
+/// The counterpart of `go_goroutines`, for the runtime that serves the metrics.
+fn task_figures() -> String {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        return String::new();
+    };
+    format!(
+        "# HELP keelson_tasks Number of asynchronous tasks that have not finished.\n\
+         # TYPE keelson_tasks gauge\nkeelson_tasks {}\n",
+        runtime.metrics().num_alive_tasks()
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,5 +150,12 @@ mod tests {
             assert!(text.contains(&format!("\nprocess_{own} ")), "{own}: {text}");
         }
         assert!(text.ends_with("# EOF\n"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn counts_unfinished_tasks() {
+        assert!(Registry::default().render().contains("\nkeelson_tasks 0\n"));
+        tokio::spawn(std::future::pending::<()>());
+        assert!(Registry::default().render().contains("\nkeelson_tasks 1\n"));
     }
 }
