@@ -26,8 +26,10 @@ pub(super) const LEASES: [(&str, &str); 3] = [
 ];
 const STORE: &str = "kube-store";
 const API_SERVER: &str = "kube-apiserver";
-/// Less headroom than this, on a disk or below the quota, earns a notice.
+/// Less free disk space than this earns a notice.
 const HEADROOM_PERCENT_MIN: u8 = 10;
+/// So does more of the quota than this. The history of one large rollout can take the rest within minutes.
+const QUOTA_USED_PERCENT_MAX: u64 = 70;
 /// Node conditions that are bad when true, and what to do about them.
 const PRESSURES: [(&str, &str); 4] = [
     ("DiskPressure", advice::DISK),
@@ -477,7 +479,7 @@ fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observatio
         }
     }
     let used = details.store.as_ref().and_then(Member::quota_used_percent);
-    if let Some(used) = used.filter(|used| *used > (100 - HEADROOM_PERCENT_MIN).into()) {
+    if let Some(used) = used.filter(|used| *used > QUOTA_USED_PERCENT_MAX) {
         notices.insert(
             STORE.to_owned(),
             format!("{used}% of its quota is used; {}", advice::QUOTA),

@@ -232,13 +232,13 @@ fn old_settings_and_low_headroom_are_notices() {
         settings_hash: Some("b".into()),
         ..cluster()
     };
-    member(&mut seen, "c2").db_size_in_use = 95;
+    member(&mut seen, "c2").db_size_in_use = 71;
     assert_bad(&seen, &[], &[]);
     let verdict = Verdict::of(&seen);
     assert_eq!(verdict.details["w"].settings_are_current, Some(false));
     let text = verdict.render(seen.now);
     assert!(
-        text.contains("kubeadm upgrade node") && text.contains("95% of its quota"),
+        text.contains("kubeadm upgrade node") && text.contains("71% of its quota"),
         "{text}"
     );
 }
