@@ -173,6 +173,7 @@ END
 archives_reach_other_nodes() {
     quietly ctr_on one export /root/oci.tar $mirror/team/app:1
     quietly on_one image import --node two --name oci:1 --keep /root/oci.tar
+    machine two kubeadm image list | grep 'library/oci:1 .* yes' > /dev/null
     fails_with '' has_image one oci:1
     archive everywhere:1 | shows 'Imported docker.io/library/everywhere:1 on two' on_one image import --all-nodes
     has_image one everywhere:1

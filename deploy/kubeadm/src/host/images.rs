@@ -69,7 +69,11 @@ pub(crate) async fn import(
         load(&own, &source, &bar)?;
         // containerd does not sync the files that it unpacks.
         nix::unistd::syncfs(File::open(&root)?)?;
-        if keep { store(&own, &source, &bar) } else { Ok(()) }
+        if keep {
+            store(&own, &source, &bar)?;
+            add_kept(&own, &source.images)?;
+        }
+        anyhow::Ok(())
     })
     .await??;
     let began = Instant::now();
@@ -211,6 +215,12 @@ fn store(settings: &Settings, archive: &Archive, progress: &Progress) -> anyhow:
 pub(crate) fn kept(settings: &Settings) -> BTreeSet<String> {
     let text = files::read(&settings.layout.kept_images()).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
+}
+
+pub(crate) fn add_kept(settings: &Settings, names: &[String]) -> anyhow::Result<()> {
+    let mut all = kept(settings);
+    all.extend(names.iter().cloned());
+    set_kept(settings, &all)
 }
 
 pub(crate) fn set_kept(settings: &Settings, names: &BTreeSet<String>) -> anyhow::Result<()> {

@@ -111,10 +111,7 @@ async fn import_if_changed(
     let archive = Arc::new(tokio::task::spawn_blocking(verify).await??);
     let names = archive.images.clone();
     // Protected before they exist, or garbage collection could take them while later archives are imported.
-    images::set_kept(
-        settings,
-        &images::kept(settings).into_iter().chain(names.clone()).collect(),
-    )?;
+    images::add_kept(settings, &names)?;
     images::import(settings, archive, false, &Progress::default()).await?;
     tracing::info!(archive = %path.display(), images = ?names, "imported an archive");
     Ok(Imported { stamp, images: names })
