@@ -7,3 +7,4 @@ pub(crate) mod openings;
 pub mod rbac;
 pub(crate) mod registries;
 pub mod units;
+mod wildcard;

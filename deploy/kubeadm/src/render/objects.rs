@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::wildcard;
 use crate::certificates::kubeconfig;
 use crate::io::yaml;
 use crate::model::cluster::Cluster;
@@ -50,6 +51,7 @@ pub fn node_kubelet_configuration(settings: &Settings) -> anyhow::Result<Value> 
     if let Some(overrides) = &settings.node.kubelet {
         overlay(&mut configuration, overrides);
     }
+    wildcard::widen_field(settings, &mut configuration, "address", wildcard::ANY);
     crate::model::patches::apply(
         &settings.node.patches,
         crate::model::patches::KUBELET,
@@ -68,6 +70,12 @@ pub fn proxy_configuration(settings: &Settings) -> Option<Value> {
     overlay(
         &mut configuration,
         &json!({"clientConnection": {"kubeconfig": kubeconfig}}),
+    );
+    wildcard::widen_field(
+        settings,
+        &mut configuration,
+        "healthzBindAddress",
+        wildcard::PROXY_HEALTH,
     );
     Some(configuration)
 }

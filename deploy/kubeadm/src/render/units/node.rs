@@ -4,6 +4,7 @@ use super::{Sandbox, Unit, text, unit};
 use crate::model::addons::{self, Addon};
 use crate::model::configuration::with_extra_args;
 use crate::model::settings::Settings;
+use crate::render::wildcard;
 
 /// The private containerd of a `--state-dir` node.
 pub fn containerd(settings: &Settings) -> Unit {
@@ -90,6 +91,14 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
                 Some(_) => format!("--config={}", text(&layout.proxy_config())),
                 None => "--proxy-mode=nftables".to_owned(),
             });
+            if cluster.proxy.is_none() {
+                wildcard::widen_flag(
+                    settings,
+                    &mut flags,
+                    "healthz-bind-address",
+                    wildcard::PROXY_HEALTH,
+                );
+            }
             (
                 "Kubernetes service proxy (nftables)",
                 &cluster.keelson.proxy.extra_args,

@@ -9,6 +9,7 @@ use crate::model::addons::optional::{self, INGRESS_CONTROLLER, INGRESS_PROXY, Op
 use crate::model::configuration::with_extra_args;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::render::wildcard;
 
 /// Whether a unit belongs to an optional add-on.
 pub fn is_unit(name: &str) -> bool {
@@ -182,6 +183,7 @@ fn metrics(settings: &Settings) -> Vec<String> {
         .any(|kubelet| kubelet["serverTLSBootstrap"] == true);
     let mut flags = vec![node_ip(settings)];
     flags.extend((!signed).then(|| "--kubelet-insecure-tls".to_owned()));
+    wildcard::widen_flag(settings, &mut flags, "bind-address", wildcard::ANY);
     flags
 }
 
