@@ -1,5 +1,7 @@
 //! The kernel's Service rules while a node changes between upstream's kube-proxy and ours.
 
+pub(crate) mod ipvs;
+
 use std::io::{Seek, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,14 +16,19 @@ const TABLE: &str = "kube-proxy";
 const RENAMED_TABLE: &str = "keelson-rollback";
 const FAMILIES: [&str; 2] = ["ip", "ip6"];
 /// Upstream's iptables chains. `KUBE-MARK-MASQ` stays, because other programs jump to it.
-const CHAINS: [&str; 7] = [
+const CHAINS: [&str; 12] = [
     "KUBE-EXTERNAL-SERVICES",
     "KUBE-FORWARD",
+    "KUBE-IPVS-FILTER",
+    "KUBE-IPVS-OUT-FILTER",
+    "KUBE-LOAD-BALANCER",
+    "KUBE-NODE-PORT",
     "KUBE-NODEPORTS",
     "KUBE-POSTROUTING",
     "KUBE-PROXY-CANARY",
     "KUBE-PROXY-FIREWALL",
     "KUBE-SERVICES",
+    "KUBE-SOURCE-RANGES-FIREWALL",
 ];
 const CHAIN_PREFIXES: [&str; 5] = ["KUBE-EXT-", "KUBE-FW-", "KUBE-SEP-", "KUBE-SVC-", "KUBE-SVL-"];
 
@@ -104,11 +111,14 @@ pub(crate) fn has_iptables() -> bool {
     iptables_programs().next().is_some()
 }
 
+/// Whether upstream's proxy serves a cluster IP in iptables or IPVS mode. The latter writes its iptables rules last.
 pub(crate) fn iptables_serves(address: IpAddr) -> anyhow::Result<bool> {
+    let is_in_ipvs = ipvs::service_addresses().contains(&address);
+    let covers = |rule: &str| mentions(rule, address) || is_in_ipvs && rule.contains("-CLUSTER-IP ");
     for [save, _] in iptables_programs() {
         if saved_rules(&save)?
             .lines()
-            .any(|rule| rule.starts_with("-A KUBE-SERVICES ") && mentions(rule, address))
+            .any(|rule| rule.starts_with("-A KUBE-SERVICES ") && covers(rule))
         {
             return Ok(true);
         }

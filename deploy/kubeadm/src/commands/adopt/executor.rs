@@ -73,6 +73,11 @@ impl Executor for ThisNode<'_> {
             Step::RemoveProxyRules => {
                 say(PHASE, "Removing the rules of upstream's kube-proxy");
                 proxy_rules::remove_from_iptables()?;
+                settings
+                    .cluster
+                    .proxy
+                    .iter()
+                    .try_for_each(proxy_rules::ipvs::remove)?;
                 self.gate.confirm_checks().await
             }
             Step::RollBack => unreachable!("the procedure replaces it with the steps of a rollback"),

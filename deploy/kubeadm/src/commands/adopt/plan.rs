@@ -247,9 +247,20 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     };
     findings.change("kube-proxy becomes a systemd unit, and its pod leaves this node");
     if config["mode"] == "ipvs" {
-        findings.block("ProxyMode", "kube-proxy uses IPVS, whose connections cannot be handed over: switch it to iptables or nftables first");
+        findings.change("kube-proxy: open connections through IPVS on this node can end once, and endpoints are then chosen at random");
+        for program in proxy_rules::ipvs::PROGRAMS {
+            if proxy_rules::ipvs::is_in_use() && crate::io::process::find(program).is_none() {
+                findings.block(
+                    "ProxyMode",
+                    format!("{program} is needed to remove kube-proxy's IPVS state: install it"),
+                );
+            }
+        }
     } else if config["mode"] == "iptables" {
-        findings.change("kube-proxy: node ports are no longer served on 127.0.0.1, and its iptables chains are removed, KUBE-FORWARD included");
+        findings.change("kube-proxy: node ports are no longer served on 127.0.0.1");
+    }
+    if config["mode"] == "ipvs" || config["mode"] == "iptables" {
+        findings.change("kube-proxy: its iptables chains are removed, KUBE-FORWARD included");
         if !proxy_rules::has_iptables() {
             findings.block(
                 "FileExisting-iptables",
