@@ -15,14 +15,19 @@ pack_programs() {
 }
 
 build_upstream_images() {
-    local name
     pack_programs control null "$reference"/kube-{apiserver,controller-manager,scheduler} "$("$repo/tests/harness/reference/fetch.sh" etcd)/etcd"
+    build_node_image "$reference/kube-proxy" "$("$repo/tests/harness/reference/fetch.sh" coredns)/coredns"
+}
+
+# build_node_image FILE...: the image of kube-proxy and CoreDNS, with these programs, iptables and nft.
+build_node_image() {
+    local name
     mkdir -p "$work"/rootfs/{bin,usr/local}
     ln -s /bin "$work/rootfs/usr/local/bin"
     for name in ip{,6}tables{,-save,-restore}; do ln -s xtables-nft-multi "$work/rootfs/bin/$name"; done
     cp -r --parents /usr/lib/*/xtables "$work/rootfs/"
     cp --parents /lib/*-linux-gnu/libm.so.6 "$work/rootfs/"
-    pack_programs node '["/bin/coredns"]' "$reference/kube-proxy" "$("$repo/tests/harness/reference/fetch.sh" coredns)/coredns" /usr/sbin/{xtables-nft-multi,nft}
+    pack_programs node '["/bin/coredns"]' "$@" /usr/sbin/{xtables-nft-multi,nft}
 }
 
 # One package in place of upstream's kubelet and kubeadm, with their paths. Its removal stops the kubelet.

@@ -1,0 +1,109 @@
+# shellcheck shell=bash disable=SC2154,SC2034
+# One emulated machine, named vm, beside those of systemd-nspawn; sourced after cluster.sh, not run.
+# It has Debian's kernel, cgroup v2, one CPU and the address 10.98.7.2. Optional: guest_arch, kernel_options, qemu_options.
+# Needs qemu-system-x86 or qemu-system-arm, openssh-client, e2fsprogs and kmod.
+: "${guest_arch:=amd64}"
+guest_cache=$state/guest-$guest_arch overlay_options=volatile
+
+# guest_download DIR PACKAGE...: Debian's packages for the guest's architecture.
+guest_download() { mkdir -p "$1" && (cd "$1" && guest_apt apt-get download "${@:2}"); }
+
+guest_apt() {
+    "$1" -qq -o "APT::Architecture=$guest_arch" -o "APT::Architectures=$guest_arch" -o "Dir::State::lists=$guest_cache/lists" \
+        -o Dir::State::status=/dev/null -o "Dir::Cache=$guest_cache" -o APT::Sandbox::User=root "${@:2}"
+}
+
+# The cloud kernel has NVMe and ext4 built in, so it needs no initrd.
+fetch_kernel() {
+    local new=$guest_cache/new
+    [ ! -d "$guest_cache/kernel" ] || return 0
+    rm -rf "$new"
+    mkdir -p "$guest_cache/lists/partial"
+    guest_apt apt-get update
+    guest_download "$new" "$(guest_apt apt-cache depends "linux-image-cloud-$guest_arch" | awk '/Depends/ { print $2 }')"
+    dpkg --extract "$new"/*.deb "$new"
+    depmod --basedir "$new" "$(basename "$new"/lib/modules/*)"
+    mv "$new" "$guest_cache/kernel"
+}
+
+# guest_layers [PACKAGE...]: the value of `base` with which to create the machine vm. `release` names another than Debian 12.
+guest_layers() {
+    local layer
+    if [ -n "${release:-}" ]; then
+        SUITE=$release "$here/debian.sh" "$base-$release" udev openssh-server "$@" && echo "$base-$release"
+        return
+    fi
+    layer=$("$here/layer.sh" "$base" udev openssh-server "$@") && echo "$layer:$base"
+}
+
+# Runs a command natively in the files of vm. Without /sys, it cannot load a security policy into the host's kernel.
+in_guest_root() { unshare --net --pid --fork --mount-proc --root "$work/vm" "$@"; }
+
+# Makes the files of vm, which must be switched off, into a disk. LAST_COMMAND runs in the finished tree.
+# guest_make_disk [LAST_COMMAND]
+guest_make_disk() {
+    local root=$work/vm
+    fetch_kernel
+    cp -a "$guest_cache/kernel/lib/modules" "$root/usr/lib/"
+    cp -a "$work/vm.files/containerd" "$root/var/lib/"
+    rm -rf "$root/etc/systemd/system/containerd.service.d" "$work/vm.pid"
+    printf '[Match]\nDriver=virtio_net\n[Link]\nName=host0\n' > "$root/etc/systemd/network/10-host0.link"
+    printf 'DefaultTimeoutStartSec=10min\n' >> "$root/etc/systemd/system.conf"
+    ssh-keygen -q -t ed25519 -N '' -f "$work/vm.key"
+    install -D -m 600 "$work/vm.key.pub" "$root/root/.ssh/authorized_keys"
+    quietly systemd-machine-id-setup --root "$root"
+    quietly systemctl --root "$root" mask {getty,timers}.target e2scrub_reap.service
+    [ -z "${1:-}" ] || quietly in_guest_root sh -ec "$1"
+    quietly mkfs.ext4 -d "$root" "$work/vm.disk" 8G
+    umount "$root"
+    rm -r "$work/vm.files"
+    outside ip tuntap add tap0 mode tap
+    outside ip link set tap0 master "$machines_bridge" up
+}
+
+guest_boot() {
+    local qemu console
+    # CPU models without AVX and pointer authentication, which are slow to emulate.
+    case $guest_arch in
+        amd64) qemu=(qemu-system-x86_64 -cpu 'Westmere,+rdrand') console=ttyS0 ;;
+        arm64) qemu=(qemu-system-aarch64 -cpu cortex-a72 -machine virt) console=ttyAMA0 ;;
+    esac
+    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize -pidfile "$work/vm.qemu" \
+        -serial "file:$work/vm.console" -device virtio-rng-pci \
+        -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
+        -drive "file=$work/vm.disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 \
+        -kernel "$guest_cache"/kernel/boot/vmlinuz-* -append "systemd.ssh_auto=no root=/dev/nvme0n1 rootwait rw console=$console quiet panic=-1 \
+            mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable ${kernel_options:-apparmor=0}"
+    poll=5 until_true 900 "the emulated machine has booted" guest systemctl is-active containerd ||
+        { tail -n 30 "$work/vm.console" >&2; return 1; }
+}
+
+# guest COMMAND...: runs it in a login session of root.
+guest() {
+    outside ssh -F none -i "$work/vm.key" -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o LogLevel=error \
+        -o "UserKnownHostsFile=$work/vm.known" -o KexAlgorithms=curve25519-sha256 -o ConnectTimeout=60 -o ServerAliveInterval=60 \
+        -o ControlMaster=auto -o "ControlPath=$work/vm.ssh" -o ControlPersist=60 root@10.98.7.2 "${*@Q}"
+}
+
+guest_reboot() {
+    # The connection may end before the command does.
+    guest systemctl --no-block reboot || true
+    until_true 600 "the emulated machine has shut down" test ! -e "$work/vm.qemu"
+    guest_off
+    guest_boot
+}
+
+guest_off() {
+    [ ! -S "$work/vm.ssh" ] || ssh -q -F none -S "$work/vm.ssh" -O exit vm || true
+    [ ! -e "$work/vm.qemu" ] || pkill --pidfile "$work/vm.qemu" qemu-system || true
+}
+
+no_guest_unit_crashed() { equals "" guest journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
+
+# machines_down removes the emulated machine too. After a failure, which `finish` has in `code`, it prints its log first.
+eval "nspawn_$(declare -f machines_down)"
+machines_down() {
+    if [ "${code:-0}" != 0 ] && [ -e "$work/vm.qemu" ]; then guest journalctl --no-pager -n 80 || true; fi
+    guest_off
+    nspawn_machines_down
+}
