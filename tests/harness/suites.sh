@@ -29,6 +29,14 @@ test_wireguard() {
     tests/system/vm/kernel.sh env KEELSON_BIN="$KEELSON_BIN" "$program" wireguard::
 }
 
+# Encrypted pods must reach 90% of the throughput of pods on a plain WireGuard link.
+measure_wireguard() {
+    cargo build --workspace --frozen --example wireguard-throughput || return
+    tests/system/vm/kernel.sh env KEELSON_BIN="$KEELSON_BIN" "$target/debug/examples/wireguard-throughput" |
+        awk -F': ' '{ print } /keelson-network, pods/ { ours += $2 } /plain link, pods/ { plain += $2 }
+            END { exit !(plain && ours >= 0.9 * plain) }'
+}
+
 run_suite() {
     local seed=${KEELSON_SEED:-1} bin=$KEELSON_BIN edge=tests/differential/edge
     case $1 in
@@ -84,6 +92,9 @@ run_suite() {
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
         wireguard) test_wireguard ;;
+        wireguard-throughput) measure_wireguard ;;
+        selinux | apparmor) tests/system/vm/hosts.sh "$1" "$bin" ;;
+        adopt-ipvs | numa) "tests/system/vm/$1.sh" "$bin" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
         swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host)
