@@ -87,6 +87,11 @@ pub const RESOLVED_HOST_TTL: Duration = Duration::from_secs(30);
 pub const PREFACE_BYTES_MAX: usize = 64 * 1024;
 /// Responses that are being compressed. Further ones are sent as they are.
 pub const COMPRESSIONS_MAX: usize = 128;
+/// The further addresses that a node publishes, and how often it looks for new ones.
+pub(crate) const NODE_ADDRESSES_MAX: usize = 64;
+pub(crate) const NODE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(10);
+/// If more Services that lead to the proxy share an address, every port of it counts as the proxy.
+pub(crate) const SERVICES_PER_ADDRESS_MAX: usize = 64;
 pub const LIMIT_FACTOR_MAX: usize = 100;
 pub const HOST_HOLD_DEFAULT: Duration = Duration::from_secs(300);
 pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);

@@ -1,5 +1,6 @@
 //! Publishes this node as an endpoint of the `keelson-ingress` Service, which has no selector.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
@@ -11,9 +12,10 @@ use kube::{Api, Resource};
 use serde_json::json;
 
 use crate::flags::Flags;
-use crate::limits::RETRY_INTERVAL;
+use crate::limits::{NODE_ADDRESSES_INTERVAL, NODE_ADDRESSES_MAX, RETRY_INTERVAL};
 use crate::program::COMPONENT;
 use crate::routing::backend::SERVICE_LABEL;
+use crate::routing::proxy_ports::{ADDRESSES_ANNOTATION, allocated_addresses, parse_address};
 use crate::watches::Watches;
 
 /// This node's EndpointSlices, one per address family.
@@ -34,6 +36,20 @@ pub fn family(address: &IpAddr) -> &'static str {
 
 pub fn slice_name(node: &str, address: &IpAddr) -> String {
     format!("{node}-{}", family(address).to_lowercase())
+}
+
+/// Without those that no endpoint may have.
+fn interface_addresses() -> BTreeSet<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
+            (Some(v4), _) if !v4.ip().is_link_local() => Some(IpAddr::V4(v4.ip())),
+            (_, Some(v6)) if !v6.ip().is_unicast_link_local() => Some(IpAddr::V6(v6.ip())),
+            _ => None,
+        }
+    });
+    addresses.filter(|address| !address.is_loopback()).collect()
 }
 
 impl Publication<'_> {
@@ -66,7 +82,8 @@ impl Publication<'_> {
         let is_outdated = || self.flags.node_ip.iter().any(|address| self.is_outdated(address));
         let mut updates = self.watches.endpoints_updated.subscribe();
         loop {
-            while let Err(error) = self.write().await {
+            let interfaces = interface_addresses();
+            while let Err(error) = self.write(&interfaces).await {
                 tracing::warn!(
                     error = chain(&error),
                     "cannot publish this node's endpoint; retrying"
@@ -75,14 +92,46 @@ impl Publication<'_> {
             }
             // Two proxies with one node name would otherwise overwrite each other without a pause.
             tokio::time::sleep(RETRY_INTERVAL).await;
-            while updates.changed().await.is_ok() && !is_outdated() {}
+            let mut checks = tokio::time::interval(NODE_ADDRESSES_INTERVAL);
+            loop {
+                tokio::select! {
+                    Ok(()) = updates.changed() => if is_outdated() { break },
+                    _ = checks.tick() => if interface_addresses() != interfaces { break },
+                }
+            }
         }
     }
 
-    async fn write(&self) -> Result<(), kube::Error> {
+    /// Where the proxy answers besides `--node-ip`, so that no node takes it for a backend there.
+    fn further_addresses(&self, node: &Node, interfaces: &BTreeSet<IpAddr>) -> String {
+        if let Some(only) = self
+            .flags
+            .bind_address
+            .filter(|address| !address.is_unspecified())
+        {
+            return only.to_string();
+        }
+        let (mut addresses, services) = (interfaces.clone(), &self.watches.services);
+        let reported = node
+            .status
+            .iter()
+            .flat_map(|status| status.addresses.iter().flatten());
+        addresses.extend(reported.filter_map(|one| parse_address(&one.address)));
+        addresses.retain(|address| !self.flags.node_ip.contains(address));
+        // Some load balancers put a Service's address on an interface.
+        for namespace in services.namespaces() {
+            for service in services.namespace(&namespace).objects {
+                allocated_addresses(&service).for_each(|address| _ = addresses.remove(&address));
+            }
+        }
+        Vec::from_iter(addresses.iter().take(NODE_ADDRESSES_MAX).map(IpAddr::to_string)).join(",")
+    }
+
+    async fn write(&self, interfaces: &BTreeSet<IpAddr>) -> Result<(), kube::Error> {
         let node = Api::<Node>::all(self.watches.informers.client().clone())
             .get(self.node)
             .await?;
+        let further = self.further_addresses(&node, interfaces);
         for address in &self.flags.node_ip {
             let name = self.name(address);
             let slice = json!({
@@ -90,6 +139,7 @@ impl Publication<'_> {
                 "metadata": {
                     "name": name,
                     "labels": {SERVICE_LABEL: COMPONENT, "endpointslice.kubernetes.io/managed-by": COMPONENT},
+                    "annotations": {ADDRESSES_ANNOTATION: further},
                     "ownerReferences": [node.owner_ref(&())],
                 },
                 "addressType": family(address),

@@ -51,7 +51,7 @@ pub(crate) async fn run_controller(flags: ControllerFlags, shutdown: Shutdown) -
     .await?;
     keelson_base::notify::ready();
     let started = async {
-        let watches = Arc::new(Watches::start(&client, Arc::default()).await);
+        let watches = Arc::new(Watches::start(&client, Arc::default(), None).await);
         watches.clone().feed().await;
         watches
     };
@@ -116,7 +116,7 @@ pub(crate) async fn run_with(
     keelson_base::notify::ready();
 
     let started = async {
-        let watches = Arc::new(Watches::start(&client, shared.state.clone()).await);
+        let watches = Arc::new(Watches::start(&client, shared.state.clone(), flags.node_name.clone()).await);
         if let Some(webhook) = webhook {
             tokio::spawn(webhook.serve(watches.configuration.subscribe(), shutdown.clone()));
         }

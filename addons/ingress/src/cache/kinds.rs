@@ -18,7 +18,7 @@ use crate::limits::namespace::{
 use crate::limits::{CREDENTIAL_BYTES_MAX, HEADER_MAP_BYTES_MAX};
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::protection::{OWN_PREFIX, is_controller_annotation, restricts_access};
-use crate::routing::proxy_ports::MANAGED_ANNOTATION;
+use crate::routing::proxy_ports::{ADDRESSES_ANNOTATION, MANAGED_ANNOTATION};
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
 /// What the allocator adds to a block.
@@ -163,6 +163,7 @@ impl Kind for Service {
                 ports: spec.ports,
                 ip_families: spec.ip_families,
                 cluster_ips: spec.cluster_ips,
+                external_ips: spec.external_ips,
                 ..ServiceSpec::default()
             }
         });
@@ -174,7 +175,11 @@ impl Kind for Service {
             // A target port's name has at most 15 characters.
             text(&port.name) + text(&port.protocol) + text(&port.app_protocol) + 2 * BLOCK_OVERHEAD
         });
-        ports + text(&spec.type_) + texts(spec.ip_families.as_ref()) + texts(spec.cluster_ips.as_ref())
+        ports
+            + text(&spec.type_)
+            + texts(spec.ip_families.as_ref())
+            + texts(spec.cluster_ips.as_ref())
+            + texts(spec.external_ips.as_ref())
     }
 }
 
@@ -183,7 +188,9 @@ impl Kind for EndpointSlice {
     const UNIT: &'static str = "bytes of memory for EndpointSlices";
 
     fn trim(&mut self) {
-        keep_annotations(self, |key| key == MANAGED_ANNOTATION);
+        keep_annotations(self, |key| {
+            key == MANAGED_ANNOTATION || key == ADDRESSES_ANNOTATION
+        });
         let labels = self.metadata.labels.iter_mut();
         labels.for_each(|labels| labels.retain(|key, _| key == SERVICE_LABEL));
         _ = shrunk(&mut self.ports);

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -9,19 +10,41 @@ use kube::ResourceExt;
 
 use super::quota::Held;
 use crate::limits::gateway::{NODE_PORTS, PORTS_MAX};
+use crate::limits::{NODE_ADDRESSES_MAX, SERVICES_PER_ADDRESS_MAX};
 use crate::program::COMPONENT;
 
 /// On the Service and the EndpointSlices of a Gateway: a digest of what the controller wrote.
 pub const MANAGED_ANNOTATION: &str = "ingress.keelson.io/gateway-digest";
 
-/// The addresses and ports of Services that lead to the proxy. A node port has no address.
-pub type Entrances = HashSet<(Option<IpAddr>, i32)>;
+/// On a node's EndpointSlice: the further addresses at which its proxy answers.
+pub(crate) const ADDRESSES_ANNOTATION: &str = "ingress.keelson.io/node-addresses";
+
+/// The addresses of one Service share them, because a tenant can list thousands of both.
+type Ports = Arc<HashSet<i32>>;
+
+/// The Services that lead to the proxy.
+pub type Entrances = Vec<Entrance>;
+
+#[derive(PartialEq)]
+pub(crate) struct Entrance {
+    addresses: HashSet<IpAddr>,
+    ports: Ports,
+    node_ports: Vec<i32>,
+}
 
 #[derive(Clone, Default)]
 pub struct ProxyPorts {
-    /// By address: a node's name and its ports for Ingresses.
-    nodes: HashMap<IpAddr, (Option<String>, Vec<i32>)>,
-    pub services: Entrances,
+    /// Several nodes can have one address, such as that of a bridge.
+    nodes: HashMap<IpAddr, Vec<Arc<Node>>>,
+    services: HashMap<IpAddr, Vec<Ports>>,
+    node_ports: HashSet<i32>,
+}
+
+struct Node {
+    name: Option<String>,
+    is_local: bool,
+    /// For Ingresses.
+    ports: Vec<i32>,
 }
 
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -36,14 +59,29 @@ pub fn is_own(object: &impl ResourceExt) -> bool {
         || object.annotations().contains_key(MANAGED_ANNOTATION)
 }
 
+pub(crate) fn parse_address(text: impl AsRef<str>) -> Option<IpAddr> {
+    text.as_ref().parse().ok().as_ref().map(IpAddr::to_canonical)
+}
+
 fn address(endpoint: &Endpoint) -> Option<IpAddr> {
-    endpoint
-        .addresses
-        .first()?
-        .parse()
-        .ok()
-        .as_ref()
-        .map(IpAddr::to_canonical)
+    parse_address(endpoint.addresses.first()?)
+}
+
+/// Its cluster IPs and load balancer addresses.
+pub(crate) fn allocated_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let assigned = service
+        .status
+        .iter()
+        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let internal = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.cluster_ips.iter().flatten());
+    assigned
+        .flatten()
+        .flat_map(|one| &one.ip)
+        .chain(internal)
+        .filter_map(parse_address)
 }
 
 fn ports(slice: &EndpointSlice) -> impl Iterator<Item = i32> {
@@ -51,19 +89,39 @@ fn ports(slice: &EndpointSlice) -> impl Iterator<Item = i32> {
 }
 
 impl ProxyPorts {
-    /// `published` are the slices in the add-on's namespace.
-    pub fn of_nodes(published: &Held<EndpointSlice>) -> Self {
+    /// `published` are the slices in the add-on's namespace, and `local` is the name of this node.
+    pub fn of_nodes(published: &Held<EndpointSlice>, local: Option<&str>) -> Self {
         let mut new = Self::default();
         for slice in &published.objects {
+            let further = slice.annotations().get(ADDRESSES_ANNOTATION).into_iter();
+            let further = further.flat_map(|list| list.split(',')).take(NODE_ADDRESSES_MAX);
             for endpoint in slice.endpoints.iter().flatten() {
-                let node = (endpoint.node_name.clone(), ports(slice).collect());
-                new.nodes.extend(address(endpoint).map(|address| (address, node)));
+                let node = Arc::new(Node {
+                    name: endpoint.node_name.clone(),
+                    is_local: local.is_some() && endpoint.node_name.as_deref() == local,
+                    ports: ports(slice).collect(),
+                });
+                for address in further.clone().filter_map(parse_address).chain(address(endpoint)) {
+                    new.nodes.entry(address).or_default().push(node.clone());
+                }
             }
         }
         new
     }
 
-    /// Those of one namespace. Only allocated addresses count, so that it cannot close the backends of another.
+    pub(crate) fn add_services(&mut self, entrances: &[Entrance]) {
+        for entrance in entrances {
+            self.node_ports.extend(&entrance.node_ports);
+            for address in &entrance.addresses {
+                self.services
+                    .entry(*address)
+                    .or_default()
+                    .push(entrance.ports.clone());
+            }
+        }
+    }
+
+    /// Those of one namespace. An external IP counts even if a pod has it, because kube-proxy diverts it all the same.
     pub fn entrances(&self, services: &Held<Service>, slices: &Held<EndpointSlice>) -> Entrances {
         let leading = slices
             .objects
@@ -76,19 +134,13 @@ impl ProxyPorts {
             let Some(spec) = service.spec.as_ref().filter(|_| leads_here) else {
                 continue;
             };
-            let assigned = service
-                .status
-                .iter()
-                .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-            let addresses = assigned
-                .flatten()
-                .flat_map(|one| &one.ip)
-                .chain(spec.cluster_ips.iter().flatten());
+            let external = spec.external_ips.iter().flatten().filter_map(parse_address);
             let ports = spec.ports.iter().flatten();
-            for address in addresses.filter_map(|text| text.parse().ok()) {
-                entrances.extend(ports.clone().map(|port| (Some(address), port.port)));
-            }
-            entrances.extend(ports.filter_map(|port| Some((None, port.node_port?))));
+            entrances.push(Entrance {
+                addresses: allocated_addresses(service).chain(external).collect(),
+                ports: Arc::new(ports.clone().map(|port| port.port).collect()),
+                node_ports: ports.filter_map(|port| port.node_port).collect(),
+            });
         }
         entrances
     }
@@ -121,20 +173,22 @@ impl ProxyPorts {
     }
 
     fn has(&self, address: IpAddr, endpoint: &Endpoint, port: i32) -> bool {
-        let is_on_node = self.nodes.get(&address).is_some_and(|(node, ports)| {
+        let is_on_node = self.nodes.get(&address).into_iter().flatten().any(|node| {
             // A worker must not close a pod of another node by reporting its address.
-            let is_elsewhere = endpoint.node_name.is_some() && endpoint.node_name != *node;
+            let is_elsewhere =
+                !node.is_local && endpoint.node_name.is_some() && endpoint.node_name != node.name;
             port >= i32::from(*NODE_PORTS.start())
-                || (ports.contains(&port) || self.services.contains(&(None, port))) && !is_elsewhere
+                || (node.ports.contains(&port) || self.node_ports.contains(&port)) && !is_elsewhere
         });
-        is_on_node || self.services.contains(&(Some(address), port))
+        let services = self.services.get(&address).map_or(&[][..], Vec::as_slice);
+        is_on_node
+            || services.len() > SERVICES_PER_ADDRESS_MAX
+            || services.iter().any(|ports| ports.contains(&port))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -158,13 +212,14 @@ mod tests {
             "spec": {"clusterIPs": ["10.96.0.5"], "ports": [{"port": 7}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}},
         }));
-        let mut own = ProxyPorts::of_nodes(&held(slice("192.0.2.1", 80, Some("one"))));
+        let mut own = ProxyPorts::of_nodes(&held(slice("192.0.2.1", 80, Some("one"))), None);
         let spec = json!({"clusterIPs": ["10.96.0.6"], "ports": [{"port": 8, "nodePort": 30_000}]});
         let relay = held(json!({"metadata": {"name": "relay"}, "spec": spec}));
         let mut written = slice("192.0.2.1", 61_000, None);
         written["metadata"]["labels"][SERVICE_LABEL] = "relay".into();
         assert!(own.entrances(&relay, &Held::default()).is_empty());
-        own.services = &own.entrances(&gateway, &Held::default()) | &own.entrances(&relay, &held(written));
+        own.add_services(&own.entrances(&gateway, &Held::default()));
+        own.add_services(&own.entrances(&relay, &held(written)));
         for (address, port, node, expected) in [
             ("192.0.2.1", 80, None, true),
             ("192.0.2.1", 80, Some("two"), false),
@@ -180,5 +235,40 @@ mod tests {
             let slice = from_value(slice(address, port, node)).unwrap();
             assert_eq!(own.is_in(&slice, ""), expected, "{address} {port}");
         }
+    }
+
+    fn is_proxy(own: &ProxyPorts, address: &str, port: u16, node: Option<&str>) -> bool {
+        own.is_in(&from_value(slice(address, port, node)).unwrap(), "")
+    }
+
+    #[test]
+    fn recognizes_the_external_ips_of_a_gateway() {
+        let gateway = held(json!({
+            "metadata": {"annotations": {MANAGED_ANNOTATION: ""}},
+            "spec": {"externalIPs": ["10.244.0.9"], "ports": [{"port": 7}]},
+        }));
+        let mut own = ProxyPorts::default();
+        own.add_services(&own.entrances(&gateway, &Held::default()));
+        assert_eq!(
+            [7, 8].map(|port| is_proxy(&own, "10.244.0.9", port, Some("one"))),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn recognizes_the_other_addresses_of_a_node() {
+        let mut published = slice("192.0.2.1", 80, Some("one"));
+        published["metadata"]["annotations"][ADDRESSES_ANNOTATION] = "invalid,10.244.0.1".into();
+        let own = ProxyPorts::of_nodes(&held(published), None);
+        assert_eq!(
+            [80, 81, 61_000].map(|port| is_proxy(&own, "10.244.0.1", port, None)),
+            [true, false, true]
+        );
+    }
+
+    #[test]
+    fn node_recognizes_its_own_address_under_a_false_node_name() {
+        let own = ProxyPorts::of_nodes(&held(slice("192.0.2.1", 80, Some("one"))), Some("one"));
+        assert!(is_proxy(&own, "192.0.2.1", 80, Some("two")));
     }
 }

@@ -41,7 +41,7 @@ impl Index {
         let Watches { services, slices, .. } = &*self.watches;
         let mut is_outdated = changed.contains(COMPONENT);
         if is_outdated {
-            self.nodes = ProxyPorts::of_nodes(&slices.namespace(COMPONENT));
+            self.nodes = ProxyPorts::of_nodes(&slices.namespace(COMPONENT), self.watches.node.as_deref());
             changed.extend(services.namespaces());
         }
         for namespace in changed {
@@ -61,7 +61,9 @@ impl Index {
     /// Has the backends resolved again in the namespaces for which the change matters.
     fn publish(&self) {
         let (slices, mut new) = (&self.watches.slices, self.nodes.clone());
-        new.services = self.by_namespace.values().flatten().copied().collect();
+        for entrances in self.by_namespace.values() {
+            new.add_services(entrances);
+        }
         let new = Arc::new(new);
         let old = std::mem::replace(&mut *self.watches.proxy_ports.lock(), new.clone());
         let mut affected = slices.namespaces();

@@ -33,6 +33,8 @@ use lanes::Lanes;
 pub struct Watches {
     pub state: Arc<State>,
     pub informers: Informers,
+    /// The name under which this proxy is published.
+    node: Option<String>,
     proxy_ports: Mutex<Arc<ProxyPorts>>,
     pub ingresses: Arc<Cache<Ingress>>,
     pub services: Arc<Cache<Service>>,
@@ -58,7 +60,7 @@ pub struct Watches {
 
 impl Watches {
     /// Waits for the settings, which have the limits of the caches.
-    pub async fn start(client: &Client, state: Arc<State>) -> Self {
+    pub async fn start(client: &Client, state: Arc<State>, node: Option<String>) -> Self {
         let informers = Informers::new(client.clone());
         let own_settings = watcher::Config::default().fields(&format!("metadata.name={COMPONENT}"));
         let settings: Informer<ConfigMap> =
@@ -88,6 +90,7 @@ impl Watches {
             informers,
             tenants: Mutex::default(),
             state,
+            node,
             proxy_ports: Mutex::default(),
             table_outdated: Arc::default(),
             routes_updated: watch::Sender::new(()),

@@ -1,5 +1,7 @@
 """Backends that lead back to the proxy, and Gateways whose Service is refused."""
 
+import subprocess
+
 import pytest
 
 from .harness.api import Json
@@ -36,6 +38,24 @@ def test_endpoint_at_a_gateway_of_another_namespace(
     relay, endpoints = service("red/relay", backends["a"])
     endpoints |= {"ports": [{"name": "http", "port": 80}], "endpoints": [{"addresses": [client.address]}]}
     looping = cluster.create(relay, endpoints, route("red/loop", shared, rule("relay")))
+    cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
+
+
+def test_endpoint_at_an_external_ip_of_a_gateway(cluster: Cluster, backends: dict[str, Backend]) -> None:
+    gateway = cluster.gateway(listener("http"))
+    cluster.client(gateway)
+    cluster.api.patch(resource("Service", service_of(gateway)["name"], "v1"), spec={"externalIPs": ["192.0.2.77"]})
+    relay, endpoints = service("relay", backends["a"])
+    endpoints |= {"ports": [{"name": "http", "port": 80}], "endpoints": [{"addresses": ["192.0.2.77"]}]}
+    looping = cluster.create(relay, endpoints, route("loop", gateway, rule("relay")))
+    cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
+
+
+def test_endpoint_at_a_new_address_of_the_node(cluster: Cluster, shared: Json, backends: dict[str, Backend]) -> None:
+    subprocess.run(["ip", "address", "replace", "192.0.2.78/32", "dev", "lo", "scope", "host"], check=True)
+    relay, endpoints = service("relay", backends["a"])
+    endpoints |= {"ports": [{"name": "http", "port": 80}], "endpoints": [{"addresses": ["192.0.2.78"]}]}
+    looping = cluster.create(relay, endpoints, route("loop", shared, rule("relay")))
     cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
 
 
