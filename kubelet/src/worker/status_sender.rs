@@ -27,6 +27,8 @@ struct Slot {
     stored: PodStatus,
     /// The resourceVersion of that copy; 0 while a patch is under way, whose answer is newer than what came before.
     version: u64,
+    /// The last resourceVersion that the watch delivered.
+    watched: u64,
     /// The status to send.
     wanted: Option<PodStatus>,
     /// The patch that last changed nothing, because the server keeps another form of it: it is not sent again.
@@ -56,6 +58,7 @@ impl Slot {
             name: pod::name(pod).into(),
             stored: pod.status.clone().unwrap_or_default(),
             version: version::of(&pod.metadata),
+            watched: version::of(&pod.metadata),
             wanted: None,
             unkept: None,
             delete: false,
@@ -71,6 +74,15 @@ impl Slot {
             self.version = version;
             self.stored = pod.status.clone().unwrap_or_default();
         }
+    }
+
+    /// Takes a copy from the watch. Its versions fall only when the store has returned to a backup or a snapshot.
+    fn observe(&mut self, pod: &Pod) {
+        let version = version::of(&pod.metadata);
+        if version < std::mem::replace(&mut self.watched, version) {
+            self.version = 0;
+        }
+        self.learn(pod);
     }
 
     /// The uid of the API object; none while a static pod has no mirror.
@@ -166,7 +178,7 @@ impl StatusSender {
         let mut slots = self.slots.lock();
         // No status was generated yet, or the pod is already removed.
         let Some(slot) = slots.get_mut(uid) else { return };
-        slot.learn(pod);
+        slot.observe(pod);
         if !slot.busy && slot.patch(uid).is_some() {
             slot.busy = true;
             self.tasks.spawn(self.clone().drain(uid.to_owned()));
@@ -183,7 +195,7 @@ impl StatusSender {
         self.update(pod, |slot| match mirror {
             Some(mirror) => {
                 slot.target = Target::Mirror(pod::uid(mirror).to_owned());
-                slot.learn(mirror);
+                slot.observe(mirror);
             }
             None => slot.target = Target::NoMirror,
         });

@@ -263,3 +263,22 @@ async fn deletes_a_pod_whose_final_status_is_invalid() {
     sender.delete(&server.pod());
     assert_eq!(server.until(|state| state.pod.is_null()).await.patches, 1);
 }
+
+#[tokio::test]
+async fn resends_the_status_after_the_store_returns_to_a_backup() {
+    let server = Server::new(State::default());
+    let sender = server.sender();
+    let backup = server.write(&json!({"podIP": "10.244.0.2"}));
+    sender.set(&backup, status(json!({"podIP": "10.244.0.3"})));
+    sender.flushed().await;
+    // A watch that only lags causes no patch.
+    sender.observed(&backup);
+    sender.observed(&server.pod());
+    sender.flushed().await;
+    assert_eq!(server.0.borrow().patches, 1);
+
+    server.0.send_modify(|state| state.pod = json!(backup));
+    sender.observed(&backup);
+    sender.flushed().await;
+    assert_eq!(server.0.borrow().pod["status"]["podIP"], "10.244.0.3");
+}
