@@ -244,7 +244,7 @@ async fn update(
     status.volumes_in_use = (!in_use.is_empty()).then_some(in_use);
     let due = last
         .as_ref()
-        .is_none_or(|posted| posted.age() >= schedule.report_every);
+        .is_none_or(|posted| posted.age() >= schedule.report_every || posted.is_lost(&stored));
     if due || object::differs(&old, &status) {
         let mut body = render_patch(&status, &stored, inputs.external_cloud);
         // The typed status predates this field.

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 /// The last status that was posted.
 pub struct Posted {
     status: NodeStatus,
+    /// The server's form of it.
+    stored: NodeStatus,
     /// Of the object the post made.
     version: u64,
     at: Instant,
@@ -19,6 +21,7 @@ impl Posted {
     pub fn new(status: NodeStatus, answer: &Node) -> Self {
         Posted {
             status,
+            stored: answer.status.clone().unwrap_or_default(),
             version: version::of(&answer.metadata),
             at: Instant::now(),
         }
@@ -26,6 +29,21 @@ impl Posted {
 
     pub fn age(&self) -> Duration {
         self.at.elapsed()
+    }
+
+    /// Whether the server has lost fields of the post, as after a restore. A restored Node can have any version, so a watch
+    /// that lags gives the same answer, which costs one more post.
+    pub(crate) fn is_lost(&self, seen: &NodeStatus) -> bool {
+        let states = |status: &NodeStatus| {
+            let conditions = status.conditions.iter().flatten();
+            Vec::from_iter(conditions.map(|condition| condition.status.clone()))
+        };
+        seen.addresses != self.stored.addresses
+            || seen.allocatable != self.stored.allocatable
+            || seen.daemon_endpoints != self.stored.daemon_endpoints
+            || seen.node_info != self.stored.node_info
+            || seen.volumes_in_use != self.stored.volumes_in_use
+            || states(seen) != states(&self.stored)
     }
 
     /// The last posted status, with later changes to its conditions by other writers.
@@ -96,5 +114,23 @@ mod tests {
         assert!(differs && events.contains(&"NodeReady") && is_given_up(&given_up));
         // A version older than the last post is ignored.
         assert_eq!(tells(&node("6", silent)), (false, vec![]));
+    }
+
+    #[test]
+    fn notices_a_restored_status() {
+        let (status, _) = render(&NodeStatus::default());
+        let posted = Posted::new(status.clone(), &node("7", status.clone()));
+        let is_lost = |change: fn(&mut NodeStatus)| {
+            let mut seen = status.clone();
+            change(&mut seen);
+            posted.is_lost(&seen)
+        };
+        assert!(is_lost(|seen| seen.addresses = None));
+        assert!(is_lost(|seen| seen.node_info = None));
+        assert!(is_lost(|seen| seen.volumes_in_use = Some(vec!["old".into()])));
+        assert!(is_lost(
+            |seen| seen.conditions.as_mut().unwrap()[0].status = "Unknown".into()
+        ));
+        assert!(!is_lost(|seen| seen.volumes_attached = Some(Vec::new())));
     }
 }
