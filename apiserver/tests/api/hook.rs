@@ -26,7 +26,7 @@ pub struct Hook {
     pub port: u16,
     /// What its certificate is signed by, as configurations carry it.
     pub ca_bundle: String,
-    /// The requests to the paths `audit` and `images`.
+    /// The requests to the paths `audit`, `images` and `mirror`.
     pub heard: Heard,
 }
 
@@ -109,6 +109,9 @@ async fn serve(
         heard.lock().push(review);
         return Ok(http::Response::new(json!({"status": status}).to_string().into()));
     }
+    if path == "mirror" {
+        heard.lock().push(review.clone());
+    }
     if matches!(path.as_str(), "slow" | "convert-slowly") {
         tokio::time::sleep(SLOW).await;
     }
@@ -160,6 +163,7 @@ fn answer(path: &str, request: &Value) -> Value {
         }
         "init" => patch(json!([{"op": "add", "path": "/spec/initContainers",
             "value": [{"name": "added", "image": "added"}]}])),
+        "mirror" => patch(json!([{"op": "add", "path": "/spec/containers/0/image", "value": "mirror/a"}])),
         "label" => patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"by": "hook"}}])),
         "move" => patch(json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}])),
         // Conversions.

@@ -4,7 +4,9 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::cluster::{Client, Server, Store};
+use crate::hook::Hook;
 use crate::policies::enforce;
+use crate::webhooks::{configuration, register};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -108,4 +110,21 @@ async fn policies_see_and_change_the_whole_spec() {
     assert_eq!(deleted["spec"], spec, "{deleted}");
     assert_eq!(client.get(&format!("{PODS}/a")).await.1, deleted);
     server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_a_webhook_that_changes_the_spec_once() {
+    let label = json!({"metadata": {"labels": {"b": "1"}}});
+    for (form, body) in [("merge-patch", label), ("apply-patch", config())] {
+        let store = Store::start().await;
+        let (server, hook) = (Server::start(&store).await, Hook::start().await);
+        let client = server.client().await;
+        let mut spec = create(&client).await["spec"].take();
+        let webhook = configuration("mirror", hook.at("mirror"), "pods", json!({}));
+        register(&client, "mutating", &webhook).await;
+        spec["containers"][0]["image"] = "mirror/a".into();
+        assert_eq!(patch(&client, form, &body).await.1["spec"], spec);
+        assert_eq!(hook.heard.lock().len(), 1, "{form}");
+        server.stop().await;
+    }
 }

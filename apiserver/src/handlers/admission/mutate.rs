@@ -14,6 +14,7 @@ use super::versions::Shown;
 use super::{authorizer, options, question};
 use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
+use crate::handlers::verbs::unchanged_spec;
 use crate::metrics::Step;
 use crate::registry::aside;
 use crate::request::context::Context;
@@ -142,6 +143,7 @@ async fn ask(
     let Some(question) = question(api, context, (seen, versions), webhook, object).await? else {
         return Ok(false);
     };
+    unchanged_spec::before_mutating_webhook(context, seen.attributes)?;
     let outcome: Result<bool, Status> = async {
         let answer = super::call::call(api, seen, &question, Step::Admit).await?;
         invocation.answered(context, "mutation", answer.as_ref());

@@ -16,7 +16,7 @@ pub mod patch;
 mod pod_summary;
 mod privileged;
 pub mod rules;
-mod unchanged_spec;
+pub(super) mod unchanged_spec;
 mod unsafe_delete;
 pub mod update;
 pub mod watch;

@@ -1,5 +1,6 @@
 //! Lets the writes that leave a pod's spec as it is work on its [abridged form](FixedSpec).
 
+use keelson_admission::{AdmissionAttributes, Operation};
 use keelson_machinery::{Status, Value, time};
 use keelson_schema::managed;
 use serde_json::{Map, json};
@@ -49,6 +50,18 @@ pub(super) fn check(
     let is_abridged = context.parts.extensions.get::<FixedSpec>().is_some();
     let is_update = target.subresource.is_empty() && !new.is_null();
     match is_abridged && is_update && old.is_some_and(|old| old["spec"] != new["spec"]) {
+        true => Err(abandon()),
+        false => Ok(()),
+    }
+}
+
+/// Abandons an update before a mutating webhook is called. If that changed the spec, the next attempt would call it again.
+pub(crate) fn before_mutating_webhook(
+    context: &Context,
+    write: &AdmissionAttributes<'_>,
+) -> Result<(), Status> {
+    let is_abridged = context.parts.extensions.get::<FixedSpec>().is_some();
+    match is_abridged && write.operation == Operation::Update && write.subresource.is_empty() {
         true => Err(abandon()),
         false => Ok(()),
     }
