@@ -6,10 +6,10 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")") poll=5
 # shellcheck source=tests/system/machines/assert.sh
 . "$here/../system/machines/assert.sh"
+# shellcheck source=tests/harness/scrape.sh
+. "$here/../harness/scrape.sh"
 export LC_ALL=C
 : "${KEELSON_DIR:?run this through tests/cluster.sh}"
-
-get() { curl --noproxy '*' --insecure --silent --fail --max-time 10 --oauth2-bearer "$token" "$1"; }
 
 routes_of() {
     printf '%s\n' /health /healthz /livez /readyz
@@ -20,37 +20,20 @@ served() {
     local program url route
     while read -r program url; do
         for route in $(routes_of "$program" | sort -u); do
-            get "$url$route" > "$KEELSON_DIR/answer" || continue
+            scrape "$url$route" > "$KEELSON_DIR/answer" || continue
             echo "route $program $route"
             sed -n "s/^# TYPE /metric $program /p" "$KEELSON_DIR/answer"
         done
-    done << END | sort -u
-cloud-controller-manager https://127.0.0.1:10258
-cluster-dns http://$node:9153
-keelson-ingress http://$node:10254
-keelson-local-storage http://$node:10263
-keelson-logs http://$node:10264
-keelson-metrics https://127.0.0.1:10262
-keelson-network http://127.0.0.1:10265
-kube-apiserver https://127.0.0.1:6443
-kube-controller-manager https://127.0.0.1:10257
-kube-proxy http://127.0.0.1:10249
-kube-scheduler https://127.0.0.1:10259
-kube-store http://127.0.0.1:2381
-kubelet https://127.0.0.1:10250
-END
+    done < <(scrape_targets) | sort -u
 }
 
 missing() { comm -23 <(sort -u "$here"/served/*.txt) <(served); }
 
 {
-    kubectl create serviceaccount scraper
-    kubectl create clusterrolebinding scraper --clusterrole cluster-admin --serviceaccount default:scraper
     kubectl apply -f "$here/../../deploy/sample/web.yaml"
     kubectl rollout status deployment/web --timeout=180s
 } >&2
-node=$(kubectl get nodes -o jsonpath='{..addresses[?(@.type=="InternalIP")].address}')
-token=$(kubectl create token scraper)
+prepare_scrapes
 if [ "${1:-}" = --record ]; then
     served
 else
