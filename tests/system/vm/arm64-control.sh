@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# An emulated arm64 machine installs its package and becomes a one-node cluster. Unoptimized programs are fast enough.
+# An emulated arm64 machine installs its package and becomes a one-node cluster.
 #   arm64-control.sh [ARM64_BIN_DIR]      without it, the programs are cross-compiled
 # Needs qemu-user and crossbuild-essential-arm64, and what guest.sh needs.
 # shellcheck disable=SC2317,SC2016

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # An emulated worker with a profile from profiles.txt joins a control node without flags. The test tries an imported
-# image, DNS, a Service across nodes, an Ingress, a claim, a reboot and a reset. Unoptimized programs are fast enough.
+# image, DNS, a Service across nodes, an Ingress, a claim, a reboot and a reset.
 #   hosts.sh PROFILE [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
 # shellcheck disable=SC2317,SC2016

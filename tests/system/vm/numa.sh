@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # On an emulated machine with two NUMA nodes, upstream's kubelet and Keelson's get the same generated pods and deletions
-# under each topology policy. Their CPUs, memory nodes and refusals must be equal. Unoptimized programs are fast enough.
+# under each topology policy. Their CPUs, memory nodes and refusals must be equal.
 #   numa.sh [BIN_DIR]      default target/release
 # KEELSON_SEED chooses the pods, and KEELSON_PODS their number for each policy. Needs what guest.sh needs.
 # Containers are slow to emulate, so only each policy's first pod runs, and reports what the kernel allows it. The others
