@@ -123,7 +123,7 @@ all() {
     bench lists
     bench readers
     bench watchers --rates 20,40,60,80,100
-    bench watchers --rates 20 --watch-connections 1000
+    bench watchers --rates 20 --watch-connections 100
     local pods last=10000
     for pods in 30000 50000; do
         bench fill --from $last --pods $pods

@@ -41,6 +41,7 @@ enum What {
 
 fn main() -> ExitCode {
     keelson_base::tls::install_provider();
+    keelson_base::files::raise_limit();
     let built = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -4,6 +4,10 @@ mod compare;
 mod growth;
 mod nodes;
 mod plane;
+mod requests;
+mod samples;
+mod sides;
+mod watches;
 mod workloads;
 
 use std::path::PathBuf;
@@ -14,6 +18,7 @@ use clap::{Args, Subcommand};
 
 /// How long a benchmark waits for the cluster to reach a state.
 const PATIENCE: Duration = Duration::from_secs(600);
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// Options of the control plane benchmarks.
 #[derive(Args, Debug)]
@@ -29,6 +34,8 @@ pub struct Options {
 enum Run {
     /// Upstream and Keelson in alternation: CPU and memory per process, and their ratios
     Compare(compare::Options),
+    /// The same for single requests: lists by label, patches and applies of several kinds
+    Requests(requests::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
     Capacity(workloads::Capacity),
     /// Memory and disk while pods are replaced continuously
@@ -51,6 +58,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let programs = plane::Programs::keelson(&bin.canonicalize()?);
     match &options.run {
         Run::Compare(options) => compare::run(&programs, options).await,
+        Run::Requests(options) => requests::run(&programs, options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,
         Run::Churn(options) => workloads::churn(&programs, options).await,
@@ -64,4 +72,9 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> anyhow::Result<bo
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
 }

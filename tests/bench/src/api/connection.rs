@@ -23,6 +23,9 @@ const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// JSON, as most clients ask for it.
 pub const JSON: &str = "application/json";
+pub const MERGE: &str = "application/merge-patch+json";
+pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
+pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// Where the cluster is; the TLS configuration says who we are.
 pub struct Cluster {
@@ -142,6 +145,13 @@ impl Connection {
             bail!("{method} {path}: {}", refusal(response).await);
         }
         length(response.into_body()).await
+    }
+
+    pub async fn merge(&self, path: &str, patch: &serde_json::Value) -> anyhow::Result<()> {
+        let body = patch.to_string().into();
+        self.run(Method::PATCH, path, &[("content-type", MERGE)], body)
+            .await
+            .map(drop)
     }
 
     /// Creates an object; one that exists already is as good.

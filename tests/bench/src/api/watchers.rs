@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
-use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use memchr::memmem;
@@ -32,9 +31,9 @@ pub struct Options {
     /// Watchers of all pods
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
-    /// Connections the watchers are spread over
-    #[arg(long, default_value_t = 100)]
-    watch_connections: usize,
+    /// Connections the watchers are spread over [default: one each]
+    #[arg(long)]
+    watch_connections: Option<usize>,
     /// Writes per second, tried one after the other
     #[arg(long, value_delimiter = ',', default_value = "20")]
     rates: Vec<u32>,
@@ -87,7 +86,10 @@ fn written(number: usize) -> String {
 }
 
 async fn one_rate(bench: &Bench, options: &Options, rate: u32) -> anyhow::Result<()> {
-    let connections = bench.cluster.connect_many(options.watch_connections).await?;
+    let connections = bench
+        .cluster
+        .connect_many(options.watch_connections.unwrap_or(options.watchers))
+        .await?;
     let epoch = Instant::now();
     let received = Arc::new(AtomicUsize::new(0));
     let (stop, stopped) = watch::channel(false);
@@ -182,10 +184,7 @@ async fn write(connection: &Connection, number: usize, epoch: Instant) -> anyhow
     let path = format!("{}/{}", objects::pods(&objects::namespace(0)), written(number));
     let sent = format!("{:016}", epoch.elapsed().as_micros());
     let patch = json!({"metadata": {"annotations": {"bench-sent": sent}}});
-    let headers = [("content-type", "application/merge-patch+json")];
-    connection
-        .run(Method::PATCH, &path, &headers, objects::bytes(&patch))
-        .await?;
+    connection.merge(&path, &patch).await?;
     Ok(began.elapsed())
 }
 

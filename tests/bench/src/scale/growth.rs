@@ -7,14 +7,13 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::plane::{Plane, Programs};
-use super::until;
-use crate::api::connection::JSON;
+use super::{CRDS, samples, until};
+use crate::api::connection::{JSON, STRATEGIC};
 use crate::api::{Bench, fill, load, objects};
 
 const CORE: &str = "/api/v1/namespaces/bench-0";
 const JOBS: &str = "/apis/batch/v1/namespaces/bench-0/jobs";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
 /// The control plane counts as idle when it uses less CPU than this in a second.
 const IDLE_MS: f64 = 30.0;
 
@@ -71,7 +70,7 @@ pub async fn run(programs: &Programs, options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(programs: &Programs, path: Path, count: usize) -> anyhow::Result<f64> {
-    let mut plane = Plane::start(programs).await?;
+    let mut plane = Plane::with_controller_flags(programs, "--terminated-pod-gc-threshold=100").await?;
     let bench = plane.connect().await?;
     fill::make_namespaces(&bench).await?;
     let before = cpu_when_idle(&mut plane).await?;
@@ -103,13 +102,6 @@ fn volume(name: &str) -> Value {
     json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "csi": {
         "driver": "example.com", "volumeHandle": name, "nodePublishSecretRef": {"namespace": "bench-0", "name": name},
     }}})
-}
-
-fn crd(name: &str) -> Value {
-    json!({"metadata": {"name": format!("{name}s.example.com")}, "spec": {
-        "group": "example.com", "scope": "Namespaced", "names": {"plural": format!("{name}s"), "kind": name.to_uppercase()},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
-    }})
 }
 
 fn review(name: &str) -> Value {
@@ -174,10 +166,7 @@ impl Work {
                 self.create(&claims, claim).await?;
                 self.create("/api/v1/persistentvolumes", volume).await
             }
-            Path::Crds => {
-                self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
-                    .await
-            }
+            Path::Crds => self.create(CRDS, samples::crd).await,
             Path::ClaimDeletion => {
                 self.create(&pods, |_| pod()).await?;
                 self.create(&claims, claim).await?;

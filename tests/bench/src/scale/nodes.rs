@@ -1,46 +1,34 @@
-//! Simulated nodes. Each renews its Lease and watches its own pods, as a kubelet does.
+//! Simulated nodes. Each renews its Lease, reports its pods as running and completes their deletion.
 
 use std::collections::HashSet;
-use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use futures::future::try_join_all;
 use http::Method;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::plane::Plane;
-use super::until;
-use crate::api::connection::{Cluster, Connection, JSON, length};
+use super::{samples, until};
+use crate::api::connection::{Cluster, Connection, JSON, MERGE, length};
 use crate::api::{Bench, load, objects};
 
-/// With two requests each, they stay below upstream's limit of 100 streams.
-const NODES_PER_CONNECTION: usize = 32;
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// Writes per second, beyond the heartbeats, of a control plane that has nothing left to do.
 const IDLE_WRITES_MAX: usize = 20;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
-/// When a node counts a pod.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Goal {
-    Bound,
-    /// The node reports its pods as running, and completes their deletion.
-    Running,
-}
-
 struct Shared {
     cluster: Cluster,
-    goal: Goal,
-    /// For each node, the pods that have reached the goal.
+    /// For each node, its running pods.
     pods: Vec<AtomicUsize>,
     latencies: Mutex<Vec<Duration>>,
 }
@@ -75,35 +63,33 @@ struct Status {
     phase: String,
 }
 
-fn node(name: &str) -> Value {
-    let now = Time(Timestamp::now());
-    json!({
-        "metadata": {"name": name, "labels": {"kubernetes.io/os": "linux", "kubernetes.io/hostname": name}},
-        "status": {
-            "capacity": {"cpu": "32", "memory": "128Gi", "pods": "110"},
-            "conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": now, "lastTransitionTime": now}],
-        },
-    })
-}
-
-fn running() -> Value {
-    let now = Time(Timestamp::now());
-    let conditions = ["PodScheduled", "Initialized", "ContainersReady", "Ready"]
-        .map(|name| json!({"type": name, "status": "True", "lastTransitionTime": now}));
-    let containers = ["server", "sidecar"].map(|name| {
-        json!({"name": name, "image": name, "ready": true, "started": true, "state": {"running": {"startedAt": now}}})
-    });
-    json!({"status": {"phase": "Running", "startTime": now, "conditions": conditions, "containerStatuses": containers}})
+/// The path of a node's Lease, and the merge patch that renews it.
+pub fn renewal(number: usize) -> (String, Value) {
+    (
+        format!("{LEASES}/node-{number}"),
+        json!({"spec": {"renewTime": MicroTime(Timestamp::now())}}),
+    )
 }
 
 impl Nodes {
     /// Registers `count` nodes and waits until they accept pods.
-    pub async fn start(plane: &mut Plane, count: usize, goal: Goal) -> anyhow::Result<Self> {
-        let bench = plane.connect().await?;
+    pub async fn start(plane: &mut Plane, count: usize) -> anyhow::Result<Self> {
+        let nodes = Self::register(&plane.kubeconfig(), count).await?;
+        until("no node is tainted", async || {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            plane.check()?;
+            Ok(unready(plane).await? == 0)
+        })
+        .await?;
+        Ok(nodes)
+    }
+
+    pub async fn register(kubeconfig: &Path, count: usize) -> anyhow::Result<Self> {
+        let bench = Bench::connect(kubeconfig).await?;
         load::run(&bench, 0..count, 16, |connection, number| async move {
             let name = format!("node-{number}");
             connection
-                .ensure("/api/v1/nodes", objects::bytes(&node(&name)))
+                .ensure("/api/v1/nodes", objects::bytes(&samples::node(&name)))
                 .await?;
             // Upstream ignores the renewals of a Lease that it first saw without a time.
             let lease = json!({"metadata": {"name": name}, "spec": {
@@ -113,30 +99,18 @@ impl Nodes {
         })
         .await?;
         let shared = Arc::new(Shared {
-            cluster: Cluster::load(&plane.kubeconfig()).await?,
-            goal,
+            cluster: bench.cluster,
             pods: (0..count).map(|_| AtomicUsize::new(0)).collect(),
             latencies: Mutex::default(),
         });
-        let group = |first| {
-            shared
-                .clone()
-                .run_group(first..count.min(first + NODES_PER_CONNECTION))
-        };
-        let tasks = (0..count).step_by(NODES_PER_CONNECTION).map(group).collect();
-        until("no node is tainted", async || {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            plane.check()?;
-            Ok(unready(plane).await? == 0)
-        })
-        .await?;
+        let tasks = (0..count).map(|number| shared.clone().run_node(number)).collect();
         Ok(Self {
             shared,
             _tasks: tasks,
         })
     }
 
-    /// Pods that have reached the goal.
+    /// Running pods.
     pub fn pods(&self) -> usize {
         self.shared
             .pods
@@ -186,18 +160,15 @@ pub async fn unready(plane: &Plane) -> anyhow::Result<usize> {
 }
 
 impl Shared {
-    /// Runs nodes on one connection, and reconnects after any error.
-    async fn run_group(self: Arc<Self>, numbers: Range<usize>) {
+    /// Runs a node on its own connection, and reconnects after any error.
+    async fn run_node(self: Arc<Self>, number: usize) {
         loop {
             if let Ok(connection) = self.cluster.connect().await {
-                let heartbeats = try_join_all(
-                    numbers
-                        .clone()
-                        .map(|number| self.renew_lease(&connection, number)),
+                let outcome = futures::try_join!(
+                    self.renew_lease(&connection, number),
+                    self.watch_pods(&connection, number)
                 );
-                let watches =
-                    try_join_all(numbers.clone().map(|number| self.watch_pods(&connection, number)));
-                if let (Err(error), 0) = (futures::try_join!(heartbeats, watches), numbers.start) {
+                if let (Err(error), 0) = (outcome, number) {
                     eprintln!("nodes reconnect: {error:#}");
                 }
             }
@@ -208,14 +179,8 @@ impl Shared {
     async fn renew_lease(&self, connection: &Connection, number: usize) -> anyhow::Result<()> {
         tokio::time::sleep(HEARTBEAT.mul_f64(number as f64 / self.pods.len() as f64)).await;
         loop {
-            let patch = json!({"spec": {"renewTime": MicroTime(Timestamp::now())}});
-            self.write(
-                connection,
-                Method::PATCH,
-                &format!("{LEASES}/node-{number}"),
-                patch,
-            )
-            .await?;
+            let (path, patch) = renewal(number);
+            self.write(connection, Method::PATCH, &path, patch).await?;
             tokio::time::sleep(HEARTBEAT).await;
         }
     }
@@ -241,11 +206,16 @@ impl Shared {
                         json!({"gracePeriodSeconds": 0}),
                     )
                     .await?;
-                } else if self.goal == Goal::Bound || pod.status.phase == "Running" {
+                } else if pod.status.phase == "Running" {
                     counted.insert(path);
                 } else {
-                    self.write(connection, Method::PATCH, &format!("{path}/status"), running())
-                        .await?;
+                    self.write(
+                        connection,
+                        Method::PATCH,
+                        &format!("{path}/status"),
+                        samples::running(&path, &number.to_string()),
+                    )
+                    .await?;
                 }
                 self.pods[number].store(counted.len(), Ordering::Relaxed);
             }
@@ -259,11 +229,7 @@ impl Shared {
         path: &str,
         body: Value,
     ) -> anyhow::Result<()> {
-        let content_type = if method == Method::PATCH {
-            "application/merge-patch+json"
-        } else {
-            JSON
-        };
+        let content_type = if method == Method::PATCH { MERGE } else { JSON };
         let began = Instant::now();
         let response = connection
             .send(

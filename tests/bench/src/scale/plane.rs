@@ -9,8 +9,8 @@ use anyhow::{Context, ensure};
 use keelson_testkit::upstream;
 
 use super::until;
-use crate::api::Bench;
 use crate::api::connection::JSON;
+use crate::api::{Bench, objects};
 use crate::processes::{cpu_us, memory_mib};
 
 pub const NAMES: [&str; 4] = [
@@ -66,7 +66,7 @@ pub struct Plane {
     dir: tempfile::TempDir,
 }
 
-fn flags(api: u16, client: u16, peer: u16) -> [String; 4] {
+fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
     let [client, peer] = [client, peer].map(|port| format!("https://127.0.0.1:{port}"));
     let unlimited = "--secure-port=0 --kube-api-qps=100000 --kube-api-burst=100000";
     [
@@ -84,11 +84,10 @@ fn flags(api: u16, client: u16, peer: u16) -> [String; 4] {
              --etcd-keyfile=pki/apiserver-etcd-client.key --service-account-issuer=https://kubernetes.default.svc \
              --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
              --service-cluster-ip-range=10.96.0.0/12 --tls-cert-file=pki/apiserver.crt \
-             --tls-private-key-file=pki/apiserver.key --event-ttl=5m"
+             --tls-private-key-file=pki/apiserver.key"
         ),
         format!(
-            "--kubeconfig=controller-manager.conf --use-service-account-credentials \
-             --terminated-pod-gc-threshold=100 {unlimited}"
+            "--kubeconfig=controller-manager.conf --use-service-account-credentials {unlimited} {controllers}"
         ),
         format!("--kubeconfig=scheduler.conf {unlimited}"),
     ]
@@ -96,6 +95,18 @@ fn flags(api: u16, client: u16, peer: u16) -> [String; 4] {
 
 impl Plane {
     pub async fn start(programs: &Programs) -> anyhow::Result<Self> {
+        Self::with_controller_flags(programs, "").await
+    }
+
+    pub async fn with_controller_flags(programs: &Programs, flags: &str) -> anyhow::Result<Self> {
+        Self::start_first(programs, NAMES.len(), flags).await
+    }
+
+    pub async fn without_controllers(programs: &Programs) -> anyhow::Result<Self> {
+        Self::start_first(programs, API_SERVER + 1, "").await
+    }
+
+    async fn start_first(programs: &Programs, count: usize, controllers: &str) -> anyhow::Result<Self> {
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
         let [api, client, peer] = listeners.map(|listener| anyhow::Ok(listener?.local_addr()?.port()));
         let (api, client, dir) = (api?, client?, tempfile::tempdir()?);
@@ -119,7 +130,11 @@ impl Plane {
             processes: Vec::new(),
             dir,
         };
-        for (index, flags) in flags(api, client, peer?).iter().enumerate() {
+        for (index, flags) in flags(api, client, peer?, controllers)
+            .iter()
+            .take(count)
+            .enumerate()
+        {
             let mut command = Command::new(&programs.servers[index]);
             command
                 .args(flags.split_whitespace())
@@ -170,6 +185,25 @@ impl Plane {
 
     pub async fn connect(&self) -> anyhow::Result<Bench> {
         Bench::connect(&self.kubeconfig()).await
+    }
+
+    /// The usual client is in `system:masters`, which skips authorization and fairness.
+    pub async fn connect_under_rbac(&self) -> anyhow::Result<Bench> {
+        let binding = serde_json::json!({
+            "metadata": {"name": "admins"},
+            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+            "subjects": [{"kind": "Group", "name": "kubeadm:cluster-admins"}],
+        });
+        let path = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+        self.connect().await?.connections[0]
+            .ensure(path, objects::bytes(&binding))
+            .await?;
+        let bench = Bench::connect(&self.dir.path().join("admin.conf")).await?;
+        until("the binding applies", async || {
+            Ok(bench.connections[0].get(path).await.is_ok())
+        })
+        .await?;
+        Ok(bench)
     }
 
     /// Fails with the log of a process that has ended.
@@ -227,6 +261,21 @@ impl Plane {
             .collect()
     }
 
+    /// The CPU time per operation since an earlier [`Self::cpu_ms`].
+    pub fn cpu_ms_each(&self, before: &[f64], operations: usize) -> anyhow::Result<PerProcess> {
+        let spent = self.cpu_ms()?.into_iter().zip(before);
+        Ok(spent
+            .map(|(after, before)| (after - before) / operations as f64)
+            .collect())
+    }
+
+    pub fn anonymous_mib(&self) -> anyhow::Result<PerProcess> {
+        self.processes
+            .iter()
+            .map(|process| Ok(memory_mib(process.child.id())?.0))
+            .collect()
+    }
+
     pub fn memory_mib(&self) -> anyhow::Result<PerProcess> {
         let resident =
             |process: &Process| memory_mib(process.child.id()).map(|(anonymous, file)| anonymous + file);
@@ -248,9 +297,10 @@ impl Plane {
             .map(|(name, mib)| format!("{name} {mib:.0}"))
             .collect();
         Ok(format!(
-            "memory {:.0} MiB ({}), disk {disk} MiB",
+            "memory {:.0} MiB ({}), {:.0} MiB of it anonymous, disk {disk} MiB",
             memory.iter().sum::<f64>(),
-            each.join(", ")
+            each.join(", "),
+            self.anonymous_mib()?.iter().sum::<f64>()
         ))
     }
 }

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use http::Method;
 use serde_json::json;
 
-use super::nodes::{self, Goal, Nodes};
+use super::nodes::{self, Nodes};
 use super::plane::{Plane, Programs};
-use super::until;
+use super::watches::Watches;
+use super::{samples, until};
 use crate::api::connection::Connection;
 use crate::api::load::{millis, percentile};
 use crate::api::{fill, objects};
@@ -63,18 +63,21 @@ async fn populate(
 ) -> anyhow::Result<(Nodes, Connection)> {
     let bench = plane.connect().await?;
     fill::make_namespaces(&bench).await?;
-    let nodes = Nodes::start(plane, nodes, Goal::Running).await?;
+    let nodes = Nodes::start(plane, nodes).await?;
     let began = Instant::now();
     for number in 0..deployments {
         let name = format!("app-{number}");
         let pod = variety.pod(&name, number);
-        let deployment = json!({"metadata": {"name": name}, "spec": {
-            "replicas": REPLICAS, "revisionHistoryLimit": 1, "selector": {"matchLabels": pod["metadata"]["labels"]},
-            "template": {"metadata": pod["metadata"], "spec": pod["spec"]},
-        }});
-        bench.connections[0]
-            .ensure(&collection(number), objects::bytes(&deployment))
-            .await?;
+        let core = format!("/api/v1/namespaces/{}", objects::namespace(number));
+        for (path, object) in [
+            (collection(number), samples::deployment(&pod, REPLICAS)),
+            (format!("{core}/services"), samples::service(&pod)),
+            (format!("{core}/secrets"), samples::helm_release(&name)),
+        ] {
+            bench.connections[0]
+                .ensure(&path, objects::bytes(&object))
+                .await?;
+        }
         let (created, is_last) = ((number + 1) * REPLICAS, number + 1 == deployments);
         let starting = if is_last { 0 } else { STARTING_MAX };
         until("the pods run", async || {
@@ -92,22 +95,27 @@ async fn populate(
     Ok((nodes, bench.connections[0].clone()))
 }
 
+async fn roll_app(connection: &Connection, number: usize, revision: u32) -> anyhow::Result<()> {
+    roll(
+        connection,
+        &format!("{}/app-{number}", collection(number)),
+        revision,
+    )
+    .await
+}
+
 /// Replaces all pods of a Deployment.
-async fn roll(connection: &Connection, number: usize, revision: u32) -> anyhow::Result<()> {
-    let path = format!("{}/app-{number}", collection(number));
+pub async fn roll(connection: &Connection, path: &str, revision: u32) -> anyhow::Result<()> {
     let patch = json!({"spec": {"template": {"metadata": {"labels": {"revision": revision.to_string()}}}}});
-    let headers = [("content-type", "application/merge-patch+json")];
-    connection
-        .run(Method::PATCH, &path, &headers, objects::bytes(&patch))
-        .await?;
+    connection.merge(path, &patch).await?;
     until("the rollout is complete", async || {
-        let deployment = connection.get(&path).await?;
+        let deployment = connection.get(path).await?;
         let status = &deployment["status"];
         Ok(
             status["observedGeneration"] == deployment["metadata"]["generation"]
                 && ["replicas", "updatedReplicas", "availableReplicas"]
                     .iter()
-                    .all(|count| status[count] == REPLICAS),
+                    .all(|count| status[count] == deployment["spec"]["replicas"]),
         )
     })
     .await
@@ -134,10 +142,14 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
 }
 
 async fn roll_and_restart(plane: &mut Plane, nodes: &Nodes, rolled: usize, round: u32) -> anyhow::Result<()> {
+    let bench = plane.connect().await?;
+    let _informer = Watches::pod_informer(&bench.cluster).await?;
     nodes.take_latencies();
-    let (bench, began) = (plane.connect().await?, Instant::now());
-    futures::future::try_join_all((0..rolled).map(|number| roll(&bench.connections[0], number, 2 * round)))
-        .await?;
+    let began = Instant::now();
+    futures::future::try_join_all(
+        (0..rolled).map(|number| roll_app(&bench.connections[0], number, 2 * round)),
+    )
+    .await?;
     let sample = nodes.take_latencies();
     let [p50, p99] = [50, 99].map(|percent| millis(percentile(&sample, percent)));
     println!(
@@ -154,7 +166,7 @@ async fn roll_and_restart(plane: &mut Plane, nodes: &Nodes, rolled: usize, round
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
     let bench = plane.connect().await?;
     tokio::select! {
-        rolled = roll(&bench.connections[0], 0, 2 * round + 1) => rolled?,
+        rolled = roll_app(&bench.connections[0], 0, 2 * round + 1) => rolled?,
         failed = until("the rollout is complete", async || plane.restart_ended().map(|()| false)) => failed?,
     }
     println!("next rollout complete after {} s", began.elapsed().as_secs());
@@ -173,7 +185,7 @@ pub async fn churn(programs: &Programs, options: &Churn) -> anyhow::Result<()> {
     for minute in 1..=options.minutes {
         let end = tokio::time::sleep(Duration::from_secs(60));
         for number in 0..options.deployments {
-            roll(&connection, number, minute).await?;
+            roll_app(&connection, number, minute).await?;
         }
         end.await;
         plane.check()?;

@@ -1,0 +1,218 @@
+//! The CPU time of the API server and the store for the requests that Helm, operators and kubelets send all day.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use clap::Args;
+use http::Method;
+use serde_json::{Value, json};
+
+use super::plane::{PerProcess, Plane, Programs};
+use super::sides::{Figures, Sides};
+use super::watches::Watches;
+use super::{CRDS, samples, until};
+use crate::api::connection::{APPLY, JSON, MERGE, STRATEGIC};
+use crate::api::{Bench, fill, load, objects};
+
+const CLIENTS: usize = 16;
+const PODS_PER_APP: usize = 8;
+/// Nodes, Deployments and routes. With more of them than clients, no two writes conflict.
+const OBJECTS: usize = 100;
+/// Caches and watchers get a write after its answer.
+const DELIVERY: Duration = Duration::from_millis(200);
+const PODS: &str = "/api/v1/namespaces/bench-0/pods";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/bench-0/deployments";
+const ROUTES: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/bench-0/httproutes";
+
+#[derive(Args, Debug)]
+pub struct Options {
+    #[command(flatten)]
+    sides: Sides,
+    /// Applications in one namespace, each with eight pods and one watch by label
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(1..))]
+    apps: u16,
+    /// Requests of each kind
+    #[arg(long, default_value_t = 2_000)]
+    requests: usize,
+    /// The Gateway API's CustomResourceDefinition of HTTPRoute, as YAML
+    #[arg(long)]
+    route_crd: PathBuf,
+}
+
+pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
+    let crd = std::fs::read(&options.route_crd).context("read --route-crd")?;
+    let measure = async |programs: &Programs| Work::start(programs, options, &crd).await?.measure().await;
+    options.sides.compare(ours, measure).await
+}
+
+struct Work {
+    plane: Plane,
+    /// A client that RBAC authorizes.
+    bench: Bench,
+    apps: usize,
+    requests: usize,
+}
+
+impl Work {
+    async fn start(programs: &Programs, options: &Options, crd: &[u8]) -> anyhow::Result<Self> {
+        let plane = Plane::without_controllers(programs).await?;
+        let bench = plane.connect_under_rbac().await?;
+        fill::make_namespaces(&bench).await?;
+        let (connection, yaml) = (&bench.connections[0], [("content-type", "application/yaml")]);
+        connection
+            .run(Method::POST, CRDS, &yaml, Bytes::copy_from_slice(crd))
+            .await?;
+        until("routes are served", async || {
+            Ok(connection.get(ROUTES).await.is_ok())
+        })
+        .await?;
+        Ok(Self {
+            plane,
+            bench,
+            apps: options.apps.into(),
+            requests: options.requests,
+        })
+    }
+
+    async fn measure(&self) -> anyhow::Result<Figures> {
+        let deployment = |name: &str, revision| {
+            let mut pod = objects::pod(name);
+            pod["spec"]["containers"][0]["image"] =
+                format!("registry.example/team/server:v{revision}").into();
+            samples::deployment(&pod, PODS_PER_APP)
+        };
+        Ok(vec![
+            ("create a pod, CPU ms", self.create_pods().await?),
+            ("list pods by label, CPU ms", self.list_pods().await?),
+            ("patch a watched pod, CPU ms", self.patch_pods().await?),
+            ("patch a Node's condition, CPU ms", self.patch_nodes().await?),
+            (
+                "apply a Deployment, CPU ms",
+                self.apply(DEPLOYMENTS, deployment).await?,
+            ),
+            (
+                "apply an HTTPRoute, CPU ms",
+                self.apply(ROUTES, samples::http_route).await?,
+            ),
+        ])
+    }
+
+    fn selection(&self, number: usize) -> String {
+        format!(
+            "{PODS}?labelSelector=app.kubernetes.io/instance%3Dapp-{}",
+            number % self.apps
+        )
+    }
+
+    /// The pods then get the status that the later rows carry.
+    async fn create_pods(&self) -> anyhow::Result<PerProcess> {
+        let names = Vec::from_iter((0..self.apps * PODS_PER_APP).map(|number| format!("pod-{number}")));
+        let pods = names.iter().enumerate().map(|(number, name)| {
+            let mut pod = objects::pod(&format!("app-{}", number % self.apps));
+            pod["metadata"]["name"] = name.as_str().into();
+            (PODS.to_owned(), pod)
+        });
+        let cost = self.send(Method::POST, JSON, pods).await?;
+        let statuses = names
+            .iter()
+            .map(|name| (format!("{PODS}/{name}/status"), samples::running(name, "node")));
+        self.send(Method::PATCH, MERGE, statuses).await?;
+        Ok(cost)
+    }
+
+    async fn list_pods(&self) -> anyhow::Result<PerProcess> {
+        let list = self.bench.connections[0].get(&self.selection(0)).await?;
+        let found = list["items"].as_array().map_or(0, Vec::len);
+        ensure!(found == PODS_PER_APP, "the selector finds {found} pods");
+        let lists = (0..self.requests).map(|number| (self.selection(number), Value::Null));
+        self.send(Method::GET, JSON, lists).await
+    }
+
+    async fn patch_pods(&self) -> anyhow::Result<PerProcess> {
+        let mut watches = Watches::default();
+        for number in 0..self.apps {
+            watches
+                .open(
+                    &self.bench.cluster,
+                    &(self.selection(number) + "&watch=true"),
+                    JSON,
+                )
+                .await?;
+        }
+        let pods = self.apps * PODS_PER_APP;
+        watches.wait_for_lines(pods).await?;
+        let patches = (0..self.requests).map(|number| {
+            let patch = json!({"metadata": {"annotations": {"revision": number.to_string()}}});
+            (format!("{PODS}/pod-{}", number % pods), patch)
+        });
+        let cost = self.send(Method::PATCH, MERGE, patches).await?;
+        watches.wait_for_lines(pods + self.requests).await?;
+        Ok(cost)
+    }
+
+    async fn patch_nodes(&self) -> anyhow::Result<PerProcess> {
+        let nodes = (0..OBJECTS).map(|number| {
+            (
+                "/api/v1/nodes".to_owned(),
+                samples::node(&format!("node-{number}")),
+            )
+        });
+        self.send(Method::POST, JSON, nodes).await?;
+        let patches = (0..self.requests).map(|number| {
+            let patch =
+                json!({"status": {"conditions": [{"type": "Ready", "message": format!("report {number}")}]}});
+            (format!("/api/v1/nodes/node-{}/status", number % OBJECTS), patch)
+        });
+        self.send(Method::PATCH, STRATEGIC, patches).await
+    }
+
+    /// Every measured apply changes an existing object.
+    async fn apply(&self, collection: &str, object: fn(&str, usize) -> Value) -> anyhow::Result<PerProcess> {
+        let mut applies = (0..OBJECTS + self.requests).map(|number| {
+            let name = format!("app-{}", number % OBJECTS);
+            (
+                format!("{collection}/{name}?fieldManager=bench"),
+                object(&name, number),
+            )
+        });
+        self.send(Method::PATCH, APPLY, applies.by_ref().take(OBJECTS))
+            .await?;
+        self.send(Method::PATCH, APPLY, applies).await
+    }
+
+    /// Sends paths and bodies, and returns the CPU time per request. Bodies are encoded in advance.
+    async fn send(
+        &self,
+        method: Method,
+        content_type: &str,
+        requests: impl Iterator<Item = (String, Value)>,
+    ) -> anyhow::Result<PerProcess> {
+        let encode = |body: Value| {
+            if body.is_null() {
+                Bytes::new()
+            } else {
+                objects::bytes(&body)
+            }
+        };
+        let requests = &Vec::from_iter(requests.map(|(path, body)| (path, encode(body))));
+        let (method, headers) = (&method, &[("content-type", content_type)]);
+        let before = self.plane.cpu_ms()?;
+        load::run(
+            &self.bench,
+            0..requests.len(),
+            CLIENTS,
+            |connection, index| async move {
+                let (path, body) = &requests[index];
+                connection
+                    .run(method.clone(), path, headers, body.clone())
+                    .await
+                    .map(drop)
+            },
+        )
+        .await?;
+        tokio::time::sleep(DELIVERY).await;
+        self.plane.cpu_ms_each(&before, requests.len())
+    }
+}

@@ -1,0 +1,57 @@
+//! Runs one measurement on two control planes in alternation, and prints the medians and their ratios.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::median;
+use super::plane::{NAMES, PerProcess, Programs};
+
+/// Each row has one figure, or one for each process.
+pub type Figures = Vec<(&'static str, PerProcess)>;
+
+#[derive(Args, Debug)]
+pub struct Sides {
+    /// Compare with the Keelson programs in this directory instead of upstream
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+    /// Runs of each side; the figures are their medians
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+}
+
+impl Sides {
+    pub async fn compare(
+        &self,
+        ours: &Programs,
+        measure: impl AsyncFn(&Programs) -> anyhow::Result<Figures>,
+    ) -> anyhow::Result<()> {
+        let other = match &self.baseline {
+            Some(dir) => Programs::keelson(&dir.canonicalize()?),
+            None => ours.upstream(),
+        };
+        let mut runs = [Vec::new(), Vec::new()];
+        for _ in 0..self.rounds {
+            runs[0].push(measure(&other).await?);
+            runs[1].push(measure(ours).await?);
+        }
+        print_table(&runs);
+        Ok(())
+    }
+}
+
+fn print_table(runs: &[Vec<Figures>; 2]) {
+    println!("\n{:36}{:>12}{:>12}{:>8}", "", "baseline", "Keelson", "ratio");
+    for (row, (work, values)) in runs[0][0].iter().enumerate() {
+        let print = |name: &str, processes: Range<usize>| {
+            let sum = |run: &Figures| run[row].1[processes.clone()].iter().sum::<f64>();
+            let [other, ours] = runs.each_ref().map(|side| median(side.iter().map(sum).collect()));
+            println!("{name:36}{other:>12.2}{ours:>12.2}{:>8.3}", ours / other);
+        };
+        print(work, 0..values.len());
+        for index in (0..values.len()).filter(|_| values.len() > 1) {
+            print(&format!("  {}", NAMES[index]), index..index + 1);
+        }
+    }
+}
