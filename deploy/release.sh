@@ -7,7 +7,7 @@
 #     --out DIR         output directory (default: target/dist)
 #     --cross ARCH      also compile and package for amd64 or arm64; no test runs those programs
 #     --only TEST,...   run only these tests: swaps, upgrade, upgrade-older, restore, stock-host, first-steps, download, rollouts,
-#                       minor-upgrade, offsite, adopt, edge, or none
+#                       minor-upgrade, offsite, adopt, edge, endurance, or none
 #     --url URL         publish: the address under which users will reach the download site
 #     --key KEY         publish: the signing key in GnuPG's keyring
 #     --site DIR        publish: the site's directory, new or with earlier releases (default: target/site)
@@ -20,7 +20,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
-all_tests=(swaps upgrade upgrade-older restore stock-host first-steps download rollouts minor-upgrade offsite adopt edge)
+all_tests=(swaps upgrade upgrade-older restore stock-host first-steps download rollouts minor-upgrade offsite adopt edge endurance)
 tests=("${all_tests[@]}") previous='' older='' cross='' bin=() out=$target/dist publish=()
 while [ $# -gt 0 ]; do
     case $1 in
@@ -98,6 +98,7 @@ run_test() {
         upgrade | rollouts | minor-upgrade | edge) test_from "$1" "$last_release" "$previous" ;;
         upgrade-older) test_from upgrade "$older_release" "$older" ;;
         offsite | adopt | download) "tests/system/machines/$1.sh" "$shipped" ;;
+        endurance) KEELSON_BIN=$shipped tests/cluster.sh --addons all tests/system/endurance/run.sh "$shipped/bench" ;;
         restore) tests/system/machines/ha.sh "$shipped" ;;
         stock-host) tests/system/vm/run.sh "$shipped" ;;
         first-steps) tests/system/vm/run.sh --blank "$shipped" ;;
@@ -131,7 +132,7 @@ if [ ${#tests[@]} != 0 ]; then
     ln "$target"/debug/{bench,false-worker} "$shipped/"
 fi
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
-run_group swaps stock-host first-steps &
+run_group swaps stock-host first-steps endurance &
 run_group rollouts minor-upgrade adopt offsite restore edge download
 wait
 # These check latencies, so they need the machine to themselves.

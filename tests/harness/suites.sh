@@ -89,6 +89,7 @@ run_suite() {
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
         node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;
+        node-checks-upstream) DRIVERS=$bin tests/cluster.sh --upstream kubelet tests/system/node/checks.sh ;;
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
         wireguard) test_wireguard ;;
@@ -97,7 +98,7 @@ run_suite() {
         adopt-ipvs | numa) "tests/system/vm/$1.sh" "$bin" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
-        swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host)
+        swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host | endurance)
             deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1"
             ;;
         *) "tests/system/machines/$1.sh" "$optimized" ;;

@@ -1,6 +1,7 @@
 //! Whole control planes on loopback, with simulated nodes.
 
 mod compare;
+mod endurance;
 mod growth;
 mod nodes;
 mod plane;
@@ -36,6 +37,8 @@ enum Run {
     Compare(compare::Options),
     /// The same for single requests: lists by label, patches and applies of several kinds
     Requests(requests::Options),
+    /// A month of a 20-node cluster, replayed on a running one; tests/system/endurance/run.sh starts it
+    Endurance(endurance::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
     Capacity(workloads::Capacity),
     /// Memory and disk while pods are replaced continuously
@@ -59,6 +62,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     match &options.run {
         Run::Compare(options) => compare::run(&programs, options).await,
         Run::Requests(options) => requests::run(&programs, options).await,
+        Run::Endurance(options) => endurance::run(options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,
         Run::Churn(options) => workloads::churn(&programs, options).await,
