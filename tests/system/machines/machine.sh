@@ -90,7 +90,7 @@ machine_boot() {
         enter_cgroups "$name"
         exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \
             --machine="$name" --directory="$work/$name" --network-bridge=$machines_bridge --capability=all \
-            --system-call-filter='@mount @keyring bpf' --console=passive --bind-ro="$programs:/usr/local/bin" \
+            --system-call-filter='@mount @keyring bpf' --console=read-only --bind-ro="$programs:/usr/local/bin" \
             --bind="$work/$name.files/containerd:/var/lib/containerd" "${options[@]//NAME/$name}"
     ) >> "$work/$name.console" 2>&1 < /dev/null &
     echo $! > "$work/$name.pid"
