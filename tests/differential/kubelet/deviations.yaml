@@ -392,6 +392,7 @@
   at: '^(host|inside/\w+)/mounts/.*(-disk(/|$)|/disk$)'
   ignore: ', "master"'
 - {reason: decision, why: "There is no Go runtime.", at: ^metrics/go_, keelson: ^<absent>$}
+- {reason: decision, why: "It takes the place of go_goroutines.", at: ^metrics/keelson_tasks$, upstream: ^<absent>$}
 - reason: decision
   why: "Metrics of Go libraries: API server code, the metrics registry, feature gates, work queues and client-go's transport."
   at: '^metrics/((aggregator_discovery|apiserver|cardinality_enforcement|workqueue)_\w+|(disabled|hidden|registered)_metrics_total|kubernetes_feature_enabled|rest_client_(exec_plugin|rate_limiter|transport|request_size|response_size)_\w+)$'
