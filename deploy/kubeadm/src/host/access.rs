@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use keelson_base::kubeconfig::Kubeconfig;
 use nix::unistd::{Gid, User};
 
 use super::services;
@@ -134,10 +135,37 @@ fn dismiss(account: &Account, path: &Path) -> io::Result<()> {
     })
 }
 
-/// Has the kernel decide whether this process may use a path. Only keys and certificates must exist already.
+/// Has the kernel decide whether this process may use a path and, for a kubeconfig, the files that it names.
+///
+/// Those files are never granted: a unit's user owns its kubeconfig, and could name any file there.
 pub(crate) fn check(need: &Need) -> Result<(), Error> {
-    let path = &need.path;
-    let opened = match need.usage {
+    try_to_open(&need.path, need.usage)?;
+    credential_files(&need.path)
+        .iter()
+        .try_for_each(|path| try_to_open(path, Use::Read))
+}
+
+fn credential_files(path: &Path) -> Vec<PathBuf> {
+    let is_kubeconfig = path.extension().is_some_and(|ending| ending == "conf") && path.is_file();
+    let Some(Ok(Kubeconfig { cluster, user, .. })) = is_kubeconfig.then(|| Kubeconfig::load(path)) else {
+        return Vec::new();
+    };
+    let sources = [
+        (cluster.certificate_authority, cluster.certificate_authority_data),
+        (user.client_certificate, user.client_certificate_data),
+        (user.client_key, user.client_key_data),
+        (user.token_file, None),
+    ];
+    Vec::from_iter(
+        sources
+            .into_iter()
+            .filter_map(|(file, embedded)| file.filter(|_| embedded.is_none())),
+    )
+}
+
+/// Only keys and certificates must exist already.
+fn try_to_open(path: &Path, usage: Use) -> Result<(), Error> {
+    let opened = match usage {
         Use::Write => tempfile::tempfile_in(path),
         Use::Read | Use::Run => File::options()
             .read(true)
@@ -151,7 +179,7 @@ pub(crate) fn check(need: &Need) -> Result<(), Error> {
     opened
         .err()
         .filter(is_fatal)
-        .map_or(Ok(()), |error| Err(Error::Denied(path.clone(), error)))
+        .map_or(Ok(()), |error| Err(Error::Denied(path.to_owned(), error)))
 }
 
 fn is_public(path: &Path) -> bool {
@@ -269,6 +297,25 @@ mod tests {
             assert_eq!((file.uid(), file.mode() & 0o777), (0, 0o600));
             assert!(!reads(SERVICE.user, &need.path));
         }
+    }
+
+    #[test]
+    fn check_opens_the_files_that_a_kubeconfig_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let (need, key) = (
+            Need {
+                path: dir.path().join("scheduler.conf"),
+                usage: Use::Read,
+                is_owned: true,
+            },
+            dir.path().join("scheduler.key"),
+        );
+        let kubeconfig = "{current-context: a, contexts: [{name: a, context: {cluster: a, user: a}}],
+            clusters: [{name: a, cluster: {server: a.test}}], users: [{name: a, user: {client-key: scheduler.key}}]}";
+        files::write_secret(&need.path, &format!("---\n{kubeconfig}")).unwrap();
+        assert!(matches!(check(&need), Err(Error::Denied(path, _)) if path == key));
+        files::write_secret(&key, "key").unwrap();
+        check(&need).unwrap();
     }
 
     #[test]
