@@ -48,7 +48,7 @@ enum State {
 #[derive(Default)]
 struct Scanner {
     state: State,
-    /// The start of the current version or header line.
+    /// The start of a version or header line whose end has not been read.
     line: Vec<u8>,
     content_length: Option<usize>,
 }
@@ -74,12 +74,7 @@ impl Scanner {
                     output.extend(percent_encode_byte(byte).as_bytes());
                     copied = at + 1;
                 }
-                (State::Version | State::Header, b'\n') => self.end_line(),
-                (State::Version | State::Header, _) => {
-                    length = rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
-                    self.line
-                        .extend(&rest[..length.min(LINE_START_BYTES - self.line.len())]);
-                }
+                (State::Version | State::Header, _) => length = self.read_line(rest),
                 _ => {}
             }
             at += length;
@@ -87,30 +82,44 @@ impl Scanner {
         (copied > 0).then(|| [&output[..], &input[copied..]].concat())
     }
 
-    fn end_line(&mut self) {
-        self.line.make_ascii_lowercase();
-        let line = self.line.strip_suffix(b"\r").unwrap_or(&self.line);
+    /// Returns the number of bytes read. Only a line that spans two inputs is copied.
+    fn read_line(&mut self, input: &[u8]) -> usize {
+        let end = memchr::memchr(b'\n', input);
+        let start = &input[..end.unwrap_or(input.len()).min(LINE_START_BYTES - self.line.len())];
+        match end {
+            None => self.line.extend(start),
+            Some(_) if self.line.is_empty() => self.end_line(start),
+            Some(_) => {
+                let line = [&std::mem::take(&mut self.line), start].concat();
+                self.end_line(&line);
+            }
+        }
+        end.map_or(input.len(), |end| end + 1)
+    }
+
+    /// `start` has at most `LINE_START_BYTES` of the line.
+    fn end_line(&mut self, start: &[u8]) {
+        let line = start.strip_suffix(b"\r").unwrap_or(start);
+        let after = |prefix: &[u8]| {
+            let (found, rest) = line.split_at_checked(prefix.len())?;
+            found.eq_ignore_ascii_case(prefix).then_some(rest)
+        };
         if self.state == State::Version {
-            self.state = if line.starts_with(b"http/1.") {
-                State::Header
-            } else {
-                State::Stopped
-            };
+            self.state = after(b"http/1.").map_or(State::Stopped, |_| State::Header);
         } else if line.is_empty() {
             let length = self.content_length.take();
             self.expect_body(length.unwrap_or(0));
-        } else if let Some(value) = line.strip_prefix(b"content-length:") {
-            let is_plain = self.content_length.is_none() && self.line.len() < LINE_START_BYTES;
+        } else if let Some(value) = after(b"content-length:") {
+            let is_plain = self.content_length.is_none() && start.len() < LINE_START_BYTES;
             self.content_length = str::from_utf8(value.trim_ascii())
                 .ok()
                 .and_then(|text| text.parse().ok());
             if !is_plain || self.content_length.is_none() {
                 self.state = State::Stopped;
             }
-        } else if line.starts_with(b"transfer-encoding") || line.starts_with(b"upgrade:") {
+        } else if after(b"transfer-encoding").or(after(b"upgrade:")).is_some() {
             self.state = State::Stopped;
         }
-        self.line.clear();
     }
 
     fn expect_body(&mut self, bytes: usize) {
