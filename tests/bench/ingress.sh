@@ -4,6 +4,7 @@
 # Each proxy has one worker on CPU 1, keep-alive on both sides, the same forwarded headers, certificate and cipher,
 # and no access log. wrk (64 connections) and the backend (nginx, 1 KiB responses) share CPU 0.
 # Programs come from KEELSON_BIN (default target/release). ROUNDS (5) and DURATION (5s) set the length.
+# RIVALS ("nginx traefik") names the proxies to compare with.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
@@ -16,7 +17,8 @@ fi
 # shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 port+=([traefik-http]=7080 [traefik-https]=7443)
-proxies=(nginx keelson traefik)
+read -ra rivals <<< "${RIVALS:-nginx traefik}"
+proxies=(keelson "${rivals[@]}")
 
 start_traefik() {
     cat > $dir/routes.yaml << YAML
@@ -80,7 +82,7 @@ for scheme in http https; do
         echo "$scheme $proxy: $(median "$proxy" 1) requests/s, $(median "$proxy" 2) us of CPU each" \
             "(rounds: $(cut -d' ' -f1 "$dir/$proxy.$scheme" | xargs))"
     done
-    for proxy in nginx traefik; do
-        awk "BEGIN { printf \"$scheme keelson/$proxy: %.2f\n\", $(median keelson 1) / $(median $proxy 1) }"
+    for proxy in "${rivals[@]}"; do
+        awk "BEGIN { printf \"$scheme keelson/$proxy: %.2f\n\", $(median keelson 1) / $(median "$proxy" 1) }"
     done
 done
