@@ -131,6 +131,23 @@ impl Kubeconfig {
             namespace: context.namespace,
         })
     }
+
+    /// The files that a client reads. Embedded data replaces a file.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let (cluster, user) = (&self.cluster, &self.user);
+        let sources = [
+            (
+                &cluster.certificate_authority_data,
+                &cluster.certificate_authority,
+            ),
+            (&user.client_certificate_data, &user.client_certificate),
+            (&user.client_key_data, &user.client_key),
+            (&None, &user.token_file),
+        ];
+        sources
+            .into_iter()
+            .filter_map(|(data, file)| file_in_use(data, file))
+    }
 }
 
 impl Cluster {
@@ -199,10 +216,13 @@ fn entry<T: DeserializeOwned>(file: &Value, kind: &'static str, name: &str) -> R
 }
 
 fn pem(field: &'static str, data: &Option<String>, file: &Option<PathBuf>) -> Result<Option<Vec<u8>>, Error> {
-    match data {
-        Some(data) => STANDARD.decode(data).map(Some).map_err(|_| Error::Base64(field)),
-        None => file.as_deref().map(read).transpose(),
-    }
+    let decode = |data| STANDARD.decode(data).map_err(|_| Error::Base64(field));
+    let from_file = file_in_use(data, file).map(read);
+    from_file.or_else(|| data.as_ref().map(decode)).transpose()
+}
+
+fn file_in_use<'a>(data: &Option<String>, file: &'a Option<PathBuf>) -> Option<&'a Path> {
+    file.as_deref().filter(|_| data.is_none())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
@@ -262,6 +282,17 @@ mod tests {
         assert_eq!(user.token_file.unwrap(), Path::new("/etc/k/t"));
         assert_eq!(user.client_key, None);
         assert_eq!(user.exec.unwrap()["command"], "/etc/k/bin/x");
+    }
+
+    #[test]
+    fn lists_the_files_that_no_embedded_data_replaces() {
+        let user = "client-certificate: c, client-key: k, client-key-data: YQ==, tokenFile: t";
+        let config = parse("server: a, certificate-authority: ca", user).unwrap();
+        assert!(
+            config
+                .files()
+                .eq(["/etc/k/ca", "/etc/k/c", "/etc/k/t"].map(Path::new))
+        );
     }
 
     #[test]

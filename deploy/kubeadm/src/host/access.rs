@@ -140,27 +140,13 @@ fn dismiss(account: &Account, path: &Path) -> io::Result<()> {
 /// Those files are never granted: a unit's user owns its kubeconfig, and could name any file there.
 pub(crate) fn check(need: &Need) -> Result<(), Error> {
     try_to_open(&need.path, need.usage)?;
-    credential_files(&need.path)
-        .iter()
-        .try_for_each(|path| try_to_open(path, Use::Read))
-}
-
-fn credential_files(path: &Path) -> Vec<PathBuf> {
-    let is_kubeconfig = path.extension().is_some_and(|ending| ending == "conf") && path.is_file();
-    let Some(Ok(Kubeconfig { cluster, user, .. })) = is_kubeconfig.then(|| Kubeconfig::load(path)) else {
-        return Vec::new();
+    let is_kubeconfig = need.path.extension().is_some_and(|ending| ending == "conf") && need.path.is_file();
+    let Some(Ok(kubeconfig)) = is_kubeconfig.then(|| Kubeconfig::load(&need.path)) else {
+        return Ok(());
     };
-    let sources = [
-        (cluster.certificate_authority, cluster.certificate_authority_data),
-        (user.client_certificate, user.client_certificate_data),
-        (user.client_key, user.client_key_data),
-        (user.token_file, None),
-    ];
-    Vec::from_iter(
-        sources
-            .into_iter()
-            .filter_map(|(file, embedded)| file.filter(|_| embedded.is_none())),
-    )
+    kubeconfig
+        .files()
+        .try_for_each(|path| try_to_open(path, Use::Read))
 }
 
 /// Only keys and certificates must exist already.
