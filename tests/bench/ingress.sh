@@ -8,16 +8,18 @@
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
+read -ra rivals <<< "${RIVALS:-nginx traefik}"
+has_traefik() { [[ " ${rivals[*]} " = *' traefik '* ]]; }
 if [ "${1:-}" != --inside ]; then
     hash wrk || { echo "install it with: apt-get install wrk" >&2; exit 1; }
     PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
-    for name in kubernetes traefik; do PATH=$("$repo/tests/harness/reference/fetch.sh" $name):$PATH; done
+    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH
+    if has_traefik; then PATH=$("$repo/tests/harness/reference/fetch.sh" traefik):$PATH; fi
     exec "$repo/tests/harness/isolated.sh" "$0" --inside
 fi
 # shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 port+=([traefik-http]=7080 [traefik-https]=7443)
-read -ra rivals <<< "${RIVALS:-nginx traefik}"
 proxies=(keelson "${rivals[@]}")
 
 start_traefik() {
@@ -42,7 +44,7 @@ route_to_backend
 start_nginx backend taskset -c 0 <<< "server { listen $host:${port[backend]}; return 200 $(printf '%01024d' 0); }"
 start_nginx nginx taskset -c 1 <<< "$(nginx_proxy "\$server_port")"
 start_keelson taskset -c 1
-start_traefik taskset -c 1
+if has_traefik; then start_traefik taskset -c 1; fi
 for name in "${proxies[@]/%/-http}" "${proxies[@]/%/-https}"; do
     [ "$(await_answer "${name#*-}://$host:${port[$name]}/" | wc -c)" = 1024 ] || { echo "$name does not answer" >&2; exit 1; }
 done
@@ -73,7 +75,7 @@ measure() {
 median() { cut -d' ' -f"$2" "$dir/$1.$scheme" | sort -n | awk '{ v[NR] = $1 } END { print v[int((NR + 1) / 2)] }'; }
 
 nginx -v
-traefik version | sed -n 's/^Version: */Traefik version: /p'
+if has_traefik; then traefik version | sed -n 's/^Version: */Traefik version: /p'; fi
 for scheme in http https; do
     for _ in $(seq "${ROUNDS:-5}"); do
         for proxy in "${proxies[@]}"; do measure "$proxy" $scheme >> "$dir/$proxy.$scheme"; done
