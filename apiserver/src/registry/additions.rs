@@ -10,13 +10,28 @@ use keelson_machinery::{Path, Value, meta};
 use keelson_schema::resources::{self, ResourceInfo};
 use parking_lot::Mutex;
 
-use Addition::{Projection, Resource};
+use Addition::{Projection, Resource, ZeroReplicas};
 
 enum Addition {
     /// A group and a resource.
     Resource(&'static str, &'static str),
     /// A source of a projected volume, in a pod or a pod template.
     Projection(&'static str),
+    /// An autoscaler's `minReplicas: 0`. An older controller would never wake its target.
+    ZeroReplicas,
+}
+
+impl Addition {
+    /// The first field of a built-in object that uses it.
+    fn find(&self, object: &Value) -> Option<Path> {
+        match self {
+            Resource(..) => None,
+            Projection(source) => find_projection(object, source),
+            ZeroReplicas => (meta::kind(object) == "HorizontalPodAutoscaler"
+                && object["spec"]["minReplicas"] == 0)
+                .then(|| Path::new("spec").child("minReplicas")),
+        }
+    }
 }
 
 /// Each addition with its first minor version.
@@ -30,6 +45,7 @@ const ADDITIONS: &[(Addition, u32)] = &[
     ),
     (Projection("clusterTrustBundle"), 37),
     (Projection("podCertificate"), 37),
+    (ZeroReplicas, 37),
 ];
 
 /// The first minor version that serves a resource.
@@ -57,15 +73,11 @@ pub(crate) fn resources_after(minor: u32) -> Vec<&'static ResourceInfo> {
 
 /// The fields of a built-in object that are newer than `minor` and that `old` does not use, each with its first minor version.
 pub(crate) fn fields_after(minor: u32, new: &Value, old: Option<&Value>) -> Vec<(Path, u32)> {
-    let mut found = Vec::new();
-    for (addition, first) in ADDITIONS.iter().filter(|(_, first)| *first > minor) {
-        if let Projection(source) = addition
-            && old.and_then(|old| find_projection(old, source)).is_none()
-        {
-            found.extend(find_projection(new, source).map(|path| (path, *first)));
-        }
-    }
-    found
+    ADDITIONS
+        .iter()
+        .filter(|(addition, first)| *first > minor && old.and_then(|old| addition.find(old)).is_none())
+        .filter_map(|(addition, first)| Some((addition.find(new)?, *first)))
+        .collect()
 }
 
 /// The first use of a volume projection in an object's pod spec.

@@ -59,6 +59,13 @@ async fn assert_serves_additions(client: &Client, expected: bool) {
     }
     let (code, answer) = client.post(PODS, &pod()).await;
     assert_eq!(code, if expected { 201 } else { 422 }, "{answer}");
+    let queue = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}});
+    let autoscaler = json!({"metadata": {"generateName": "a"}, "spec": {"minReplicas": 0, "maxReplicas": 1,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"},
+        "metrics": [{"type": "External", "external": queue}]}});
+    let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
+    let (code, answer) = client.post(path, &autoscaler).await;
+    assert_eq!(code, if expected { 201 } else { 422 }, "{answer}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
