@@ -197,3 +197,24 @@ async fn health_is_told_check_by_check() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prints_only_the_effective_default_storage_class() {
+    const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    // The newest wins, and within one second the first by name.
+    for (name, is_default) in [("c", "true"), ("b", "true"), ("a", "false")] {
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
+        let class = json!({"metadata": {"name": name, "annotations": annotations}, "provisioner": "p"});
+        assert_eq!(client.post(CLASSES, &class).await.0, StatusCode::CREATED);
+    }
+    let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let table: Value = serde_json::from_slice(&fetch(&client, CLASSES, &accept).await.1).unwrap();
+    let rows = table["rows"].as_array().unwrap();
+    let names = Vec::from_iter(rows.iter().map(|row| &row["cells"][0]));
+    assert_eq!(json!(names), json!(["a", "b (default)", "c"]));
+    assert_eq!(rows[2]["object"]["metadata"]["name"], "c");
+    server.stop().await;
+}

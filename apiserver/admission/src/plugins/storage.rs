@@ -14,11 +14,7 @@ const STORAGE_CLASSES: GroupResource = GroupResource::new("storage.k8s.io", "sto
 const INGRESS_CLASSES: GroupResource = GroupResource::new("networking.k8s.io", "ingressclasses");
 
 /// The newest class marked as default; of those equally new, the first by name.
-fn default_class(
-    reader: &dyn ObjectReader,
-    resource: &GroupResource,
-    annotations: &[&str],
-) -> Option<Arc<Value>> {
+fn default_class(classes: Vec<Arc<Value>>, annotations: &[&str]) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| {
         annotations
             .iter()
@@ -28,8 +24,16 @@ fn default_class(
         let by_age = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
         by_age.then_with(|| meta::name(a).cmp(meta::name(b)))
     };
-    let classes = reader.list(resource, None).into_iter();
-    classes.filter(is_default).min_by(newest_first)
+    classes.into_iter().filter(is_default).min_by(newest_first)
+}
+
+/// The StorageClass that a claim gets if it names none.
+pub fn default_storage_class(classes: Vec<Arc<Value>>) -> Option<Arc<Value>> {
+    let marks = [
+        "storageclass.kubernetes.io/is-default-class",
+        "storageclass.beta.kubernetes.io/is-default-class",
+    ];
+    default_class(classes, &marks)
 }
 
 /// A claim that names no class gets the default one.
@@ -55,11 +59,7 @@ impl Admission for DefaultStorageClass {
         if beta.is_some() || claim["spec"]["storageClassName"].is_string() {
             return Ok(());
         }
-        let marks = [
-            "storageclass.kubernetes.io/is-default-class",
-            "storageclass.beta.kubernetes.io/is-default-class",
-        ];
-        if let Some(class) = default_class(reader, &STORAGE_CLASSES, &marks) {
+        if let Some(class) = default_storage_class(reader.list(&STORAGE_CLASSES, None)) {
             claim["spec"]["storageClassName"] = meta::name(&class).into();
         }
         Ok(())
@@ -89,7 +89,7 @@ impl Admission for DefaultIngressClass {
             return Ok(());
         }
         let marks = ["ingressclass.kubernetes.io/is-default-class"];
-        if let Some(class) = default_class(reader, &INGRESS_CLASSES, &marks) {
+        if let Some(class) = default_class(reader.list(&INGRESS_CLASSES, None), &marks) {
             ingress["spec"]["ingressClassName"] = meta::name(&class).into();
         }
         Ok(())

@@ -116,12 +116,18 @@ fn head(served: &Served, meta: &ListMeta, form: Form) -> String {
 
 const FOOT: &str = "]}\n";
 
-/// Appends one item in JSON.
-fn write(served: &Served, entry: &Entry, form: Form, view: View, out: &mut Rope) {
-    match form.shape {
-        Shape::Whole => write_item(served, entry, out),
+/// A function that appends one of the entries in JSON.
+fn item_writer(
+    served: &Arc<Served>,
+    entries: &Entries,
+    form: Form,
+    view: View,
+) -> impl Fn(&Entry, &mut Rope) + Send + use<> {
+    let (served, rows) = (served.clone(), table::Rows::new(served, entries));
+    move |entry, out| match form.shape {
+        Shape::Whole => write_item(&served, entry, out),
         Shape::Metadata => metadata::write_item(entry, out),
-        Shape::Table => table::write_row(served, entry, view, out),
+        Shape::Table => rows.write(&served, entry, view, out),
     }
 }
 
@@ -134,7 +140,10 @@ fn in_json(
     drops_managed_fields: bool,
 ) -> impl FnMut(&mut Rope) -> bool + Send + use<> {
     let head = head(served, meta, form);
-    let (served, foot) = (served.clone(), Bytes::from_static(FOOT.as_bytes()));
+    let (write, foot) = (
+        item_writer(served, &entries, form, view),
+        Bytes::from_static(FOOT.as_bytes()),
+    );
     pieces(head.into(), entries, foot, move |entry, first, out| {
         if !first {
             out.put(b",");
@@ -142,7 +151,7 @@ fn in_json(
         let short = drops_managed_fields
             .then(|| entry.without_managed_fields())
             .flatten();
-        write(&served, short.as_ref().unwrap_or(entry), form, view, out);
+        write(short.as_ref().unwrap_or(entry), out);
     })
 }
 
@@ -168,10 +177,10 @@ fn in_yaml(
         Some((before, after)) if !entries.is_empty() => (format!("{before}\n{name}:\n"), after.to_owned()),
         _ => (empty, String::new()),
     };
-    let served = served.clone();
+    let write = item_writer(served, &entries, form, view);
     Ok(pieces(head.into(), entries, foot.into(), move |entry, _, out| {
         let mut json = Rope::default();
-        write(&served, entry, form, view, &mut json);
+        write(entry, &mut json);
         let item: Value = serde_json::from_slice(&json.join()).unwrap_or_default();
         out.put(yaml::to_string(&Value::Array(vec![item])).as_bytes());
     }))

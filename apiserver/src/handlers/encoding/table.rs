@@ -1,8 +1,11 @@
 //! `meta.k8s.io/v1 Table`: what `kubectl get` shows.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use keelson_admission::plugins::storage::default_storage_class;
 use keelson_kinds::Column;
-use keelson_machinery::Value;
+use keelson_machinery::{Value, meta};
 
 use super::{IncludeObject, View, metadata, object};
 use crate::cache::Entry;
@@ -46,6 +49,38 @@ fn definitions(columns: &[Column]) -> String {
     out
 }
 
+/// The rows of one list. Of several StorageClasses that are marked as the default, only the effective one prints as such.
+pub(super) struct Rows {
+    default_class: Option<Arc<Value>>,
+}
+
+impl Rows {
+    pub(super) fn new(served: &Served, entries: &[Arc<Entry>]) -> Self {
+        let classes = match served.def.custom.is_none() && served.gvk.kind == "StorageClass" {
+            true => entries.iter().map(|entry| entry.value()).collect(),
+            false => Vec::new(),
+        };
+        Self {
+            default_class: default_storage_class(classes),
+        }
+    }
+
+    pub(super) fn write(&self, served: &Served, entry: &Entry, view: View, out: &mut Rope) {
+        if self
+            .default_class
+            .as_ref()
+            .is_none_or(|class| meta::name(class) == entry.name())
+        {
+            return write_row(served, entry, view, out);
+        }
+        let mut cells = served.kind.cells(&entry.value(), view.now);
+        cells[0] = entry.name().into();
+        out.put(b"{\"cells\":[");
+        write_cells(&cells, out);
+        close_row(served, entry, view, None, out);
+    }
+}
+
 /// Appends the row of a cached object; it is made once where it can be kept.
 pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
     out.put(b"{\"cells\":[");
@@ -71,6 +106,10 @@ pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
             conditions
         }
     };
+    close_row(served, entry, view, conditions, out);
+}
+
+fn close_row(served: &Served, entry: &Entry, view: View, conditions: Option<&str>, out: &mut Rope) {
     close_cells(conditions, out);
     write_object(
         view,
