@@ -4,24 +4,27 @@
 //! them. In a packed object each is one string: a mark, then its compact JSON. Such an object is encoded with
 //! [`to_vec`], and must be unpacked before a client, a webhook or an expression sees it.
 
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
 use crate::json;
 use crate::types::{Shape, TypeDef};
 
-const MARK: &str = "\0packed:";
+/// The text after it is written out as JSON. It is random, so that no client can send a string that has it.
+static MARK: LazyLock<String> = LazyLock::new(|| format!("\0{:016x}:", RandomState::new().hash_one(0)));
 const PATH: [&str; 3] = ["metadata", "managedFields", "fieldsV1"];
 
 /// The packed form of a field set's compact JSON.
 pub(super) fn of_text(text: &str) -> Value {
-    Value::String([MARK, text].concat())
+    Value::String([MARK.as_str(), text].concat())
 }
 
 /// The JSON of a packed field set.
 pub(super) fn text_of(fields: &Value) -> Option<&str> {
-    fields.as_str()?.strip_prefix(MARK)
+    fields.as_str()?.strip_prefix(MARK.as_str())
 }
 
 fn field_sets(object: &mut Value) -> impl Iterator<Item = &mut Value> {
@@ -117,6 +120,12 @@ mod tests {
         assert_eq!(to_vec(&object, deployment()), json::to_vec(&tree, deployment()));
         unpack(&mut object);
         assert_eq!(object, tree);
+    }
+
+    #[test]
+    fn encodes_a_clients_string_as_text_without_packing() {
+        let object = json!({"metadata": {"managedFields": [{"fieldsV1": "\0packed:{}"}]}});
+        assert_eq!(to_vec(&object, deployment()), json::to_vec(&object, deployment()));
     }
 
     #[test]
