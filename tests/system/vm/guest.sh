@@ -52,6 +52,8 @@ guest_make_disk() {
     ssh-keygen -q -t ed25519 -N '' -f "$work/vm.key"
     install -D -m 600 "$work/vm.key.pub" "$root/root/.ssh/authorized_keys"
     quietly systemd-machine-id-setup --root "$root"
+    # Its card appears late. Without this, network-online.target would not wait for the address.
+    quietly systemctl --root "$root" enable systemd-networkd-wait-online.service
     quietly systemctl --root "$root" mask {getty,timers}.target e2scrub_reap.service
     [ -z "${1:-}" ] || quietly in_guest_root sh -ec "$1"
     quietly mkfs.ext4 -d "$root" "$work/vm.disk" 8G
