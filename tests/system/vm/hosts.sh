@@ -84,12 +84,15 @@ traffic() {
 
 label_of() { k exec "$1" -- cat /proc/1/attr/current | tr -d '\0'; }
 
+pods_check_passed() { machine c1 kubeadm status --all | grep -E '^vm +check/pods +Passed'; }
+
 confined_pod_writes() {
     quietly guest sh -ec "$(trait check)"
     label_of on-vm | grep -E "$(trait label)"
     k exec on-vm -- sh -ec 'echo written | tee /scratch/file /dev/termination-log >> /data/file
         cat /etc/hosts /var/run/secrets/kubernetes.io/serviceaccount/token > /dev/null'
     until_true 600 "the cluster is healthy" machine c1 kubeadm status
+    until_true 600 "the worker's probe reaches the other node" pods_check_passed
     no_guest_unit_crashed
 }
 

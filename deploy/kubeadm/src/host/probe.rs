@@ -36,6 +36,11 @@ impl Owner {
 
 /// Runs `ip` or `nft`. The line must consist of constants and parsed values.
 fn run(program: &str, line: &str) -> anyhow::Result<String> {
-    let path = process::find(program).unwrap_or_else(|| program.into());
-    process::output(Command::new(path).args(line.split(' ')))
+    process::output(&mut command(program, line))
+}
+
+fn command(program: &str, line: &str) -> Command {
+    let mut command = Command::new(process::find(program).unwrap_or_else(|| program.into()));
+    command.args(line.split(' '));
+    command
 }

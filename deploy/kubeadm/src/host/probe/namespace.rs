@@ -24,6 +24,10 @@ impl Namespace {
         })
     }
 
+    pub(super) fn file(&self) -> io::Result<File> {
+        self.0.try_clone()
+    }
+
     /// The path under which child processes find it.
     pub(super) fn path(&self) -> io::Result<String> {
         let process = std::fs::canonicalize("/proc/self")?;

@@ -15,8 +15,8 @@ use nix::net::if_::if_nametoindex;
 use serde_json::{Value, json};
 
 use super::namespace::Namespace;
-use super::{Owner, run, traffic};
-use crate::io::files;
+use super::{Owner, command, run, traffic};
+use crate::io::{files, process};
 use crate::model::layout::Layout;
 
 pub(crate) const BRIDGE: &str = "cni0";
@@ -105,10 +105,10 @@ impl Pod {
         let (link, mtu) = (self.owner.link(), self.network.mtu);
         // A fixed address keeps the host's neighbour cache valid across restarts.
         let mac = format!("02:6b:70:00:00:{:02x}", self.owner as u8);
-        // SELinux does not let `ip` open this process's namespace files, so a thread's id names the host's.
-        let peer = format!("peer name {link} mtu {mtu} netns {}", nix::unistd::gettid());
-        let pair = format!("link add eth0 address {mac} mtu {mtu} type veth {peer}");
-        self.namespace.enter(|| run("ip", &pair))??;
+        // SELinux does not let `ip` look into this process's directory in /proc, so the namespace is its standard input.
+        let peer = format!("peer name eth0 address {mac} mtu {mtu} netns /proc/self/fd/0");
+        let pair = format!("link add {link} mtu {mtu} type veth {peer}");
+        process::output(command("ip", &pair).stdin(self.namespace.file()?))?;
         run("ip", &format!("link set {link} master {BRIDGE} up"))?;
         self.namespace
             .enter(|| run("ip", "link set lo up").and(run("ip", "link set eth0 up")))?
