@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::plugins::event_rate_limit::Limit;
 use crate::plugins::owner_references::ResourceOf;
-use crate::plugins::{ELSEWHERE, PLUGINS, Stage};
+use crate::plugins::{ACCEPT_ABRIDGED_PODS, ELSEWHERE, PLUGINS, Stage};
 use crate::settings::Settings;
 use crate::{Admission, AdmissionAttributes, Effect};
 
@@ -75,6 +75,7 @@ pub struct Chain {
     /// Policies and webhooks, which the server runs.
     dynamic: Vec<&'static str>,
     late: Vec<Box<dyn Admission>>,
+    accepts_abridged_pods: bool,
 }
 
 /// Makes the plugins that are on by default or enabled, and not disabled.
@@ -101,8 +102,10 @@ pub fn chain(config: &Config) -> Result<Chain, ConfigError> {
         early: Vec::new(),
         dynamic: Vec::new(),
         late: Vec::new(),
+        accepts_abridged_pods: true,
     };
     for plugin in PLUGINS.iter().filter(|plugin| config.is_enabled(plugin.name)) {
+        chain.accepts_abridged_pods &= ACCEPT_ABRIDGED_PODS.contains(&plugin.name);
         match (plugin.make, plugin.stage) {
             (None, _) | (_, Stage::Dynamic) => chain.dynamic.push(plugin.name),
             (Some(make), Stage::Early) => chain.early.push(make(config)),
@@ -118,8 +121,8 @@ impl Chain {
     pub fn each(self, around: impl Fn(Box<dyn Admission>) -> Box<dyn Admission>) -> Self {
         Self {
             early: self.early.into_iter().map(&around).collect(),
-            dynamic: self.dynamic,
             late: self.late.into_iter().map(&around).collect(),
+            ..self
         }
     }
 
@@ -130,6 +133,11 @@ impl Chain {
         };
         let (early, late) = (names(&self.early), names(&self.late));
         early.into_iter().chain(self.dynamic.iter().copied()).chain(late)
+    }
+
+    /// Whether a write that leaves a pod's spec unchanged may be admitted without the large fields of that spec.
+    pub fn accepts_abridged_pods(&self) -> bool {
+        self.accepts_abridged_pods
     }
 
     /// Whether policies or webhooks of this kind are to be run ([`plugins`](crate::plugins) has their names).
@@ -274,6 +282,14 @@ mod tests {
             "ResourceQuota",
         ];
         assert_eq!(names(&[], &[]).unwrap(), wanted);
+    }
+
+    #[test]
+    fn an_unlisted_plugin_gets_whole_pods() {
+        let mut config = Config::default();
+        assert!(chain(&config).unwrap().accepts_abridged_pods());
+        config.enable.push("AlwaysAdmit".to_owned());
+        assert!(!chain(&config).unwrap().accepts_abridged_pods());
     }
 
     #[test]

@@ -185,6 +185,48 @@ pub const PLUGINS: &[Plugin] = &[
     late(off("AlwaysDeny", |_| Box::new(always::AlwaysDeny))),
 ];
 
+/// Plugins that decide the same for a pod without the large fields of its spec, as long as the write leaves the spec unchanged.
+/// The server abridges no pod while any other plugin is enabled. `AlwaysAdmit` is left out, and so turns that off.
+pub(crate) const ACCEPT_ABRIDGED_PODS: &[&str] = &[
+    "AlwaysPullImages",
+    "CertificateApproval",
+    "CertificateSigning",
+    "CertificateSubjectRestriction",
+    "ClusterTrustBundleAttest",
+    "DefaultIngressClass",
+    "DefaultStorageClass",
+    "DefaultTolerationSeconds",
+    "DenyServiceExternalIPs",
+    "EventRateLimit",
+    "ExtendedResourceToleration",
+    "LimitPodHardAntiAffinityTopology",
+    "LimitRanger",
+    "NamespaceAutoProvision",
+    "NamespaceExists",
+    "NamespaceLifecycle",
+    "NodeDeclaredFeatureValidator",
+    "NodeRestriction",
+    "OwnerReferencesPermissionEnforcement",
+    "PersistentVolumeClaimResize",
+    "PodNodeSelector",
+    "PodResizeValidator",
+    "PodSecurity",
+    "PodTolerationRestriction",
+    "PodTopologyLabels",
+    "Priority",
+    "ResourceQuota",
+    "RuntimeClass",
+    "ServiceAccount",
+    "StorageObjectInUseProtection",
+    "TaintNodesByCondition",
+    IMAGE_POLICY_WEBHOOK,
+    // These are shown the whole spec.
+    MUTATING_POLICY,
+    MUTATING_WEBHOOK,
+    VALIDATING_POLICY,
+    VALIDATING_WEBHOOK,
+];
+
 /// Plugins that only guard APIs this server does not serve. Their names are accepted on the command line.
 pub const ELSEWHERE: &[&str] = &[];
 

@@ -30,7 +30,7 @@ use versions::Shown;
 
 pub use configured::Configured;
 pub(crate) use manifests::refuse_reserved_name;
-pub use mutate::mutate;
+pub(crate) use mutate::mutate;
 pub use validate::validate;
 pub use waiting::Waiting;
 

@@ -14,7 +14,7 @@ use super::versions::Shown;
 use super::{authorizer, options, question};
 use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
-use crate::handlers::verbs::unchanged_spec;
+use crate::handlers::verbs::unchanged_spec::{self, Stop};
 use crate::metrics::Step;
 use crate::registry::aside;
 use crate::request::context::Context;
@@ -30,12 +30,12 @@ struct Configured {
 ///
 /// # Errors
 /// One refuses, or failed and must not.
-pub async fn mutate(
+pub(crate) async fn mutate(
     api: &Api,
     context: &mut Context,
     write: &Write<'_>,
     object: &mut Value,
-) -> Result<(), Status> {
+) -> Result<(), Stop> {
     let (reader, chain) = (&*api.reader, &api.admission);
     let mut attributes = write.attributes(api, context);
     let Some(all) = api.configured.for_request(&attributes) else {
@@ -94,7 +94,7 @@ async fn round(
     object: &mut Value,
     (policies, webhooks): (&mut Reinvocation, &mut Reinvocation),
     round: usize,
-) -> Result<bool, Status> {
+) -> Result<bool, Stop> {
     let mut changed = false;
     let (own, reader) = (&configured.policies, &*api.reader);
     if policy::concern(own, seen, object, reader) {
@@ -135,7 +135,7 @@ async fn ask(
     invocation: &Invocation<'_>,
     object: &mut Value,
     rounds: &mut Reinvocation,
-) -> Result<bool, Status> {
+) -> Result<bool, Stop> {
     let webhook = invocation.webhook;
     if !rounds.takes(&webhook.key) {
         return Ok(false);
@@ -165,5 +165,7 @@ async fn ask(
     }
     .await;
     invocation.mutated(context, outcome == Ok(true));
-    outcome.inspect(|changed| rounds.asked(webhook.key.clone(), *changed, webhook.reinvoked))
+    let changed = outcome?;
+    rounds.asked(webhook.key.clone(), changed, webhook.reinvoked);
+    Ok(changed)
 }

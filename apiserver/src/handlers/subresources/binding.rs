@@ -10,8 +10,8 @@ use serde_json::json;
 use crate::handlers::Api;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::verbs::admit::Write;
-use crate::handlers::verbs::{Target, decode, rules};
-use crate::registry::transaction::{Outcome, Transaction};
+use crate::handlers::verbs::{Target, decode, rules, unchanged_spec};
+use crate::registry::transaction::Outcome;
 use crate::request::context::Context;
 use crate::wire::Response;
 
@@ -33,7 +33,7 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     write.mutate(api, context, &mut posted).await?;
     write.validate(api, context, &posted).await?;
     let now = time::format_rfc3339(context.now);
-    let mut transaction = Transaction::begin_with_fixed_spec(api, &target.served.hub, target.key());
+    let mut transaction = unchanged_spec::begin(api, &target, true);
     loop {
         let decided = match transaction.current() {
             None => Err(target.not_found()),

@@ -6,7 +6,8 @@ use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resour
 use keelson_auth::authz::rbac::escalation;
 use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
-use super::{Target, rules, unchanged_spec};
+use super::unchanged_spec::{self, Stop};
+use super::{Target, rules};
 use crate::cache::incomplete;
 use crate::handlers::Api;
 use crate::handlers::admission;
@@ -73,17 +74,27 @@ impl<'a> Write<'a> {
 
     /// Runs mutating admission.
     pub async fn mutate(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Status> {
+        self.try_mutate(api, context, object)
+            .await
+            .map_err(Stop::into_status)
+    }
+
+    /// As [`Self::mutate`], for an object that may be an abridged pod.
+    pub(super) async fn try_mutate(
+        &self,
+        api: &Api,
+        context: &mut Context,
+        object: &mut Value,
+    ) -> Result<(), Stop> {
         let start = Instant::now();
         let outcome = self.change(api, context, object).await;
-        let rejected = outcome
-            .as_ref()
-            .is_err_and(|status| !unchanged_spec::is_abandoned(status));
+        let rejected = matches!(outcome, Err(Stop::Refused(_)));
         let metrics = &api.metrics.admission;
         metrics.stepped(self.operation, Step::Admit, rejected, start.elapsed());
         outcome
     }
 
-    async fn change(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Status> {
+    async fn change(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Stop> {
         self.check_policies(api)?;
         let early = {
             let attributes = self.attributes(api, context);

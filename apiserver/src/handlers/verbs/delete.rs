@@ -13,7 +13,7 @@ use super::{Target, rules, unchanged_spec, unsafe_delete};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
 use crate::registry::traits;
-use crate::registry::transaction::{Current, Done, Outcome, Transaction};
+use crate::registry::transaction::{Current, Done, Outcome};
 use crate::request::context::Context;
 use crate::wire::Response;
 
@@ -44,11 +44,7 @@ pub async fn run(
     options: &DeleteOptions,
     evicted: bool,
 ) -> Result<Done, Status> {
-    let served = &target.served;
-    let mut transaction = match unchanged_spec::is_pod(target) && !options.dry_run {
-        true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
-        false => Transaction::begin(api, &served.hub, target.key()),
-    };
+    let mut transaction = unchanged_spec::begin(api, target, !options.dry_run);
     loop {
         unchanged_spec::attach(context, &transaction);
         let decided = match transaction.current() {

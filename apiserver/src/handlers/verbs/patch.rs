@@ -8,8 +8,9 @@ use keelson_schema::{json, patch, yaml};
 use serde_json::json;
 
 use super::decode::{check_kind, read_body, strictness};
+use super::unchanged_spec::{self, Stop};
 use super::update::{Change, Managed, respond};
-use super::{Target, create, owners, rules, unchanged_spec};
+use super::{Target, create, owners, rules};
 use crate::handlers::Api;
 use crate::registry::fixed_spec::FixedSpec;
 use crate::registry::transaction::Transaction;
@@ -62,18 +63,17 @@ struct Patch {
 }
 
 impl Patch {
-    /// Whether it is sent to a pod, and is worth trying with an abridged spec.
-    fn may_keep_pod_spec(&self, target: &Target) -> bool {
+    /// Whether it is worth trying on an abridged pod.
+    fn may_keep_spec(&self, target: &Target) -> bool {
         let is_beside_spec = |key: &String| matches!(&**key, "apiVersion" | "kind" | "metadata" | "status");
-        unchanged_spec::is_pod(target)
-            && match (self.form, &*target.subresource) {
-                (Form::Merge | Form::Strategic, "" | "status") => self
-                    .body
-                    .as_object()
-                    .is_some_and(|body| body.keys().all(is_beside_spec)),
-                (Form::Apply, "") => true,
-                _ => false,
-            }
+        match (self.form, &*target.subresource) {
+            (Form::Merge | Form::Strategic, "" | "status") => self
+                .body
+                .as_object()
+                .is_some_and(|body| body.keys().all(is_beside_spec)),
+            (Form::Apply, "") => true,
+            _ => false,
+        }
     }
 }
 
@@ -81,10 +81,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let patch = read(context, target).await?;
     let dry_run = context.dry_run()?;
     let served = &target.served;
-    let mut transaction = match patch.may_keep_pod_spec(target) {
-        true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
-        false => Transaction::begin(api, &served.hub, target.key()),
-    };
+    let mut transaction = unchanged_spec::begin(api, target, patch.may_keep_spec(target));
     loop {
         unchanged_spec::attach(context, &transaction);
         let decided = match transaction.current() {
@@ -101,9 +98,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                 }
                 continue;
             }
-            None => Err(target.not_found()),
+            None => Err(target.not_found().into()),
             Some(current) => match patched(api, context, target, &current.value, &patch).await {
-                Err(status) => Err(status),
+                Err(stop) => Err(stop),
                 Ok(new) => {
                     let change = Change {
                         target,
@@ -114,7 +111,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                         dry_run,
                         admitted: false,
                     };
-                    change.decide(api, context, current, new).await
+                    change.try_decide(api, context, current, new).await
                 }
             },
         };
@@ -124,10 +121,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                     return respond(target, &done);
                 }
             }
-            Err(status) if unchanged_spec::is_abandoned(&status) && transaction.parse_whole_spec() => {}
-            Err(status) => {
+            Err(Stop::NeedsWholeSpec) if transaction.parse_whole_spec() => {}
+            Err(stop) => {
                 if !transaction.reconsider().await? {
-                    return Err(status);
+                    return Err(stop.into_status());
                 }
             }
         }
@@ -201,7 +198,7 @@ async fn patched(
     target: &Target,
     live: &Value,
     patch: &Patch,
-) -> Result<Value, Status> {
+) -> Result<Value, Stop> {
     let served = &target.served;
     if patch.form == Form::Apply {
         let mut new = match context.parts.extensions.get() {

@@ -6,6 +6,7 @@ use keelson_kinds::ratchet;
 use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
+use super::unchanged_spec::Stop;
 use super::{Target, create, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
@@ -118,8 +119,21 @@ impl Change<'_> {
         api: &Api,
         context: &mut Context,
         current: &Current,
-        mut new: Value,
+        new: Value,
     ) -> Result<(Outcome, Reservation), Status> {
+        self.try_decide(api, context, current, new)
+            .await
+            .map_err(Stop::into_status)
+    }
+
+    /// As [`Self::decide`], for objects that may be abridged pods.
+    pub(super) async fn try_decide(
+        &self,
+        api: &Api,
+        context: &mut Context,
+        current: &Current,
+        mut new: Value,
+    ) -> Result<(Outcome, Reservation), Stop> {
         let (target, served) = (self.target, &self.target.served);
         let old: &Value = &current.value;
         rules::check_version(&new, old, target)?;
@@ -130,7 +144,7 @@ impl Change<'_> {
         }
         let write = Write::new(target, Operation::Update, Some(old), self.dry_run);
         if !self.admitted {
-            write.mutate(api, context, &mut new).await?;
+            write.try_mutate(api, context, &mut new).await?;
         }
         held_back::refuse_fields(api, target, &new, Some(old)).await?;
         rules::dedup_admitted_owners(context, &mut new);
@@ -154,7 +168,7 @@ impl Change<'_> {
             if rules::simulate_allocation(api, target, &mut new, Some(old), &refusal).await? {
                 self.check(api, context, &mut new, old, &refused)?;
             }
-            return Err(refusal);
+            return Err(refusal.into());
         }
         let mut reservation = Reservation::default();
         if !self.admitted {
@@ -163,7 +177,7 @@ impl Change<'_> {
             }
             if let Err(status) = write.validate(api, context, &new).await {
                 reservation.release(api).await;
-                return Err(status);
+                return Err(status.into());
             }
         }
         rules::ignore_managed_times(&mut new, old);
