@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on shall fail")]
 
+mod abridged_pods;
 mod admission_config;
 mod aggregated;
 mod audit;
