@@ -2,6 +2,8 @@
 //!
 //! Cached pods are incomplete, so controllers change pods only by patches.
 
+mod decode;
+mod recent;
 mod shared;
 mod spec;
 mod status;
@@ -11,9 +13,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodIP, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use keelson_client::projection::{Projected, Projection};
 use keelson_rules::selector::Labels;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
 use self::shared::{Table, hash};
 pub use self::spec::{ClaimVolume, Spec};
@@ -81,7 +82,14 @@ impl CachedPod {
 }
 
 impl From<Pod> for CachedPod {
-    fn from(mut pod: Pod) -> Self {
+    fn from(pod: Pod) -> Self {
+        Self::new(pod, None)
+    }
+}
+
+impl CachedPod {
+    /// With a `known` spec, the pod's own needs only the node name, the host name and the containers' resources.
+    fn new(mut pod: Pod, known: Option<Arc<Spec>>) -> Self {
         trim(&mut pod);
         let mut identity = pod.metadata;
         let (mut spec, mut status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
@@ -93,7 +101,7 @@ impl From<Pod> for CachedPod {
             identity,
             node_name: spec.node_name.take().unwrap_or_default().into(),
             hostname: spec.hostname.take(),
-            spec: Spec::shared(spec),
+            spec: known.unwrap_or_else(|| Spec::shared(spec)),
             start_time: status.start_time.take(),
             // Copying avoids the gaps that shrinking the decoder's larger vectors would leave in the heap.
             ips: status.pod_ips.take().unwrap_or_default().as_slice().into(),
@@ -110,39 +118,6 @@ fn share_map(map: Labels) -> Arc<Labels> {
 fn share_owners(owners: Vec<OwnerReference>) -> Arc<Vec<OwnerReference>> {
     let uids: Vec<_> = owners.iter().map(|owner| &owner.uid).collect();
     OWNERS.share(hash(uids), owners)
-}
-
-/// Also skips fields that no controller reads and that would keep the statuses of replicas from being equal.
-#[derive(Clone, Debug)]
-struct ReadFields;
-
-impl Projection for ReadFields {
-    type Object = Pod;
-
-    fn skipped(type_name: &str) -> &'static [&'static str] {
-        match type_name {
-            "ObjectMeta" => &["generateName", "managedFields"],
-            "PodStatus" => &["hostIP", "hostIPs", "message", "nominatedNodeName", "podIP"],
-            "ContainerStatus" => &[
-                "containerID",
-                "image",
-                "imageID",
-                "lastState",
-                "user",
-                "volumeMounts",
-            ],
-            "ContainerStateRunning" => &["startedAt"],
-            "ContainerStateTerminated" => &["containerID", "message", "startedAt"],
-            "ContainerStateWaiting" => &["message"],
-            _ => WithoutNodeFields::skipped(type_name),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for CachedPod {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Projected::<ReadFields>::deserialize(deserializer).map(|pod| pod.0.into())
-    }
 }
 
 impl Serialize for CachedPod {

@@ -75,3 +75,26 @@ fn pods_that_differ_keep_their_own_values() {
     }
     assert_eq!(json!(original), replica(1));
 }
+
+#[test]
+fn reads_a_binding_and_a_status_beside_a_known_spec_and_notices_a_new_generation() {
+    let mut pod = replica(1);
+    (pod["metadata"]["uid"], pod["metadata"]["generation"]) = (json!("counted"), json!(1));
+    let first = object::<CachedPod>(pod.clone());
+
+    pod["spec"]["nodeName"] = json!("bound");
+    let mut applied = pod.clone();
+    let container = &mut applied["status"]["containerStatuses"][0];
+    container["resources"] = pod["spec"]["containers"][0]["resources"].clone();
+    container["allocatedResources"] = json!({"cpu": "1"});
+    let second = object::<CachedPod>(applied.clone());
+    assert!(Arc::ptr_eq(&first.spec, &second.spec));
+    assert_eq!(json!(second), json!(CachedPod::from(object::<Pod>(applied))));
+    assert!(second.status.containers[0].resources.is_none());
+
+    (
+        pod["spec"]["activeDeadlineSeconds"],
+        pod["metadata"]["generation"],
+    ) = (json!(5), json!(2));
+    assert_eq!(json!(object::<CachedPod>(pod.clone())), pod);
+}

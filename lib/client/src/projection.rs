@@ -43,9 +43,16 @@ pub const CONTAINER_RUNTIME_FIELDS: &[&str] = &[
 pub const CONTAINER_STATUS_RUNTIME_FIELDS: &[&str] =
     &["containerID", "image", "imageID", "user", "volumeMounts"];
 
+/// A deserializer without the fields that `P` skips, for a type that decodes the parts of an object itself.
+pub fn skipping<'de, P: Projection, D: Deserializer<'de>>(
+    deserializer: D,
+) -> impl Deserializer<'de, Error = D::Error> {
+    skipping::Skipping::new(deserializer, P::skipped)
+}
+
 impl<'de, P: Projection> Deserialize<'de> for Projected<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        P::Object::deserialize(skipping::Skipping::new(deserializer, P::skipped)).map(Self)
+        P::Object::deserialize(skipping::<P, D>(deserializer)).map(Self)
     }
 }
 
