@@ -275,7 +275,12 @@ fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
     http.set_nodelay(true);
     http.set_keepalive(Some(Duration::from_secs(30)));
     http.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-    let tls = with_current_certificate(config)?
+    let mut current = with_current_certificate(config)?;
+    if config.accept_invalid_certs || !is_https(&config.cluster_url) {
+        // Without a CA, kube loads the system's, and fails on a host that has none.
+        current.root_cert.get_or_insert_default();
+    }
+    let tls = current
         .rustls_client_config()
         .map_err(|e| ConnectError::Credentials(Box::new(e)))?;
     let mut builder = hyper_rustls::HttpsConnectorBuilder::new()
@@ -305,4 +310,33 @@ fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
 
 fn is_https(url: &Uri) -> bool {
     url.scheme() == Some(&http::uri::Scheme::HTTPS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs itself again in a process that finds no system CA.
+    #[tokio::test]
+    async fn needs_system_roots_only_to_verify_a_server() {
+        if std::env::var_os("SSL_CERT_FILE").is_none_or(|file| file != "/dev/null") {
+            let child = std::process::Command::new(std::env::current_exe().unwrap())
+                .arg("needs_system_roots_only_to_verify_a_server")
+                .env("SSL_CERT_FILE", "/dev/null")
+                .env_remove("SSL_CERT_DIR")
+                .output();
+            let report = String::from_utf8(child.unwrap().stdout).unwrap();
+            return assert!(report.contains("ok. 1 passed"), "{report}");
+        }
+        keelson_base::tls::install_provider();
+        for (url, skips_verification, works) in [
+            ("https://127.0.0.1:1", true, true),
+            ("http://127.0.0.1:1", false, true),
+            ("https://127.0.0.1:1", false, false),
+        ] {
+            let mut config = kube::Config::new(url.parse().unwrap());
+            config.accept_invalid_certs = skips_verification;
+            assert_eq!(pool(&config).is_ok(), works, "{url}");
+        }
+    }
 }
