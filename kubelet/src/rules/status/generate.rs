@@ -78,7 +78,8 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
         .or(Some(resources::qos(pod).as_str().into()));
     status.observed_generation = pod.metadata.generation;
     match &known.failed {
-        Some((reason, message)) => {
+        // As upstream, the reason appears together with the phase.
+        Some((reason, message)) if pod::is_terminal_phase(&phase) => {
             status.reason = Some(reason.clone());
             status.message = Some(message.clone());
         }
@@ -86,7 +87,7 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
             status.reason = old.reason.clone();
             status.message = old.message.clone();
         }
-        None => {}
+        _ => {}
     }
     status.phase = Some(phase);
     if refused {

@@ -363,6 +363,18 @@ fn host_network_pod_has_its_address_before_its_sandbox() {
 }
 
 #[test]
+fn reports_no_reason_before_the_pod_has_failed() {
+    let known = Known {
+        failed: Some(("UnexpectedAdmissionError".into(), "m".into())),
+        ..Known::default()
+    };
+    let pod = pod(json!({"containers": [{"name": "c"}]}));
+    let status = generate(&pod, &Seen::default(), &known, at(9));
+    assert_eq!(status.phase.as_deref(), Some("Pending"));
+    assert_eq!((status.reason, status.message), (None, None));
+}
+
+#[test]
 fn rejected_pod_has_no_host_address() {
     let known = Known {
         host_ips: vec!["192.0.2.1".into()],
