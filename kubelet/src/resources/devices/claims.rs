@@ -129,7 +129,8 @@ impl Claims {
         self.reachable.subscribe()
     }
 
-    fn driver(&self, name: &str) -> Result<Client, Error> {
+    fn driver(&self, part: &Prepared) -> Result<Client, Error> {
+        let name = part.driver.as_str();
         let reachable = self.reachable.borrow().clone();
         let found = self
             .drivers
@@ -138,7 +139,7 @@ impl Claims {
             .filter(|(_, driver)| driver.connection.name == name)
             .max_by_key(|(registration, _)| reachable.contains_key(registration))
             .map(|(_, driver)| driver.connection.client.clone());
-        found.ok_or_else(|| Error::NotRegistered(name.into()))
+        found.ok_or_else(|| Error::Claim(part.name.clone(), format!("DRA driver {name} is not registered")))
     }
 
     fn path(&self, pod_uid: &str) -> PathBuf {
@@ -168,7 +169,7 @@ impl Claims {
         // A pod whose driver is not installed records nothing, so that it can be deleted.
         let drivers: Vec<_> = parts
             .iter()
-            .map(|part| self.driver(&part.driver))
+            .map(|part| self.driver(part))
             .collect::<Result<_, _>>()?;
         let path = self.path(pod::uid(pod));
         let guard = self.changing.lock().await;
@@ -292,7 +293,7 @@ impl Claims {
                     TIMEOUT,
                 );
                 let mut answer = self
-                    .driver(&part.driver)?
+                    .driver(&part)?
                     .node_unprepare_resources(call)
                     .await?
                     .into_inner();
