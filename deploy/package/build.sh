@@ -134,7 +134,7 @@ stage_documentation() {
     run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
     mkdir -p "$share/doc/keelson"
-    (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' \) -exec cp --parents --no-preserve=mode -t "$share/doc/keelson" {} +)
+    (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) -exec cp --parents --no-preserve=mode -t "$share/doc/keelson" {} +)
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
     install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"

@@ -32,7 +32,7 @@ stage_page() {
         [ -e "$target" ] || fail_if_any "missing file" "$1: $link"
         ! grep -qxF "$target" "$work/chapters" || continue
         mkdir -p "$work/src/$(dirname "$target")"
-        if [[ $target = *.png ]]; then
+        if [[ $target = *.png || $target = *.svg ]]; then
             cp "$target" "$work/src/$target"
             continue
         fi

@@ -1,5 +1,6 @@
 //! Whole control planes on loopback, with simulated nodes.
 
+mod chart;
 mod compare;
 mod endurance;
 mod growth;

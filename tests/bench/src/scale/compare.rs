@@ -39,6 +39,7 @@ pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
         .sides
         .compare(ours, async |programs| measure(programs, options).await)
         .await
+        .map(drop)
 }
 
 async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figures> {

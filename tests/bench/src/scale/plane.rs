@@ -25,6 +25,7 @@ const API_SERVER: usize = 1;
 /// One figure for each of `NAMES`.
 pub type PerProcess = Vec<f64>;
 
+#[derive(Clone)]
 pub struct Programs {
     kubeadm: PathBuf,
     servers: [PathBuf; 4],
@@ -36,6 +37,12 @@ impl Programs {
             kubeadm: dir.join("kubeadm"),
             servers: NAMES.map(|name| dir.join(name)),
         }
+    }
+
+    pub fn with_api_server(&self, program: PathBuf) -> Self {
+        let mut programs = self.clone();
+        programs.servers[API_SERVER] = program;
+        programs
     }
 
     /// Upstream's servers, with certificates from our kubeadm.
@@ -231,6 +238,17 @@ impl Plane {
         async { self.connect().await?.connections[0].open("/readyz", JSON).await }
             .await
             .is_ok()
+    }
+
+    /// From its next start on, the API server is that of `programs`.
+    pub fn upgrade_api_server(&mut self, programs: &Programs) -> anyhow::Result<()> {
+        let mut command = Command::new(&programs.servers[API_SERVER]);
+        command
+            .args(self.processes[API_SERVER].command.get_args())
+            .current_dir(self.dir.path())
+            .stderr(File::options().append(true).open(self.log(API_SERVER))?);
+        self.processes[API_SERVER].command = command;
+        Ok(())
     }
 
     /// Kills the API server. As under systemd, every process that ends before it is ready again is restarted.

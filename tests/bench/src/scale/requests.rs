@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::plane::{PerProcess, Plane, Programs};
 use super::sides::{Figures, Sides};
 use super::watches::Watches;
-use super::{CRDS, samples, until};
+use super::{CRDS, chart, samples, until};
 use crate::api::connection::{APPLY, JSON, MERGE, STRATEGIC};
 use crate::api::{Bench, fill, load, objects};
 
@@ -39,12 +39,19 @@ pub struct Options {
     /// The Gateway API's CustomResourceDefinition of HTTPRoute, as YAML
     #[arg(long)]
     route_crd: PathBuf,
+    /// Also draw the result in this SVG file
+    #[arg(long)]
+    chart: Option<PathBuf>,
 }
 
 pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
     let crd = std::fs::read(&options.route_crd).context("read --route-crd")?;
     let measure = async |programs: &Programs| Work::start(programs, options, &crd).await?.measure().await;
-    options.sides.compare(ours, measure).await
+    let rows = options.sides.compare(ours, measure).await?;
+    if let Some(file) = &options.chart {
+        std::fs::write(file, chart::svg(options.sides.baseline_name(), &rows)).context("write --chart")?;
+    }
+    Ok(())
 }
 
 struct Work {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::chart::Row;
 use super::median;
 use super::plane::{NAMES, PerProcess, Programs};
 
@@ -22,11 +23,20 @@ pub struct Sides {
 }
 
 impl Sides {
+    pub fn baseline_name(&self) -> &'static str {
+        if self.baseline.is_some() {
+            "Baseline"
+        } else {
+            "Upstream"
+        }
+    }
+
+    /// Returns each row's totals.
     pub async fn compare(
         &self,
         ours: &Programs,
         measure: impl AsyncFn(&Programs) -> anyhow::Result<Figures>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<Row>> {
         let other = match &self.baseline {
             Some(dir) => Programs::keelson(&dir.canonicalize()?),
             None => ours.upstream(),
@@ -36,22 +46,27 @@ impl Sides {
             runs[0].push(measure(&other).await?);
             runs[1].push(measure(ours).await?);
         }
-        print_table(&runs);
-        Ok(())
+        Ok(print_table(&runs))
     }
 }
 
-fn print_table(runs: &[Vec<Figures>; 2]) {
+fn print_table(runs: &[Vec<Figures>; 2]) -> Vec<Row> {
+    let mut totals = Vec::new();
     println!("\n{:36}{:>12}{:>12}{:>8}", "", "baseline", "Keelson", "ratio");
     for (row, (work, values)) in runs[0][0].iter().enumerate() {
         let print = |name: &str, processes: Range<usize>| {
             let sum = |run: &Figures| run[row].1[processes.clone()].iter().sum::<f64>();
             let [other, ours] = runs.each_ref().map(|side| median(side.iter().map(sum).collect()));
-            println!("{name:36}{other:>12.2}{ours:>12.2}{:>8.3}", ours / other);
+            println!("{name:36}{other:>12.3}{ours:>12.3}{:>8.3}", ours / other);
+            [other, ours]
         };
-        print(work, 0..values.len());
+        totals.push(Row {
+            name: work,
+            figures: print(work, 0..values.len()),
+        });
         for index in (0..values.len()).filter(|_| values.len() > 1) {
             print(&format!("  {}", NAMES[index]), index..index + 1);
         }
     }
+    totals
 }

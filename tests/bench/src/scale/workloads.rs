@@ -1,5 +1,6 @@
 //! Long runs on one control plane whose pods belong to Deployments.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -32,6 +33,9 @@ pub struct Capacity {
     /// Rollouts and restarts on the filled cluster
     #[arg(long, default_value_t = 3)]
     rounds: u32,
+    /// Fill the cluster through this API server, so that the restarts are those after an upgrade
+    #[arg(long)]
+    old_api_server: Option<PathBuf>,
     #[command(flatten)]
     variety: objects::Variety,
 }
@@ -122,7 +126,12 @@ pub async fn roll(connection: &Connection, path: &str, revision: u32) -> anyhow:
 }
 
 pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result<()> {
-    let mut plane = Plane::start(programs).await?;
+    let first = match &options.old_api_server {
+        Some(program) => programs.with_api_server(program.canonicalize()?),
+        None => programs.clone(),
+    };
+    let mut plane = Plane::start(&first).await?;
+    plane.upgrade_api_server(programs)?;
     let deployments = options.pods.div_ceil(REPLICAS);
     let (nodes, _) = populate(&mut plane, options.nodes, deployments, options.variety).await?;
     for round in 0..options.rounds {
