@@ -48,6 +48,7 @@ csi_driver() { echo "{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: 
 
 start_csi() {
     "$drivers/csi-driver" --name "$1" --kubelet "$dir/kubelet" --data "$out/$1" > "$out/$1.log" 2>&1 &
+    echo $! > "$out/$1.pid"
     until_true "$limit" "$1 is registered" shows "$1" kubectl get csinode -o yaml
 }
 
@@ -183,6 +184,28 @@ refused_staging() {
     ! grep -s unstage "$out/stage.test/calls"
 }
 
+# One pod arrives and another leaves while the driver is gone. The volume keeps its data.
+csi_driver_returns() {
+    local calls=$out/back.test/calls
+    mkdir -p "$out/back.test/volumes/back-pv"
+    start_csi back.test
+    volume back 'csi: {driver: back.test, volumeHandle: h}'
+    use back leaving 'echo kept > /data/file'
+    reports leaving
+    kill -TERM "$(cat "$out/back.test.pid")"
+    becomes "csinode/$node" '{.spec.drivers[?(@.name=="back.test")].name}' ''
+    use back arriving 'cat /data/file'
+    is_held_back arriving 'driver name back.test not found in the list of registered CSI drivers'
+    force_delete leaving
+    start_csi back.test
+    reports arriving kept
+    until_true "$limit" "the deleted pod's mount is gone" grep unpublish "$calls"
+    kubectl delete pod arriving > /dev/null
+    until_true "$limit" "the volume is detached" equals '' attachment_of back.test
+    equals 'unstage h' tail -n 1 "$calls"
+    equals '' sed -n /back-pv/p /proc/self/mountinfo
+}
+
 attachment_of() { kubectl get volumeattachments -o "jsonpath={.items[?(@.spec.attacher==\"$1\")].metadata.name}" | grep .; }
 
 attachment_becomes_unnecessary() {
@@ -217,14 +240,26 @@ vanished_dra_drivers() {
     becomes resourceslices '{..metadata.name}' staying.test
 }
 
-# claim_device DRIVER: a pod with the claim "device".
+# claim_device DRIVER [CLAIM]: a pod with a claim, by default "device".
 claim_device() {
     create << YAML
 {apiVersion: resource.k8s.io/v1, kind: DeviceClass, metadata: {name: $1}, spec: {selectors: [{cel: {expression: "device.driver == '$1'"}}]}}
 ---
-{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: device}, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: $1}}]}}}
+{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: ${2:-device}}, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: $1}}]}}}
 YAML
-    pod "$1" true 'resourceClaims: [{name: c, resourceClaimName: device}]' | create
+    pod "$1" true "resourceClaims: [{name: c, resourceClaimName: ${2:-device}}]" | create
+}
+
+# The pod is scheduled before the kubelet removes the driver's slices.
+dra_driver_returns() {
+    start_dra absent.test
+    kill -TERM "$(cat "$out/absent.test.pid")"
+    claim_device absent.test absent
+    is_held_back absent.test 'DRA driver absent.test is not registered'
+    kubectl delete resourceslice --ignore-not-found absent.test > /dev/null
+    start_dra absent.test
+    reports absent.test
+    kubectl delete pod absent.test > /dev/null
 }
 
 recreated_claim() {
@@ -333,5 +368,6 @@ own=(two_exclusive_claims device_health pods_api cpu_period_and_log_query trust_
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
-    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit "${own[@]}"
+    refused_staging csi_driver_returns attachment_becomes_unnecessary vanished_dra_drivers dra_driver_returns \
+    recreated_claim attachment_limit "${own[@]}"
 run_steps "$@"
