@@ -2,10 +2,10 @@
 
 use keelson_schema::resources::ResourceInfo;
 
-/// Resources whose parsed objects the server itself reads again and again, and which are few.
+/// Resources whose parsed objects the server itself reads again and again, and which are few. Nodes are not: there can be
+/// thousands, and each list of images takes tens of kilobytes when parsed.
 const KEPT_PARSED: &[&str] = &[
     "namespaces",
-    "nodes",
     "serviceaccounts",
     "roles",
     "rolebindings",
