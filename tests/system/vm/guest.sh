@@ -1,9 +1,11 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# One emulated machine, named vm, beside those of systemd-nspawn; sourced after cluster.sh, not run.
-# It has Debian's kernel, cgroup v2, one CPU and the address 10.98.7.2. Optional: guest_arch, kernel_options, qemu_options.
+# Emulated machines beside those of systemd-nspawn; sourced after cluster.sh, not run.
+# Each has Debian's kernel, cgroup v2 and one CPU. Optional: guest_arch, kernel_options, qemu_options.
 # Needs qemu-system-x86 or qemu-system-arm, openssh-client, e2fsprogs and kmod.
 : "${guest_arch:=amd64}"
 guest_cache=$state/guest-$guest_arch overlay_options=volatile
+# The machine that these functions act on. Set both for a call to act on another one.
+guest_name=vm guest_address=10.98.7.2
 
 # guest_download DIR PACKAGE...: Debian's packages for the guest's architecture.
 guest_download() { mkdir -p "$1" && (cd "$1" && guest_apt apt-get download "${@:2}"); }
@@ -26,7 +28,7 @@ fetch_kernel() {
     mv "$new" "$guest_cache/kernel"
 }
 
-# guest_layers [PACKAGE...]: the value of `base` with which to create the machine vm. `release` names another than Debian 12.
+# guest_layers [PACKAGE...]: the value of `base` with which to create the machine. `release` names another than Debian 12.
 guest_layers() {
     local layer
     if [ -n "${release:-}" ]; then
@@ -36,31 +38,39 @@ guest_layers() {
     layer=$("$here/layer.sh" "$base" udev openssh-server "$@") && echo "$layer:$base"
 }
 
-# Runs a command natively in the files of vm. Without /sys, it cannot load a security policy into the host's kernel.
-in_guest_root() { unshare --net --pid --fork --mount-proc --root "$work/vm" "$@"; }
+# guest_create N LAYERS DEB: a machine with Keelson's package. Its scripts run natively, because they compile the SELinux
+# policy, which would take minutes under emulation.
+guest_create() {
+    base=$2 machine_create "$guest_name" "$1"
+    cp "$3" "$work/$guest_name/keelson.deb"
+    quietly in_guest_root sh -c 'dpkg -i keelson.deb && rm keelson.deb'
+}
 
-# Makes the files of vm, which must be switched off, into a disk. LAST_COMMAND runs in the finished tree.
+# Runs a command natively in the machine's files. Without /sys, it cannot load a security policy into the host's kernel.
+in_guest_root() { unshare --net --pid --fork --mount-proc --root "$work/$guest_name" "$@"; }
+
+# Makes the files of the machine, which must be switched off, into a disk. LAST_COMMAND runs in the finished tree.
 # guest_make_disk [LAST_COMMAND]
 guest_make_disk() {
-    local root=$work/vm
+    local root=$work/$guest_name
     fetch_kernel
     cp -a "$guest_cache/kernel/lib/modules" "$root/usr/lib/"
-    cp -a "$work/vm.files/containerd" "$root/var/lib/"
-    rm -rf "$root/etc/systemd/system/containerd.service.d" "$work/vm.pid"
+    cp -a "$work/$guest_name.files/containerd" "$root/var/lib/"
+    rm -rf "$root/etc/systemd/system/containerd.service.d" "$work/$guest_name.pid"
     printf '[Match]\nDriver=virtio_net\n[Link]\nName=host0\n' > "$root/etc/systemd/network/10-host0.link"
     printf 'DefaultTimeoutStartSec=10min\n' >> "$root/etc/systemd/system.conf"
-    ssh-keygen -q -t ed25519 -N '' -f "$work/vm.key"
-    install -D -m 600 "$work/vm.key.pub" "$root/root/.ssh/authorized_keys"
+    ssh-keygen -q -t ed25519 -N '' -f "$work/$guest_name.key"
+    install -D -m 600 "$work/$guest_name.key.pub" "$root/root/.ssh/authorized_keys"
     quietly systemd-machine-id-setup --root "$root"
     # Its card appears late. Without this, network-online.target would not wait for the address.
     quietly systemctl --root "$root" enable systemd-networkd-wait-online.service
     quietly systemctl --root "$root" mask {getty,timers}.target e2scrub_reap.service
     [ -z "${1:-}" ] || quietly in_guest_root sh -ec "$1"
-    quietly mkfs.ext4 -d "$root" "$work/vm.disk" 8G
+    quietly mkfs.ext4 -d "$root" "$work/$guest_name.disk" 8G
     umount "$root"
-    rm -r "$work/vm.files"
-    outside ip tuntap add tap0 mode tap
-    outside ip link set tap0 master "$machines_bridge" up
+    rm -r "$work/$guest_name.files"
+    outside ip tuntap add "tap-$guest_name" mode tap
+    outside ip link set "tap-$guest_name" master "$machines_bridge" up
 }
 
 guest_boot() {
@@ -70,42 +80,48 @@ guest_boot() {
         amd64) qemu=(qemu-system-x86_64 -cpu 'Westmere,+rdrand') console=ttyS0 ;;
         arm64) qemu=(qemu-system-aarch64 -cpu cortex-a72 -machine virt) console=ttyAMA0 ;;
     esac
-    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize -pidfile "$work/vm.qemu" \
-        -serial "file:$work/vm.console" -device virtio-rng-pci \
-        -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
-        -drive "file=$work/vm.disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 \
+    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize -pidfile "$work/$guest_name.qemu" \
+        -serial "file:$work/$guest_name.console" -device virtio-rng-pci \
+        -netdev "tap,id=lan,ifname=tap-$guest_name,script=no,downscript=no" \
+        -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:$(printf %02x "${guest_address##*.}")" \
+        -drive "file=$work/$guest_name.disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 \
         -kernel "$guest_cache"/kernel/boot/vmlinuz-* -append "systemd.ssh_auto=no root=/dev/nvme0n1 rootwait rw console=$console quiet panic=-1 \
             mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable ${kernel_options:-apparmor=0}"
     poll=5 until_true 900 "the emulated machine has booted" guest systemctl is-active containerd ||
-        { tail -n 30 "$work/vm.console" >&2; return 1; }
+        { tail -n 30 "$work/$guest_name.console" >&2; return 1; }
 }
 
 # guest COMMAND...: runs it in a login session of root.
 guest() {
-    outside ssh -F none -i "$work/vm.key" -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o LogLevel=error \
-        -o "UserKnownHostsFile=$work/vm.known" -o KexAlgorithms=curve25519-sha256 -o ConnectTimeout=60 -o ServerAliveInterval=60 \
-        -o ControlMaster=auto -o "ControlPath=$work/vm.ssh" -o ControlPersist=60 root@10.98.7.2 "${*@Q}"
+    outside ssh -F none -i "$work/$guest_name.key" -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o LogLevel=error \
+        -o "UserKnownHostsFile=$work/$guest_name.known" -o KexAlgorithms=curve25519-sha256 -o ConnectTimeout=60 -o ServerAliveInterval=60 \
+        -o ControlMaster=auto -o "ControlPath=$work/$guest_name.ssh" -o ControlPersist=yes "root@$guest_address" "${*@Q}"
 }
 
 guest_reboot() {
     # The connection may end before the command does.
     guest systemctl --no-block reboot || true
-    until_true 600 "the emulated machine has shut down" test ! -e "$work/vm.qemu"
+    until_true 600 "the emulated machine has shut down" test ! -e "$work/$guest_name.qemu"
     guest_off
     guest_boot
 }
 
 guest_off() {
-    [ ! -S "$work/vm.ssh" ] || ssh -q -F none -S "$work/vm.ssh" -O exit vm || true
-    [ ! -e "$work/vm.qemu" ] || pkill --pidfile "$work/vm.qemu" qemu-system || true
+    [ ! -S "$work/$guest_name.ssh" ] || ssh -q -F none -S "$work/$guest_name.ssh" -O exit vm || true
+    [ ! -e "$work/$guest_name.qemu" ] || pkill --pidfile "$work/$guest_name.qemu" qemu-system || true
 }
 
 no_guest_unit_crashed() { equals "" guest journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
 
-# machines_down removes the emulated machine too. After a failure, which `finish` has in `code`, it prints its log first.
+# machines_down removes the emulated machines too. After a failure, which `finish` has in `code`, it prints their logs first.
 eval "nspawn_$(declare -f machines_down)"
 machines_down() {
-    if [ "${code:-0}" != 0 ] && [ -e "$work/vm.qemu" ]; then guest journalctl --no-pager -n 80 || true; fi
-    guest_off
+    local file guest_name
+    for file in "$work"/*.disk; do
+        guest_name=$(basename "$file" .disk)
+        # The shared connection reaches the machine, whatever its address.
+        if [ "${code:-0}" != 0 ] && [ -S "$work/$guest_name.ssh" ]; then guest journalctl --no-pager -n 80 || true; fi
+        guest_off
+    done
     nspawn_machines_down
 }

@@ -21,10 +21,7 @@ make_machines() {
     if [ -n "${KEELSON_PACKAGES:-}" ]; then prepare_machines; else prepare deb; fi
     # shellcheck disable=SC2046
     layers=$(release=$(trait release) guest_layers $(trait packages))
-    base=$layers machine_create vm 2
-    # The package compiles the SELinux policy, which would take minutes under emulation.
-    cp "$packages"/*.deb "$work/vm/keelson.deb"
-    quietly in_guest_root sh -c 'dpkg -i keelson.deb && rm keelson.deb'
+    guest_create 2 "$layers" "$packages"/*.deb
     guest_make_disk "$(trait files)"
     mkdir -p "$programs"
     machine_create c1 1
