@@ -135,12 +135,14 @@ impl Default for Metrics {
         );
         registry.register(
             "kubernetes_build_info",
-            "A metric with a constant '1' value labeled by major, minor, git version, git commit, git tree state, build date, compiler and platform",
+            "A metric with a constant '1' value labeled by major, minor, git version, git commit, git tree \
+             state, build date, compiler and platform",
             build_gauge(),
         );
         registry.register(
             "apiserver_storage_objects",
-            "[DEPRECATED, consider using apiserver_resource_objects instead] Number of stored objects at the time of last check split by kind",
+            "[DEPRECATED, consider using apiserver_resource_objects instead] Number of stored objects at \
+             the time of last check split by kind",
             metrics.objects.clone(),
         );
         registry.register(

@@ -32,7 +32,8 @@ pub use unimplemented::Unimplemented;
 /// kube-apiserver: the Kubernetes API over an etcd v3 store.
 #[derive(Clone, Debug, Parser)]
 #[group(id = "apiserver")]
-#[command(name = "kube-apiserver", version = keelson_base::version::FULL, max_term_width = 120, args_override_self = true)]
+#[command(name = "kube-apiserver", version = keelson_base::version::FULL, max_term_width = 120,
+    args_override_self = true)]
 pub struct Options {
     // First, because the other fields take their values out of the parser.
     #[command(flatten)]
@@ -63,7 +64,8 @@ pub struct Options {
     pub admission: admission::AdmissionOptions,
 
     /// Ordered list of authorizers. AlwaysAllow disables anonymous access.
-    #[arg(long, value_delimiter = ',', default_value = "AlwaysAllow", value_parser = keelson_auth::authz::config::TYPES)]
+    #[arg(long, value_delimiter = ',', default_value = "AlwaysAllow",
+        value_parser = keelson_auth::authz::config::TYPES)]
     pub authorization_mode: Vec<String>,
     /// Admission plugins enabled beside the default ones.
     #[arg(long, value_delimiter = ',')]
@@ -72,7 +74,8 @@ pub struct Options {
     #[arg(long, value_delimiter = ',')]
     pub disable_admission_plugins: Vec<String>,
     /// Allow privileged containers.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub allow_privileged: bool,
     /// Time to live of Events.
     #[arg(long, default_value = "1h", value_parser = duration)]
@@ -87,10 +90,12 @@ pub struct Options {
     #[arg(long, default_value = "1m0s", value_parser = duration)]
     pub request_timeout: Duration,
     /// Divide concurrency by FlowSchemas and priority levels instead of the two in-flight limits.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub enable_priority_and_fairness: bool,
     /// No effect: profiling endpoints are not served.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub profiling: bool,
     /// Built-in APIs to switch off or on: GROUP/VERSION[/RESOURCE]=true|false, or api/all, api/ga.
     #[arg(long, value_delimiter = ',')]
@@ -104,7 +109,8 @@ pub struct Options {
     pub apiserver_count: u32,
 
     /// Answer 502 when an aggregated API server redirects a request.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub aggregator_reject_forwarding_redirect: bool,
 
     #[command(flatten)]
@@ -171,7 +177,8 @@ pub struct ServingOptions {
     #[arg(long, default_value = "/var/run/kubernetes")]
     pub cert_dir: PathBuf,
     /// Serve HTTP/1.1 only.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub disable_http2_serving: bool,
     /// Directives of the Strict-Transport-Security response header, such as max-age=31536000.
     #[arg(long, value_delimiter = ',')]
@@ -194,13 +201,15 @@ pub struct AuthnOptions {
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
     /// Serve requests without credentials as system:anonymous.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub anonymous_auth: bool,
     /// CSV of static tokens: token,user,uid,"group1,group2".
     #[arg(long)]
     pub token_auth_file: Option<PathBuf>,
     /// Accept the bootstrap tokens in kube-system.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub enable_bootstrap_token_auth: bool,
     /// Accepted issuer of service account tokens. Repeatable; new tokens use the first.
     #[arg(long)]
@@ -218,10 +227,12 @@ pub struct AuthnOptions {
     #[arg(long, default_value = "0s", value_parser = duration)]
     pub service_account_max_token_expiration: Duration,
     /// Reject Secret-based tokens whose Secret or service account was deleted.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub service_account_lookup: bool,
     /// Extend the lifetime of tokens injected into pods, for clients that do not reload them.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub service_account_extend_token_expiration: bool,
     /// Audiences that tokens must be issued for. Defaults to the service account issuers.
     #[arg(long, value_delimiter = ',')]
@@ -251,7 +262,8 @@ pub struct AuthnOptions {
     #[arg(long)]
     pub proxy_client_key_file: Option<PathBuf>,
     /// Connect to aggregated API servers and webhooks by endpoint instead of cluster IP.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub enable_aggregator_routing: bool,
 }
 
@@ -328,7 +340,8 @@ pub struct AuditOptions {
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub audit_webhook_batch_max_wait: Duration,
     /// Limit the rate of batches.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub audit_webhook_batch_throttle_enable: bool,
     /// Maximum average batches per second.
     #[arg(long, default_value_t = 10.0)]

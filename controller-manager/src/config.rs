@@ -88,7 +88,8 @@ pub struct Concurrent {
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Autoscaling {
     /// Interval between evaluations of each HorizontalPodAutoscaler.
-    #[arg(long = "horizontal-pod-autoscaler-sync-period", value_parser = duration::parse_interval, default_value = "15s")]
+    #[arg(long = "horizontal-pod-autoscaler-sync-period", value_parser = duration::parse_interval,
+        default_value = "15s")]
     pub sync_period: Duration,
     /// Relative deviation from the target below which an autoscaler does not scale.
     #[arg(long = "horizontal-pod-autoscaler-tolerance", default_value_t = 0.1)]

@@ -43,7 +43,8 @@ pub struct Flags {
     #[arg(long, value_delimiter = ',', default_value = "*")]
     pub controllers: Vec<String>,
     /// Use one service account per controller.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub use_service_account_credentials: bool,
     /// CA bundle for kube-root-ca.crt ConfigMaps and token Secrets. Defaults to the CA of the kubeconfig.
     #[arg(long)]
@@ -52,10 +53,12 @@ pub struct Flags {
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
     /// Delete objects whose owners are gone.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = true)]
     pub enable_garbage_collector: bool,
     /// Never force-detach volumes from an unhealthy node that fails to unmount them.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub disable_force_detach_on_timeout: bool,
     /// Time after which an unused auto-generated token is invalidated, and after which an invalid one is deleted.
     #[arg(long, value_parser = duration::parse, default_value = "8760h")]
@@ -66,7 +69,8 @@ pub struct Flags {
     #[command(flatten)]
     autoscaling: Autoscaling,
     /// Time for which an autoscaler's highest recommendation delays a scale-down, unless its behavior sets a window.
-    #[arg(long = "horizontal-pod-autoscaler-downscale-stabilization", value_parser = duration::parse, default_value = "5m")]
+    #[arg(long = "horizontal-pod-autoscaler-downscale-stabilization", value_parser = duration::parse,
+        default_value = "5m")]
     pub(crate) downscale_stabilization: Duration,
     /// Upstream flags that have no effect.
     #[command(flatten)]
@@ -90,7 +94,8 @@ pub struct Flags {
 #[derive(Debug, Args)]
 struct NetworkFlags {
     /// Allocate a pod CIDR to each node.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     allocate_node_cidrs: bool,
     /// Pod CIDRs of the cluster, at most one per IP family.
     #[arg(long, value_delimiter = ',')]

@@ -79,9 +79,9 @@ mod tests {
         --authentication-token-webhook-cache-ttl=10s --authentication-tolerate-lookup-failure \
         --authorization-always-allow-paths=/healthz --authorization-kubeconfig=/x \
         --authorization-webhook-cache-authorized-ttl=10s --authorization-webhook-cache-unauthorized-ttl=10s \
-        --bind-address=0.0.0.0 --cert-dir=/x --cidr-allocator-type=RangeAllocator --client-ca-file=/x --cloud-config=/x \
-        --cloud-provider=external --cluster-cidr=10.0.0.0/8 --cluster-name=kubernetes --cluster-signing-cert-file=/x \
-        --cluster-signing-duration=8760h0m0s --cluster-signing-key-file=/x \
+        --bind-address=0.0.0.0 --cert-dir=/x --cidr-allocator-type=RangeAllocator --client-ca-file=/x \
+        --cloud-config=/x --cloud-provider=external --cluster-cidr=10.0.0.0/8 --cluster-name=kubernetes \
+        --cluster-signing-cert-file=/x --cluster-signing-duration=8760h0m0s --cluster-signing-key-file=/x \
         --cluster-signing-kube-apiserver-client-cert-file=/x --cluster-signing-kube-apiserver-client-key-file=/x \
         --cluster-signing-kubelet-client-cert-file=/x --cluster-signing-kubelet-client-key-file=/x \
         --cluster-signing-kubelet-serving-cert-file=/x --cluster-signing-kubelet-serving-key-file=/x \
@@ -89,36 +89,44 @@ mod tests {
         --concurrent-cron-job-syncs=5 --concurrent-daemonset-syncs=2 --concurrent-deployment-syncs=5 \
         --concurrent-device-taint-eviction-syncs=8 --concurrent-disruption-syncs=1 --concurrent-endpoint-syncs=5 \
         --concurrent-ephemeralvolume-syncs=5 --concurrent-gc-syncs=20 --concurrent-horizontal-pod-autoscaler-syncs=5 \
-        --concurrent-job-syncs=5 --concurrent-namespace-syncs=10 --concurrent-rc-syncs=5 --concurrent-replicaset-syncs=5 \
-        --concurrent-resource-quota-syncs=5 --concurrent-resourceclaim-syncs=50 --concurrent-service-endpoint-syncs=5 \
-        --concurrent-service-syncs=1 --concurrent-serviceaccount-token-syncs=5 --concurrent-statefulset-syncs=5 \
-        --concurrent-ttl-after-finished-syncs=5 --concurrent-validating-admission-policy-status-syncs=5 \
-        --configure-cloud-routes --contention-profiling --controller-shutdown-timeout=10s --controller-start-interval=0s \
-        --controllers=* --disable-attach-detach-reconcile-sync --disable-force-detach-on-timeout --disable-http2-serving \
-        --disabled-metrics=m --emulated-version=1.36 --enable-dynamic-provisioning --enable-garbage-collector \
-        --enable-hostpath-provisioner --enable-leader-migration --endpoint-updates-batch-period=0s \
-        --endpointslice-updates-batch-period=0s --external-cloud-volume-plugin=x --feature-gates=AllAlpha=false \
-        --flex-volume-plugin-dir=/x --horizontal-pod-autoscaler-cpu-initialization-period=5m0s \
-        --horizontal-pod-autoscaler-downscale-stabilization=5m0s --horizontal-pod-autoscaler-initial-readiness-delay=30s \
-        --horizontal-pod-autoscaler-sync-period=15s --horizontal-pod-autoscaler-tolerance=0.1 \
-        --http2-max-streams-per-connection=5 --kube-api-burst=30 --kube-api-content-type=application/json --kube-api-qps=20 \
-        --kubeconfig=/x --large-cluster-size-threshold=50 --leader-elect --leader-elect-lease-duration=15s \
-        --leader-elect-renew-deadline=10s --leader-elect-resource-lock=leases --leader-elect-resource-name=x \
-        --leader-elect-resource-namespace=kube-system --leader-elect-retry-period=2s --leader-migration-config=/x \
-        --legacy-service-account-token-clean-up-period=8760h0m0s --log-flush-frequency=5s --log-text-info-buffer-size=0 \
-        --log-text-split-stream --logging-format=text --master=https://host:6443 --max-endpoints-per-slice=100 \
-        --min-compatibility-version=1.35 --min-resync-period=12h0m0s --mirroring-concurrent-service-endpoint-syncs=5 \
+        --concurrent-job-syncs=5 --concurrent-namespace-syncs=10 --concurrent-rc-syncs=5 \
+        --concurrent-replicaset-syncs=5 --concurrent-resource-quota-syncs=5 \
+        --concurrent-resourceclaim-syncs=50 --concurrent-service-endpoint-syncs=5 \
+        --concurrent-service-syncs=1 --concurrent-serviceaccount-token-syncs=5 \
+        --concurrent-statefulset-syncs=5 --concurrent-ttl-after-finished-syncs=5 \
+        --concurrent-validating-admission-policy-status-syncs=5 --configure-cloud-routes \
+        --contention-profiling --controller-shutdown-timeout=10s --controller-start-interval=0s \
+        --controllers=* --disable-attach-detach-reconcile-sync --disable-force-detach-on-timeout \
+        --disable-http2-serving --disabled-metrics=m --emulated-version=1.36 --enable-dynamic-provisioning \
+        --enable-garbage-collector --enable-hostpath-provisioner --enable-leader-migration \
+        --endpoint-updates-batch-period=0s --endpointslice-updates-batch-period=0s \
+        --external-cloud-volume-plugin=x --feature-gates=AllAlpha=false --flex-volume-plugin-dir=/x \
+        --horizontal-pod-autoscaler-cpu-initialization-period=5m0s \
+        --horizontal-pod-autoscaler-downscale-stabilization=5m0s \
+        --horizontal-pod-autoscaler-initial-readiness-delay=30s --horizontal-pod-autoscaler-sync-period=15s \
+        --horizontal-pod-autoscaler-tolerance=0.1 --http2-max-streams-per-connection=5 --kube-api-burst=30 \
+        --kube-api-content-type=application/json --kube-api-qps=20 --kubeconfig=/x \
+        --large-cluster-size-threshold=50 --leader-elect --leader-elect-lease-duration=15s \
+        --leader-elect-renew-deadline=10s --leader-elect-resource-lock=leases \
+        --leader-elect-resource-name=x --leader-elect-resource-namespace=kube-system \
+        --leader-elect-retry-period=2s --leader-migration-config=/x \
+        --legacy-service-account-token-clean-up-period=8760h0m0s --log-flush-frequency=5s \
+        --log-text-info-buffer-size=0 --log-text-split-stream --logging-format=text \
+        --master=https://host:6443 --max-endpoints-per-slice=100 --min-compatibility-version=1.35 \
+        --min-resync-period=12h0m0s --mirroring-concurrent-service-endpoint-syncs=5 \
         --mirroring-endpointslice-updates-batch-period=0s --mirroring-max-endpoints-per-subset=1000 \
-        --namespace-sync-period=5m0s --node-cidr-mask-size=24 --node-cidr-mask-size-ipv4=24 --node-cidr-mask-size-ipv6=64 \
-        --node-eviction-rate=0.1 --node-monitor-grace-period=50s --node-monitor-period=5s --node-startup-grace-period=1m0s \
-        --permit-address-sharing --permit-port-sharing --profiling --pv-recycler-increment-timeout-nfs=30 \
+        --namespace-sync-period=5m0s --node-cidr-mask-size=24 --node-cidr-mask-size-ipv4=24 \
+        --node-cidr-mask-size-ipv6=64 --node-eviction-rate=0.1 --node-monitor-grace-period=50s \
+        --node-monitor-period=5s --node-startup-grace-period=1m0s --permit-address-sharing \
+        --permit-port-sharing --profiling --pv-recycler-increment-timeout-nfs=30 \
         --pv-recycler-minimum-timeout-hostpath=60 --pv-recycler-minimum-timeout-nfs=300 \
         --pv-recycler-pod-template-filepath-hostpath=/x --pv-recycler-pod-template-filepath-nfs=/x \
-        --pv-recycler-timeout-increment-hostpath=30 --pvclaimbinder-sync-period=15s --requestheader-allowed-names=a \
-        --requestheader-client-ca-file=/x --requestheader-extra-headers-prefix=a --requestheader-group-headers=a \
+        --pv-recycler-timeout-increment-hostpath=30 --pvclaimbinder-sync-period=15s \
+        --requestheader-allowed-names=a --requestheader-client-ca-file=/x \
+        --requestheader-extra-headers-prefix=a --requestheader-group-headers=a \
         --requestheader-uid-headers=a --requestheader-username-headers=a --resource-quota-sync-period=5m0s \
-        --root-ca-file=/x --route-reconciliation-period=10s --secondary-node-eviction-rate=0.01 --secure-port=10257 \
-        --service-account-private-key-file=/x --service-cluster-ip-range=10.96.0.0/12 \
+        --root-ca-file=/x --route-reconciliation-period=10s --secondary-node-eviction-rate=0.01 \
+        --secure-port=10257 --service-account-private-key-file=/x --service-cluster-ip-range=10.96.0.0/12 \
         --show-hidden-metrics-for-version=1.35 --terminated-pod-gc-threshold=12500 --tls-cert-file=/x \
         --tls-private-key-file=/x --tls-cipher-suites=TLS_AES_128_GCM_SHA256 --tls-curve-preferences=29 \
         --tls-min-version=VersionTLS12 --tls-sni-cert-key=/x,/y --unhealthy-zone-threshold=0.55 \

@@ -288,7 +288,8 @@ mod tests {
 
     #[test]
     fn unknown_and_unimplemented_fields_warn() {
-        let text = "{apiVersion: v, kind: k, conntrack: {mim: 0}, ipvs: {strictARP: true}, winkernel: {enableDSR: false},
+        let text = "{apiVersion: v, kind: k, conntrack: {mim: 0}, ipvs: {strictARP: true}, winkernel: \
+            {enableDSR: false},
             featureGates: {A: false}, nftables: {syncPeriod: 5s}, iptables: {syncPeriod: 0s}, typo: 1}";
         let (_, warnings) = parse(text.as_bytes()).unwrap();
         let fields: Vec<_> = warnings

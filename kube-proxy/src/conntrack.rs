@@ -110,7 +110,8 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
         let service = json!({"metadata": {"namespace": "ns", "name": "dns"}, "spec": {"clusterIP": "10.96.0.10",
             "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]}});
         let endpoints: Vec<_> = endpoints.iter().map(|ip| json!({"addresses": [ip]})).collect();
-        let slice = json!({"addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": port, "protocol": "UDP"}]});
+        let slice = json!({"addressType": "IPv4", "endpoints": endpoints,
+            "ports": [{"port": port, "protocol": "UDP"}]});
         let entry = Entry {
             info: ServiceInfo::new(&serde_json::from_value(service).unwrap()),
             slices: [(

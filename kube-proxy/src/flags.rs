@@ -52,7 +52,8 @@ pub struct Flags {
     #[arg(long, value_delimiter = ',')]
     pub nodeport_addresses: Vec<String>,
     /// Masquerade all traffic sent to service cluster IPs.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub masquerade_all: bool,
     /// Bit of the packet mark that selects packets for masquerading.
     #[arg(long = "nftables-masquerade-bit", visible_alias = "iptables-masquerade-bit", default_value_t = 14,
@@ -78,7 +79,8 @@ pub struct Flags {
     #[arg(long, default_value = "1h")]
     pub conntrack_tcp_timeout_close_wait: String,
     /// Do not mark out-of-window TCP packets as invalid.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub conntrack_tcp_be_liberal: bool,
     /// Idle timeout for UNREPLIED UDP connections (0s to leave it as it is).
     #[arg(long, default_value = "0s")]
@@ -87,10 +89,12 @@ pub struct Flags {
     #[arg(long, default_value = "0s")]
     pub conntrack_udp_timeout_stream: String,
     /// Remove the nftables rules and exit.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub cleanup: bool,
     /// Set the sysctls, which needs full root privileges, and exit.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub init_only: bool,
     #[command(flatten)]
     pub unused: Unused<Unneeded>,
@@ -169,20 +173,23 @@ mod tests {
     use super::*;
 
     /// Every flag of upstream's reference of 1.36, but `--help` and `--version`.
-    const UPSTREAM: &str = "--bind-address=0.0.0.0 --bind-address-hard-fail --cleanup --cluster-cidr=10.0.0.0/8 --config=/x \
-        --config-sync-period=15m0s --conntrack-max-per-core=32768 --conntrack-min=131072 --conntrack-tcp-be-liberal \
-        --conntrack-tcp-timeout-close-wait=1h0m0s --conntrack-tcp-timeout-established=24h0m0s --conntrack-udp-timeout=30s \
+    const UPSTREAM: &str = "--bind-address=0.0.0.0 --bind-address-hard-fail --cleanup \
+        --cluster-cidr=10.0.0.0/8 --config=/x --config-sync-period=15m0s --conntrack-max-per-core=32768 \
+        --conntrack-min=131072 --conntrack-tcp-be-liberal --conntrack-tcp-timeout-close-wait=1h0m0s \
+        --conntrack-tcp-timeout-established=24h0m0s --conntrack-udp-timeout=30s \
         --conntrack-udp-timeout-stream=1m --detect-local-mode=ClusterCIDR --feature-gates=AllAlpha=false \
         --healthz-bind-address=0.0.0.0:10256 --healthz-port=10256 --hostname-override=n --init-only \
         --iptables-localhost-nodeports=false --iptables-masquerade-bit=14 --iptables-min-sync-period=1s \
-        --iptables-sync-period=30s --ipvs-exclude-cidrs=10.0.0.0/8 --ipvs-min-sync-period=0s --ipvs-scheduler=rr \
-        --ipvs-strict-arp --ipvs-sync-period=30s --ipvs-tcp-timeout=0s --ipvs-tcpfin-timeout=0s --ipvs-udp-timeout=0s \
-        --kube-api-burst=10 --kube-api-content-type=application/json --kube-api-qps=5 --kubeconfig=/x \
-        --log-flush-frequency=5s --log-text-info-buffer-size=0 --log-text-split-stream --logging-format=text \
-        --masquerade-all --master=https://host:6443 --metrics-bind-address=127.0.0.1:10249 --metrics-port=10249 \
-        --nodeport-addresses=primary --oom-score-adj=-999 --pod-bridge-interface=x --pod-interface-name-prefix=x \
-        --profiling --proxy-mode=nftables --proxy-port-range=1-2 --show-hidden-metrics-for-version=1.35 -v=2 --vmodule=a=1 \
-        --write-config-to=/x --boot-id-file=/x --machine-id-file=/x --proxy-mode=iptables --proxy-mode=ipvs";
+        --iptables-sync-period=30s --ipvs-exclude-cidrs=10.0.0.0/8 --ipvs-min-sync-period=0s \
+        --ipvs-scheduler=rr --ipvs-strict-arp --ipvs-sync-period=30s --ipvs-tcp-timeout=0s \
+        --ipvs-tcpfin-timeout=0s --ipvs-udp-timeout=0s --kube-api-burst=10 \
+        --kube-api-content-type=application/json --kube-api-qps=5 --kubeconfig=/x --log-flush-frequency=5s \
+        --log-text-info-buffer-size=0 --log-text-split-stream --logging-format=text --masquerade-all \
+        --master=https://host:6443 --metrics-bind-address=127.0.0.1:10249 --metrics-port=10249 \
+        --nodeport-addresses=primary --oom-score-adj=-999 --pod-bridge-interface=x \
+        --pod-interface-name-prefix=x --profiling --proxy-mode=nftables --proxy-port-range=1-2 \
+        --show-hidden-metrics-for-version=1.35 -v=2 --vmodule=a=1 --write-config-to=/x --boot-id-file=/x \
+        --machine-id-file=/x --proxy-mode=iptables --proxy-mode=ipvs";
 
     #[test]
     fn upstreams_flags_are_taken_and_others_refused() {

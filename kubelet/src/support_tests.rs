@@ -107,7 +107,9 @@ fn every_upstream_configuration_field_is_known() {
 
 #[test]
 fn documented_tables_are_current() {
-    let mut text = "\n## Pod fields\n\nFields that are not listed are implemented.\n\n| Type | Fields | Support |\n|---|---|---|\n".to_owned();
+    let mut text = "\n## Pod fields\n\nFields that are not listed are implemented.\n\n\
+        | Type | Fields | Support |\n|---|---|---|\n"
+        .to_owned();
     for [name, support, fields] in rows().filter(|[_, support, _]| *support != "Implemented") {
         text += &format!("| {name} | `{}` | {support} |\n", fields.replace(' ', "`, `"));
     }

@@ -39,7 +39,10 @@ fn scheduler(nodes: usize) -> Scheduler {
 
 /// Kinds of pods: name, application, and what their spec has besides a container.
 fn kinds() -> Vec<(&'static str, &'static str, Value)> {
-    let term = |app: &str| json!({"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": "kubernetes.io/hostname"});
+    let term = |app: &str| {
+        json!({"labelSelector": {"matchLabels": {"app": app}},
+            "topologyKey": "kubernetes.io/hostname"})
+    };
     let spread = json!([{"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": "spread"}}}]);
     vec![
@@ -53,7 +56,8 @@ fn kinds() -> Vec<(&'static str, &'static str, Value)> {
         (
             "away from each other",
             "away",
-            json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("away")]}}}),
+            json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
+                [term("away")]}}}),
         ),
     ]
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use keelson_base::fatal::{Cause, Code};
 
 /// How to replace a member whose data cannot be used.
-pub(crate) const REPLACE_MEMBER: &str = "On a node set up by kubeadm, run `kubeadm repair member`. Elsewhere, if the other \
-    members have quorum, find this member with `kube-store member list`, run `kube-store member remove ID` and \
-    `kube-store member add NAME --peer-urls=URLS`, empty its data directory, and start it with \
-    --initial-cluster-state=existing";
+pub(crate) const REPLACE_MEMBER: &str = "On a node set up by kubeadm, run `kubeadm repair member`. \
+    Elsewhere, if the other members have quorum, find this member with `kube-store member list`, run \
+    `kube-store member remove ID` and `kube-store member add NAME --peer-urls=URLS`, empty its data \
+    directory, and start it with --initial-cluster-state=existing";
 
 /// An error whose code tells kubeadm that the member must be repaired.
 pub(crate) fn unusable_data(message: &str) -> anyhow::Error {

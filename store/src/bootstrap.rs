@@ -185,8 +185,8 @@ async fn join(config: &Config, dialer: &Dialer, initial: &Members) -> anyhow::Re
                 ))),
                 None => {
                     last = format!(
-                        "the cluster has no member with the peer URLs {my_urls:?}: add it first with `kube-store member \
-                         add`"
+                        "the cluster has no member with the peer URLs {my_urls:?}: add it first with \
+                         `kube-store member add`"
                     );
                 }
             }

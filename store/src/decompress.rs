@@ -57,8 +57,8 @@ fn write_plain_snapshot(disk: &Arc<dyn Disk>, layout: &Layout) -> anyhow::Result
     let is_current = index >= committed && snapshots.iter().all(|file| file.index <= index);
     ensure!(
         setting != Compression::On && is_current,
-        "compression is on, or the member was not stopped cleanly: start it, run `kube-store compression off`, stop it, \
-         and run this command again"
+        "compression is on, or the member was not stopped cleanly: start it, run `kube-store compression \
+         off`, stop it, and run this command again"
     );
     if index == 0 {
         return Ok(false);

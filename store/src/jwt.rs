@@ -26,8 +26,8 @@ pub enum JwtError {
     )]
     Option { what: String },
     #[error(
-        "sign-method={name} is not supported: use one of RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, HS256, \
-         HS384, HS512, EdDSA"
+        "sign-method={name} is not supported: use one of RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
+         ES384, HS256, HS384, HS512, EdDSA"
     )]
     Method { name: String },
     #[error("ttl={text} is not a duration such as 10m")]

@@ -166,13 +166,16 @@ impl Metrics {
             leader_changes "etcd_server_leader_changes_seen" "The number of leader changes seen"
             has_leader "etcd_server_has_leader" "Whether or not a leader exists. 1 is existence, 0 is not"
             is_leader "etcd_server_is_leader" "Whether or not this member is a leader. 1 if is, 0 otherwise"
-            proposals_committed "etcd_server_proposals_committed_total" "The total number of consensus proposals committed"
+            proposals_committed "etcd_server_proposals_committed_total" "The total number of consensus \
+                proposals committed"
             proposals_applied "etcd_server_proposals_applied_total" "The total number of consensus proposals applied"
             proposals_pending "etcd_server_proposals_pending" "The current number of pending proposals to commit"
             proposals_failed "etcd_server_proposals_failed" "The total number of failed proposals seen"
             keys "etcd_debugging_mvcc_keys_total" "Total number of keys"
-            db_size "etcd_mvcc_db_total_size_in_bytes" "Total size of the underlying database physically allocated in bytes"
-            db_size_in_use "etcd_mvcc_db_total_size_in_use_in_bytes" "Total size of the underlying database logically in use in bytes"
+            db_size "etcd_mvcc_db_total_size_in_bytes" "Total size of the underlying database physically \
+                allocated in bytes"
+            db_size_in_use "etcd_mvcc_db_total_size_in_use_in_bytes" "Total size of the underlying database \
+                logically in use in bytes"
             watchers "etcd_debugging_mvcc_watcher_total" "Total number of watchers"
             watch_streams "etcd_debugging_mvcc_watch_stream_total" "Total number of watch streams"
             slow_watchers "etcd_debugging_mvcc_slow_watcher_total" "Total number of unsynced slow watchers"
@@ -189,7 +192,8 @@ impl Metrics {
             connections "etcd_network_client_connections" "Client connections that are open"
             connections_max "kube_store_client_connections_max" "Maximum number of concurrent client connections"
             peer_streams "kube_store_peer_streams" "Streams to this member's peer port that are open"
-            backend_commit "etcd_disk_backend_commit_duration_seconds" "The latency distributions of commit called by backend"
+            backend_commit "etcd_disk_backend_commit_duration_seconds" "The latency distributions of commit \
+                called by backend"
             is_learner "etcd_server_is_learner" "Whether or not this member is a learner. 1 if is, 0 otherwise"
             current_revision "etcd_debugging_mvcc_current_revision" "The current revision of store"
             compact_revision "etcd_debugging_mvcc_compact_revision" "The revision of the last compaction in store"
@@ -197,14 +201,19 @@ impl Metrics {
             leases_revoked "etcd_debugging_lease_revoked" "The total number of revoked leases"
             leases_renewed "etcd_debugging_lease_renewed" "The number of renewed leases seen by the leader"
             read_indexes_failed "etcd_server_read_indexes_failed" "The total number of failed read indexes seen"
-            learner_promotions "etcd_server_learner_promote_successes" "The total number of successful learner promotions while this member is leader"
+            learner_promotions "etcd_server_learner_promote_successes" "The total number of successful \
+                learner promotions while this member is leader"
             health_successes "etcd_server_health_success" "The total number of successful health checks"
             health_failures "etcd_server_health_failures" "The total number of failed health checks"
-            server_version "etcd_server_version" "Which version is running. 1 for 'server_version' label with current version"
-            cluster_version "etcd_cluster_version" "Which version is running. 1 for 'cluster_version' label with current cluster version"
-            server_id "etcd_server_id" "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID"
+            server_version "etcd_server_version" "Which version is running. 1 for 'server_version' label \
+                with current version"
+            cluster_version "etcd_cluster_version" "Which version is running. 1 for 'cluster_version' label \
+                with current cluster version"
+            server_id "etcd_server_id" "Server or member ID in hexadecimal format. 1 for 'server_id' label \
+                with current ID"
             client_bytes_sent "etcd_network_client_grpc_sent_bytes" "The total number of bytes sent to grpc clients"
-            client_bytes_received "etcd_network_client_grpc_received_bytes" "The total number of bytes received from grpc clients"
+            client_bytes_received "etcd_network_client_grpc_received_bytes" "The total number of bytes \
+                received from grpc clients"
             peer_round_trips "etcd_network_peer_round_trip_time_seconds" "Round-Trip-Time histogram between peers"
             refused "kube_store_requests_refused" "Requests refused at a limit"
             held "kube_store_held_back" "Operations delayed by a limit"

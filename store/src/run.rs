@@ -357,9 +357,9 @@ impl Running {
                 _ = removed.wait_for(|removed| *removed) => {
                     tracing::warn!(
                         data_dir = %config.data_dir.display(),
-                        "the member has been permanently removed from the cluster and is stopping. To rejoin, run `kubeadm repair \
-                         member`; without kubeadm, empty its data directory, run `kube-store member add` and start it with \
-                         --initial-cluster-state=existing"
+                        "the member has been permanently removed from the cluster and is stopping. To \
+                         rejoin, run `kubeadm repair member`; without kubeadm, empty its data directory, \
+                         run `kube-store member add` and start it with --initial-cluster-state=existing"
                     );
                     return Ok(());
                 }

@@ -96,7 +96,8 @@ async fn stop_compression_for_outdated_peers(api: Arc<Api>, peers: Peers) {
     loop {
         peers.outdated_peer().await;
         tracing::warn!(
-            "turning compression off because a member cannot read it: upgrade that member, then run `kube-store compression on`"
+            "turning compression off because a member cannot read it: upgrade that member, then run \
+             `kube-store compression on`"
         );
         // The next ping repeats a failed attempt.
         let _ = api.set_compression(Compression::Off, CLUSTER_VERSION).await;

@@ -30,7 +30,8 @@ pub struct Flags {
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true, value_parser = selection)]
     controllers: Vec<Selection>,
     /// Add routes to the nodes' pod CIDRs on this host. Meant for a router in front of the cluster.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false, requires_if("true", "cluster_cidr"))]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false, requires_if("true", "cluster_cidr"))]
     configure_cloud_routes: bool,
     /// CIDR of all pods; comma-separated for dual stack. Routes outside it are left alone.
     #[arg(long, value_delimiter = ',')]

@@ -12,7 +12,8 @@ use crate::webhook::Webhook;
 
 /// Routes HTTP and HTTPS requests to Services, as described by Ingresses.
 #[derive(Parser)]
-#[command(name = crate::program::COMPONENT, version = keelson_base::version::FULL, args_conflicts_with_subcommands = true)]
+#[command(name = crate::program::COMPONENT, version = keelson_base::version::FULL,
+    args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,

@@ -27,7 +27,8 @@ pub struct Publication<'a> {
 
 /// The hint keeps clients inside the cluster on their own node, away from failed ones.
 pub fn endpoint(node: &str, address: &IpAddr) -> serde_json::Value {
-    json!({"addresses": [address], "conditions": {"ready": true}, "nodeName": node, "hints": {"forNodes": [{"name": node}]}})
+    json!({"addresses": [address], "conditions": {"ready": true}, "nodeName": node,
+        "hints": {"forNodes": [{"name": node}]}})
 }
 
 pub fn family(address: &IpAddr) -> &'static str {

@@ -35,7 +35,8 @@ pub enum ConfigError {
     #[error("excludeNamespaces must be namespace names, separated by commas; found {0:?}")]
     Namespace(String),
     #[error(
-        "maxMessageBytes must be a number of at least {SYSLOG_MESSAGE_BYTES_MIN}, and at most {DATAGRAM_BYTES_MAX} for UDP"
+        "maxMessageBytes must be a number of at least {SYSLOG_MESSAGE_BYTES_MIN}, and at most \
+         {DATAGRAM_BYTES_MAX} for UDP"
     )]
     MessageSize,
     #[error("maxStreamsPerNamespace must be a positive number")]

@@ -159,7 +159,8 @@ impl Shipper {
                     );
                     tokio::select! {
                         () = sleep(pause) => pause = RETRY_MAX.min(pause * 2),
-                        Ok(()) = self.destination.changed() => (pause, self.last_warnings) = (RETRY_MIN, HashMap::new()),
+                        Ok(()) = self.destination.changed() => (pause, self.last_warnings) = (RETRY_MIN,
+                            HashMap::new()),
                         () = self.shutdown.wait() => return None,
                     }
                 }
@@ -182,12 +183,14 @@ impl Shipper {
     fn report_offenders(&self, sink: &Sink) {
         for container in sink.take_label_offenders() {
             let message = format!(
-                "This namespace's pods have more than {LABEL_FIELDS_MAX} label keys. Log records carry the others in kubernetes.extra_labels"
+                "This namespace's pods have more than {LABEL_FIELDS_MAX} label keys. Log records carry the \
+                 others in kubernetes.extra_labels"
             );
             self.warn_pod(container, "TooManyLogLabels", message);
         }
         for container in sink.take_stream_offenders() {
-            let message = "This namespace has used its share of Loki streams on this node. Further containers share the stream with the label overflow";
+            let message = "This namespace has used its share of Loki streams on this node. Further \
+                containers share the stream with the label overflow";
             self.warn_pod(container, "TooManyLogStreams", message.to_owned());
         }
     }

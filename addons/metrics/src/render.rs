@@ -176,7 +176,10 @@ mod tests {
         for (round, containers) in (1..).zip(scrapes) {
             let lines = containers.iter().map(|name| {
                 let labels = format!(r#"{{container="{name}",namespace="n",pod="p"}}"#);
-                format!("container_cpu_usage_seconds_total{labels} {round}\ncontainer_memory_working_set_bytes{labels} 4096\n")
+                format!(
+                    "container_cpu_usage_seconds_total{labels} {round}\n\
+                     container_memory_working_set_bytes{labels} 4096\n"
+                )
             });
             let samples = parse(&lines.collect::<String>(), Timestamp::constant(round * 10, 0));
             readings = next_readings(&readings, samples);

@@ -54,7 +54,8 @@ mod tests {
     fn volume(policy: &str, phase: &str, terminating: bool) -> PersistentVolume {
         let deleted = terminating.then_some("2026-01-01T00:00:00Z");
         serde_json::from_value(json!({
-            "metadata": {"annotations": {CREATED: "true"}, "finalizers": [FINALIZER, "other"], "deletionTimestamp": deleted},
+            "metadata": {"annotations": {CREATED: "true"}, "finalizers": [FINALIZER, "other"],
+                "deletionTimestamp": deleted},
             "spec": {"persistentVolumeReclaimPolicy": policy, "local": {"path": "/data/a"}},
             "status": {"phase": phase},
         }))

@@ -323,13 +323,16 @@ mod tests {
 
     #[test]
     fn refusals_are_upstreams() {
-        let bound = |kind: &str, name: &str, uid: &str| json!({"boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": name, "uid": uid}});
+        let bound = |kind: &str, name: &str, uid: &str| {
+            json!({"boundObjectRef": {"apiVersion": "v1", "kind": kind,
+                "name": name, "uid": uid}})
+        };
         for (spec, code, message) in [
             (
                 json!({"expirationSeconds": 599}),
                 422,
-                "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: 599: may not \
-                 specify a duration less than 10 minutes",
+                "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: \
+                 599: may not specify a duration less than 10 minutes",
             ),
             (bound("Pod", "gone", ""), 404, "pods \"gone\" not found"),
             (
@@ -345,8 +348,8 @@ mod tests {
             (
                 bound("Pod", "web", "old"),
                 409,
-                "Operation cannot be fulfilled on Pod \"web\": the UID in the bound object reference (old) does not match \
-                 the UID in record. The object might have been deleted and then recreated",
+                "Operation cannot be fulfilled on Pod \"web\": the UID in the bound object reference (old) \
+                 does not match the UID in record. The object might have been deleted and then recreated",
             ),
         ] {
             let status = ask(spec).unwrap_err();

@@ -433,7 +433,8 @@ mod tests {
             texts,
             [
                 "matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'",
-                "matchExpressions[1].values: Forbidden: may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+                "matchExpressions[1].values: Forbidden: may not be specified when `operator` is 'Exists' or \
+                 'DoesNotExist'",
                 "matchExpressions[2].operator: Invalid value: \"Is\": not a valid selector operator",
             ]
         );

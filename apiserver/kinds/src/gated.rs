@@ -72,7 +72,8 @@ fn parts(kind: &str) -> &'static [(&'static str, &'static [Gate])] {
         "CronJob" => &[("/spec/jobTemplate/spec", JOB_SPEC), ("/spec/jobTemplate/spec/template/spec", POD_SPEC)],
         "CSINode" => &[("/status", &[("CSIVolumeHealth", &["storageHealth"])])],
         "Lease" => &[
-            ("/spec", &[("CoordinatedLeaderElection", &["strategy"]), ("CoordinatedLeaderElection", &["preferredHolder"])]),
+            ("/spec", &[("CoordinatedLeaderElection", &["strategy"]),
+                ("CoordinatedLeaderElection", &["preferredHolder"])]),
         ],
         "Node" => &[("/spec", &[("InPlacePodVerticalScalingSchedulerPreemption", &["podPreemptionPolicy"])])],
         "PersistentVolumeClaim" => &[("/status", &[("CSIVolumeHealth", &["healthStatus"])])],

@@ -276,8 +276,14 @@ pub fn dedup_owner_references(object: &mut Value) -> Option<String> {
         }
         first
     });
-    (!repeated.is_empty()).then(|| format!(".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
-             reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}", repeated.join(", ")))
+    (!repeated.is_empty()).then(|| {
+        format!(
+            ".metadata.ownerReferences contains duplicate entries; API \
+             server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please \
+             fix your requests; duplicate UID(s) observed: {}",
+            repeated.join(", ")
+        )
+    })
 }
 
 #[cfg(test)]

@@ -183,7 +183,8 @@ mod tests {
     }
 
     fn cron_job(zone: &str, suspend: bool) -> Value {
-        json!({"spec": {"schedule": "@daily", "timeZone": zone, "suspend": suspend, "jobTemplate": {"spec": {"template": {
+        json!({"spec": {"schedule": "@daily", "timeZone": zone, "suspend": suspend,
+            "jobTemplate": {"spec": {"template": {
             "metadata": {}, "spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "b"}]}}}}}})
     }
 
@@ -212,7 +213,8 @@ mod tests {
     fn deployment(spread: &str, replicas: i64) -> Value {
         json!({"spec": {"replicas": replicas, "selector": {"matchLabels": {"a": "b"}}, "template": {
             "metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "b"}],
-                "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
+                "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone",
+                    "whenUnsatisfiable": "DoNotSchedule",
                     "labelSelector": {"matchLabels": {"a": spread}}}]}}}})
     }
 
@@ -245,7 +247,8 @@ mod tests {
         let expression = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": [preferred]}]});
         json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {
             "metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "b"}], "affinity": {
-                "podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term(json!({"matchLabels": {"a": required}}))]},
+                "podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term(json!({"matchLabels": {"a":
+                    required}}))]},
                 "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
                     {"weight": 1, "podAffinityTerm": term(expression)}]}}}}}})
     }

@@ -10,7 +10,8 @@ use crate::{equal, metadata, set};
 #[rustfmt::skip]
 const LENIENT_UPDATES: &[&str] = &[
     "CSIDriver", "CronJob", "DaemonSet", "Deployment", "DeviceTaintRule", "Event", "HorizontalPodAutoscaler", "Lease",
-    "PodTemplate", "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR", "StatefulSet",
+    "PodTemplate", "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR",
+    "StatefulSet",
 ];
 
 /// Metadata of a create or an update of a built-in kind, by its scope and its rule of names.

@@ -263,7 +263,8 @@ mod tests {
 
     #[test]
     fn schemas_are_published_with_type_and_metadata() {
-        let schema = json!({"type": "object", "description": "d", "properties": {"spec": {"type": "object", "properties": {
+        let schema = json!({"type": "object", "description": "d",
+            "properties": {"spec": {"type": "object", "properties": {
             "a": {"type": "string", "nullable": true}, "b": {"anyOf": [{"type": "string"}], PRESERVE: true},
             "pod": {"type": "object", "x-kubernetes-embedded-resource": true},
         }}}});

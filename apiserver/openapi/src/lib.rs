@@ -127,7 +127,8 @@ fn swagger(mut out: impl Writer, version: &str, published: Published<'_>, others
         out.entry(name, schema);
     }
     out.close();
-    let token = json!({"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization", "in": "header"});
+    let token = json!({"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization",
+        "in": "header"});
     out.entry("securityDefinitions", &json!({"BearerToken": token}));
     out.entry("security", &json!([{"BearerToken": []}]));
     out.finish()
@@ -179,7 +180,8 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, published: Publish
         out.entry(&name, &schema);
     }
     out.close();
-    let token = json!({"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization", "in": "header"});
+    let token = json!({"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization",
+        "in": "header"});
     out.entry("securitySchemes", &json!({"BearerToken": token}));
     out.close();
     Some(out.finish())

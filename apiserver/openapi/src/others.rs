@@ -276,7 +276,8 @@ mod tests {
         });
         let document = json!({
             "swagger": "2.0",
-            "paths": {format!("/apis/{group}/v1/things"): {"delete": delete}, "/apis/apps/v1/": {"get": {}}, "/healthz": {}},
+            "paths": {format!("/apis/{group}/v1/things"): {"delete": delete}, "/apis/apps/v1/": {"get": {}},
+                "/healthz": {}},
             "parameters": {"pretty-1": {"name": "pretty", "in": "query", "type": "string"}},
             "definitions": definitions,
         });

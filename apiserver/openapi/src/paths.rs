@@ -59,7 +59,8 @@ pub(crate) fn items(
                 let path = format!("{root}/{}", one.resource);
                 items.insert(
                     path,
-                    json!({"get": everywhere.list(&kind.list_kind), "parameters": [parameter("pretty", "query", form)]}),
+                    json!({"get": everywhere.list(&kind.list_kind),
+                        "parameters": [parameter("pretty", "query", form)]}),
                 );
             }
         } else {

@@ -61,12 +61,14 @@ impl Admission {
         };
         registry.register(
             "apiserver_admission_step_admission_duration_seconds",
-            "Admission sub-step latency histogram in seconds, broken out for each operation and API resource and step type (validate or admit)",
+            "Admission sub-step latency histogram in seconds, broken out for each operation and API \
+             resource and step type (validate or admit)",
             admission.steps.clone(),
         );
         registry.register(
             "apiserver_admission_controller_admission_duration_seconds",
-            "Admission controller latency histogram in seconds, identified by name and broken out for each operation and API resource and type (validate or admit)",
+            "Admission controller latency histogram in seconds, identified by name and broken out for each \
+             operation and API resource and type (validate or admit)",
             admission.plugins.clone(),
         );
         admission

@@ -90,27 +90,32 @@ impl Hooks {
         };
         registry.register(
             "apiserver_admission_webhook_admission_duration_seconds",
-            "Admission webhook latency histogram in seconds, identified by name and broken out for each operation and API resource and type (validate or admit)",
+            "Admission webhook latency histogram in seconds, identified by name and broken out for each \
+             operation and API resource and type (validate or admit)",
             hooks.durations.clone(),
         );
         registry.register(
             "apiserver_admission_webhook_request",
-            "Admission webhook request total, identified by name and broken out for each admission type (validating or mutating) and operation",
+            "Admission webhook request total, identified by name and broken out for each admission type \
+             (validating or mutating) and operation",
             hooks.requests.clone(),
         );
         registry.register(
             "apiserver_admission_webhook_rejection_count",
-            "Admission webhook rejection count, identified by name and broken out for each admission type (validating or admit) and operation",
+            "Admission webhook rejection count, identified by name and broken out for each admission type \
+             (validating or admit) and operation",
             hooks.rejections.clone(),
         );
         registry.register(
             "apiserver_admission_webhook_fail_open_count",
-            "Admission webhook fail open count, identified by name and broken out for each admission type (validating or mutating)",
+            "Admission webhook fail open count, identified by name and broken out for each admission type \
+             (validating or mutating)",
             hooks.failed_open.clone(),
         );
         registry.register(
             "apiserver_validating_admission_policy_check",
-            "Validation admission policy check total, labeled by policy and further identified by binding and enforcement action taken",
+            "Validation admission policy check total, labeled by policy and further identified by binding \
+             and enforcement action taken",
             hooks.checks.clone(),
         );
         hooks

@@ -40,7 +40,8 @@ impl Repairs {
         };
         registry.register(
             "apiserver_clusterip_repair_ip_errors",
-            "Number of errors detected on clusterips by the repair loop broken down by type of error: leak, repair, full, outOfRange, duplicate, unknown, invalid",
+            "Number of errors detected on clusterips by the repair loop broken down by type of error: leak, \
+             repair, full, outOfRange, duplicate, unknown, invalid",
             repairs.addresses.errors.clone(),
         );
         registry.register(
@@ -50,7 +51,8 @@ impl Repairs {
         );
         registry.register(
             "apiserver_nodeport_repair_port_errors",
-            "Number of errors detected on ports by the repair loop broken down by type of error: leak, repair, full, outOfRange, duplicate, unknown",
+            "Number of errors detected on ports by the repair loop broken down by type of error: leak, \
+             repair, full, outOfRange, duplicate, unknown",
             repairs.ports.errors.clone(),
         );
         registry.register(

@@ -125,27 +125,32 @@ impl Requests {
         };
         registry.register(
             "apiserver_request",
-            "Counter of apiserver requests broken out for each verb, dry run value, group, version, resource, scope, component, and HTTP response code",
+            "Counter of apiserver requests broken out for each verb, dry run value, group, version, \
+             resource, scope, component, and HTTP response code",
             requests.requests.clone(),
         );
         registry.register(
             "apiserver_request_duration_seconds",
-            "Response latency distribution in seconds for each verb, dry run value, group, version, resource, subresource, scope and component",
+            "Response latency distribution in seconds for each verb, dry run value, group, version, \
+             resource, subresource, scope and component",
             requests.durations.clone(),
         );
         registry.register(
             "apiserver_request_sli_duration_seconds",
-            "Response latency distribution (not counting webhook duration and priority & fairness queue wait times) in seconds for each verb, group, version, resource, subresource, scope and component",
+            "Response latency distribution (not counting webhook duration and priority & fairness queue \
+             wait times) in seconds for each verb, group, version, resource, subresource, scope and component",
             requests.sli_durations.clone(),
         );
         registry.register(
             "apiserver_response_sizes",
-            "Response size distribution in bytes for each group, version, verb, resource, subresource, scope and component",
+            "Response size distribution in bytes for each group, version, verb, resource, subresource, \
+             scope and component",
             requests.sizes.clone(),
         );
         registry.register(
             "apiserver_longrunning_requests",
-            "Gauge of all active long-running apiserver requests broken out by verb, group, version, resource, scope and component",
+            "Gauge of all active long-running apiserver requests broken out by verb, group, version, \
+             resource, scope and component",
             requests.running.clone(),
         );
         registry.register(
@@ -155,12 +160,14 @@ impl Requests {
         );
         registry.register(
             "apiserver_request_aborts",
-            "Number of requests which apiserver aborted possibly due to a timeout, for each group, version, verb, resource, subresource and scope",
+            "Number of requests which apiserver aborted possibly due to a timeout, for each group, version, \
+             verb, resource, subresource and scope",
             requests.aborts.clone(),
         );
         registry.register(
             "apiserver_requested_deprecated_apis",
-            "Gauge of deprecated APIs that have been requested, broken out by API group, version, resource, subresource, and removed_release",
+            "Gauge of deprecated APIs that have been requested, broken out by API group, version, resource, \
+             subresource, and removed_release",
             requests.deprecated.clone(),
         );
         requests

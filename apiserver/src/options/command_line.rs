@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn accepts_go_spellings() {
-        let line = "x --etcd_servers=http://a_b --anonymous-auth=False --audit-log-path=/a --audit-log-path= --secure-port=1";
+        let line = "x --etcd_servers=http://a_b --anonymous-auth=False --audit-log-path=/a \
+            --audit-log-path= --secure-port=1";
         let options = Options::try_parse_from(normalized(line.split(' ').map(OsString::from))).unwrap();
         assert_eq!(options.given.values()["etcd-servers"], "http://a_b");
         assert!(!options.authn.anonymous_auth && options.audit.audit_log_path.is_none());

@@ -45,7 +45,8 @@ pub struct ExternalAuthnOptions {
     #[arg(long, requires = "oidc_issuer_url", value_parser = required_claim)]
     pub oidc_required_claim: Vec<spec::ClaimRule>,
     /// Accepted signature algorithms.
-    #[arg(long, value_delimiter = ',', default_value = "RS256", value_parser = ALGORITHMS, requires = "oidc_issuer_url")]
+    #[arg(long, value_delimiter = ',', default_value = "RS256", value_parser = ALGORITHMS,
+        requires = "oidc_issuer_url")]
     pub oidc_signing_algs: Vec<String>,
 }
 

@@ -11,7 +11,8 @@ pub struct StorageOptions {
     #[arg(long)]
     pub encryption_provider_config: Option<PathBuf>,
     /// Reload --encryption-provider-config when the file changes.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true",
+        action = clap::ArgAction::Set)]
     pub encryption_provider_config_automatic_reload: bool,
     /// Separate stores for Events or Leases, comma separated: /events#URL;URL or coordination.k8s.io/leases#URL;URL. They use the
     /// same TLS files. Existing objects are not moved.

@@ -63,7 +63,8 @@ impl Identities {
 impl Identity {
     fn new(path: &Path, name: &str, user: &Value) -> anyhow::Result<Self> {
         // The reader resolves one context, so the user gets a file of its own. The server in it is never contacted.
-        let single = json!({"users": [{"user": user}], "clusters": [{"cluster": {"server": "https://webhook.invalid"}}]});
+        let single = json!({"users": [{"user": user}],
+            "clusters": [{"cluster": {"server": "https://webhook.invalid"}}]});
         let Kubeconfig { user, .. } =
             Kubeconfig::parse(single.to_string().as_bytes(), &path.with_file_name(""))?;
         // A bad certificate should fail the start, not the first request.

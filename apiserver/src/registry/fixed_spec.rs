@@ -153,7 +153,8 @@ mod tests {
     fn omits_large_fields_of_the_spec_and_its_containers_only() {
         let container = json!({"name": "a", "restartPolicy": "Never"});
         let expected = json!({
-            "containers": [container, container], "nodeSelector": {"env": "a"}, "priority": 1, "fieldOfLaterRelease": true,
+            "containers": [container, container], "nodeSelector": {"env": "a"}, "priority": 1,
+            "fieldOfLaterRelease": true,
         });
         assert_eq!(example().1["spec"], expected);
     }

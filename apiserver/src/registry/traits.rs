@@ -94,6 +94,6 @@ pub fn is_garbage_collected(info: &ResourceInfo) -> bool {
 
 /// The warning for a DELETE that names no propagation policy.
 pub fn orphan_warning(info: &ResourceInfo) -> Option<&'static str> {
-    (info.storage_prefix == "jobs").then_some("child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them \
-         or set propagationPolicy=Orphan to suppress this warning")
+    (info.storage_prefix == "jobs").then_some("child pods are preserved by default when jobs are deleted; \
+         set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning")
 }

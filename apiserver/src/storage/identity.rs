@@ -26,7 +26,8 @@ pub(crate) enum Refusal {
         "the store at {url} belongs to cluster {found:x}, not to {pinned:x} ({origin}): run `kubeadm repair member` on \
          that store's node; if it was restored on purpose, {acceptance}",
         origin = .file.as_ref().map_or("seen first".to_owned(), |file| format!("from {}", file.display())),
-        acceptance = .file.as_ref().map_or("restart the API server", |_| "write its ID to that file and restart the API server"),
+        acceptance = .file.as_ref().map_or("restart the API server",
+            |_| "write its ID to that file and restart the API server"),
     )]
     OtherCluster {
         url: String,
@@ -46,8 +47,8 @@ pub(crate) enum Refusal {
 /// The ID file exists but cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{path} ({ID_FILE_VARIABLE}) {problem}: write the cluster ID to it in hexadecimal, as `kube-store status` prints it \
-     for an intact member"
+    "{path} ({ID_FILE_VARIABLE}) {problem}: write the cluster ID to it in hexadecimal, as `kube-store \
+     status` prints it for an intact member"
 )]
 pub(crate) struct IdFileError {
     path: PathBuf,
@@ -176,7 +177,8 @@ fn read_or_record_id(path: &Path, found: u64) -> Result<u64, IdFileError> {
         && error.kind() != io::ErrorKind::AlreadyExists
     {
         let path = path.display();
-        tracing::error!(%error, %path, "cannot record the store's cluster ID; it is pinned only until this process ends");
+        tracing::error!(%error, %path, "cannot record the store's cluster ID; it is pinned only until this \
+            process ends");
     }
     Ok(read_id(path)?.unwrap_or(found))
 }

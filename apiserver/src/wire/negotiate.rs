@@ -9,7 +9,8 @@ use super::query::Query;
 /// Media types in upstream's order, as its refusals list them.
 pub const ACCEPTED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 /// The same for watches.
-pub const ACCEPTED_WATCH: &str = "application/json;stream=watch, application/yaml;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
+pub const ACCEPTED_WATCH: &str = "application/json;stream=watch, application/yaml;stream=watch, \
+    application/vnd.kubernetes.protobuf;stream=watch";
 
 /// An encoding of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

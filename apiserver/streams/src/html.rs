@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn pages_keep_all_but_their_links() {
-        let page = "<!doctype html><p x=\"/p\"><a class='k' href=\"/rewriteme\">test</a> 1 < 2 <IMG SRC='/i'><a href=\"/unclosed";
+        let page = "<!doctype html><p x=\"/p\"><a class='k' href=\"/rewriteme\">test</a> 1 < 2 <IMG \
+            SRC='/i'><a href=\"/unclosed";
         let expected = "<!doctype html><p x=\"/p\"><a class='k' href=\"/api/v1/pods/p/proxy/rewriteme\">test</a> 1 < 2 \
                         <IMG SRC='/api/v1/pods/p/proxy/i'><a href=\"/unclosed";
         assert_eq!(

@@ -176,7 +176,8 @@ mod tests {
     #[test]
     fn containers_are_chosen_as_upstream_does() {
         let one = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}]}});
-        let two = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
+        let two = json!({"metadata": {"name": "p"},
+            "spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
         assert_eq!(container(&one, "").unwrap(), "a");
         assert_eq!(container(&two, "i").unwrap(), "i");
         assert_eq!(

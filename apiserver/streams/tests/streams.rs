@@ -310,7 +310,8 @@ async fn pages_are_proxied_with_their_links() {
 #[tokio::test]
 async fn logs_stream_and_refusals_are_told() {
     let (kubelet, _script) = backend(|_: String, mut stream: TcpStream| async move {
-        let answer = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n4\r\none\n\r\n4\r\ntwo\n\r\n0\r\n\r\n";
+        let answer = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n4\r\n\
+            one\n\r\n4\r\ntwo\n\r\n0\r\n\r\n";
         stream.write_all(answer.as_bytes()).await.unwrap();
     })
     .await;

@@ -35,7 +35,8 @@ fn pod() -> Value {
         "resources": {"limits": {"cpu": "1", "example.com/gpu": "1"}}});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {"a": "1"}}, "spec": {
         "containers": [container], "initContainers": [{"name": "i", "image": "i", "args": ["2"]}],
-        "volumes": [{"name": "host", "hostPath": {"path": "/"}}, {"name": "disk", "persistentVolumeClaim": {"claimName": "d"}}],
+        "volumes": [{"name": "host", "hostPath": {"path": "/"}},
+            {"name": "disk", "persistentVolumeClaim": {"claimName": "d"}}],
         "tolerations": [{"key": "own", "operator": "Exists"}],
     }})
 }
@@ -212,7 +213,8 @@ async fn start(store: &Store, more_plugins: &str) -> (Server, Client) {
             .0,
         200
     );
-    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["pods", "pods/status"]});
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"],
+        "resources": ["pods", "pods/status"]});
     let policy = json!({"matchConstraints": {"resourceRules": [rule]},
         "validations": [{"expression": "!has(object.metadata.labels.denied) || !has(object.spec.volumes)"}]});
     enforce(&client, "validating", "p", policy, json!(["Deny"])).await;

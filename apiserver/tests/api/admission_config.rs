@@ -45,7 +45,8 @@ fn last_annotations(directory: &Path) -> Value {
 }
 
 fn pod(image: &str) -> Value {
-    json!({"metadata": {"generateName": "p-"}, "spec": {"hostPID": true, "containers": [{"name": "a", "image": image}]}})
+    json!({"metadata": {"generateName": "p-"},
+        "spec": {"hostPID": true, "containers": [{"name": "a", "image": image}]}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,7 +107,8 @@ async fn webhooks_get_their_credentials_and_admission_is_audited() {
         {"name": "PodSecurity", "configuration": {"apiVersion": "pod-security.admission.config.k8s.io/v1",
             "kind": "PodSecurityConfiguration", "defaults": {"audit": "baseline"}}},
         {"name": "ValidatingAdmissionWebhook", "configuration": {"apiVersion": CONFIG_VERSION,
-            "kind": "WebhookAdmissionConfiguration", "kubeConfigFile": write(directory.path(), "users.json", &users)}}]);
+            "kind": "WebhookAdmissionConfiguration",
+            "kubeConfigFile": write(directory.path(), "users.json", &users)}}]);
     let server = start(&store, directory.path(), plugins).await;
     let client = server.client().await;
     let webhook = |name: &str| configuration(name, hook.at("label"), "pods", json!({}));

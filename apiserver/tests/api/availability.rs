@@ -70,7 +70,8 @@ async fn concurrent_creates_on_two_servers_fill_a_quota_exactly() {
     let quotas = "/api/v1/namespaces/default/resourcequotas";
     for (name, limit) in [("one", "200"), ("two", "200")] {
         let hard = json!({"configmaps": limit});
-        let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard}, "status": {"hard": hard, "used": {"configmaps": "0"}}});
+        let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard},
+            "status": {"hard": hard, "used": {"configmaps": "0"}}});
         client.post(quotas, &quota).await;
         assert_eq!(
             client.put(&format!("{quotas}/{name}/status"), &quota).await.0,
@@ -162,7 +163,8 @@ async fn aggregator_routing_sends_webhooks_to_endpoints() {
         json!({"name": "hook", "namespace": "default", "labels": {"kubernetes.io/service-name": "hook"}});
     let service =
         json!({"metadata": metadata, "spec": {"clusterIP": "127.0.0.3", "ports": [{"port": hook.port}]}});
-    let slice = json!({"metadata": metadata, "ports": [{"port": hook.port}], "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    let slice = json!({"metadata": metadata, "ports": [{"port": hook.port}],
+        "endpoints": [{"addresses": ["127.0.0.1"]}]});
     for (prefix, object) in [("services/specs", service), ("endpointslices", slice)] {
         store
             .put(

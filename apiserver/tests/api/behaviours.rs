@@ -236,7 +236,8 @@ async fn namespaces_are_patched_finalized_and_end() {
     assert_eq!(code, StatusCode::FORBIDDEN, "{refused}");
     assert_eq!(
         refused["message"],
-        "configmaps \"late\" is forbidden: unable to create new content in namespace spaces because it is being terminated"
+        "configmaps \"late\" is forbidden: unable to create new content in namespace spaces because it is \
+         being terminated"
     );
     let (_, mut free) = client.get(path).await;
     free["spec"]["finalizers"] = json!([]);

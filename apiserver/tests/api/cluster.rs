@@ -323,7 +323,8 @@ pub fn command_line(store: &Store, dir: &Path, port: u16, advertised: &str) -> V
     std::fs::write(file(CERTIFICATE), cert.pem()).unwrap();
     std::fs::write(file("tls.key"), key.serialize_pem()).unwrap();
     // Most tests send no credentials. With AlwaysAllow, only the configuration file can permit that.
-    let anonymous = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\nanonymous: {enabled: true}";
+    let anonymous = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n\
+        anonymous: {enabled: true}";
     std::fs::write(file("anonymous.yaml"), anonymous).unwrap();
     vec![
         "kube-apiserver".to_owned(),

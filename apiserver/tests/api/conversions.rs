@@ -18,7 +18,8 @@ const V2: &str = "/apis/stable.example.com/v2/namespaces/default/crontabs";
 fn versions(stored: &str) -> Value {
     let of = |name: &str, fields: &[&str]| {
         let text = json!({"type": "string"});
-        let mut properties = json!({"note": text, "spec": {"type": "object", "properties": {"replicas": {"type": "integer"}}},
+        let mut properties = json!({"note": text,
+            "spec": {"type": "object", "properties": {"replicas": {"type": "integer"}}},
             "status": {"type": "object", "properties": {"replicas": {"type": "integer"}}}});
         for field in fields {
             properties[field] = text.clone();

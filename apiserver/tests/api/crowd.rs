@@ -157,10 +157,14 @@ async fn source_that_fills_the_port_receives_429_and_others_are_served() {
 fn maps() -> impl Iterator<Item = (String, Bytes)> {
     (0..1_000).map(|number| {
         let name = format!("map-{number}");
-        let metadata = json!({"name": name, "namespace": "default", "uid": name, "creationTimestamp": "2026-01-01T00:00:00Z"});
+        let metadata = json!({"name": name, "namespace": "default", "uid": name,
+            "creationTimestamp": "2026-01-01T00:00:00Z"});
         let data = json!({"text": number.to_string().repeat(3_000)});
         let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata, "data": data});
-        (format!("/registry/configmaps/default/{name}"), map.to_string().into())
+        (
+            format!("/registry/configmaps/default/{name}"),
+            map.to_string().into(),
+        )
     })
 }
 

@@ -16,7 +16,8 @@ pub fn definition(versions: &Value) -> Value {
     json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "crontabs.stable.example.com"},
         "spec": {"group": "stable.example.com", "scope": "Namespaced", "versions": versions,
-            "names": {"plural": "crontabs", "singular": "crontab", "kind": "CronTab", "shortNames": ["ct"], "categories": ["all"]}}})
+            "names": {"plural": "crontabs", "singular": "crontab", "kind": "CronTab", "shortNames": ["ct"],
+                "categories": ["all"]}}})
 }
 
 /// One version of the definition.
@@ -98,7 +99,8 @@ async fn custom_resources_take_every_operation() {
     assert_eq!(definition["status"]["storedVersions"], json!(["v1"]));
 
     let mut watch = client.watch(&format!("{CRONTABS}?watch=true")).await;
-    let spec = json!({"cronSpec": "* * * * */5", "empty": "", "none": null, "list": [], "big": 9_223_372_036_854_775_807_i64});
+    let spec = json!({"cronSpec": "* * * * */5", "empty": "", "none": null, "list": [],
+        "big": 9_223_372_036_854_775_807_i64});
     let (code, made) = client.post(CRONTABS, &crontab("a", spec.clone())).await;
     assert_eq!(code, StatusCode::CREATED, "{made}");
     assert_eq!(
@@ -210,9 +212,11 @@ fn judged() -> Value {
     of_spec(&json!({
         "cronSpec": {"type": "string", "pattern": r"^(\d+|\*)(/\d+)?(\s+(\d+|\*)(/\d+)?){4}$"},
         "replicas": {"type": "integer", "minimum": 1, "maximum": 10},
-        "template": {"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"spec": {"type": "object"}}},
+        "template": {"type": "object", "x-kubernetes-embedded-resource": true,
+            "properties": {"spec": {"type": "object"}}},
         "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port"],
-            "items": {"type": "object", "required": ["port"], "properties": {"port": {"type": "integer"}, "name": {"type": "string"}}}},
+            "items": {"type": "object", "required": ["port"],
+                "properties": {"port": {"type": "integer"}, "name": {"type": "string"}}}},
     }))
 }
 
@@ -275,7 +279,8 @@ async fn a_schema_judges_what_is_written() {
     let (_, made) = client.get(&format!("{CRONTABS}/u")).await;
     assert_eq!(
         made["spec"],
-        json!({"ports": [{"port": 1}], "template": {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "t"}, "spec": {}}})
+        json!({"ports": [{"port": 1}], "template": {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "t"},
+            "spec": {}}})
     );
     server.stop().await;
 }
@@ -345,14 +350,20 @@ async fn defaults_reach_requests_and_what_is_stored() {
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;
-    let schema = |a: Value, b: Value| json!({"type": "object", "properties": {"a": a, "b": b, "spec": {"type": "object"}}});
+    let schema = |a: Value, b: Value| {
+        json!({"type": "object",
+            "properties": {"a": a, "b": b, "spec": {"type": "object"}}})
+    };
     let (plain, text) = (
         json!({"type": "string"}),
         |default: &str| json!({"type": "string", "default": default}),
     );
     let versions = |schema: &Value| json!([version("v1", true, schema)]);
     define(&client, &versions(&schema(plain.clone(), plain.clone()))).await;
-    let object = |name: &str| json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab", "metadata": {"name": name}});
+    let object = |name: &str| {
+        json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab",
+            "metadata": {"name": name}})
+    };
     let read = async |name: &str| client.get(&format!("{CRONTABS}/{name}")).await.1;
     assert_eq!(client.post(CRONTABS, &object("old")).await.0, StatusCode::CREATED);
     assert_eq!(read("old").await.get("a"), None);
@@ -395,7 +406,8 @@ async fn versions_share_their_objects_and_have_parts_of_their_own() {
     schema["properties"]["status"] =
         json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
     let mut v1 = version("v1", true, &schema);
-    v1["subresources"] = json!({"status": {}, "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}});
+    v1["subresources"] = json!({"status": {},
+        "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}});
     v1["selectableFields"] = json!([{"jsonPath": ".spec.color"}]);
     v1["additionalPrinterColumns"] = json!([{"name": "Color", "type": "string", "jsonPath": ".spec.color"}]);
     let mut beta = version("v1beta1", false, &of_spec(&json!({"color": {"type": "string"}})));

@@ -103,7 +103,8 @@ async fn lists_in_yaml_are_their_json_written_otherwise() {
     let store = Store::start().await;
     // So old that their age is the same in every answer.
     let map = |name: &str| {
-        let metadata = json!({"name": name, "namespace": "default", "uid": name, "creationTimestamp": "2001-01-01T00:00:00Z"});
+        let metadata = json!({"name": name, "namespace": "default", "uid": name,
+            "creationTimestamp": "2001-01-01T00:00:00Z"});
         let data = json!({"x": "- a: b\nitems: []\n", "y": "yes"});
         let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata, "data": data});
         (

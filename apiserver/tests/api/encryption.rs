@@ -32,7 +32,8 @@ fn configure(dir: &Path, rules: &[(&str, Value)]) -> [String; 2] {
         .iter()
         .map(|(resource, providers)| json!({"resources": [resource], "providers": providers}))
         .collect();
-    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": rules});
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration",
+        "resources": rules});
     std::fs::write(dir.join("config"), file.to_string()).unwrap();
     [
         format!("--encryption-provider-config={}", dir.join("config").display()),

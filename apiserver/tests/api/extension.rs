@@ -127,7 +127,8 @@ fn swagger() -> Value {
     json!({
         "swagger": "2.0",
         "paths": {"/apis/wardle.example.com/v1alpha1/namespaces/{namespace}/flunders/{name}": get, "/healthz": {}},
-        "definitions": {"com.example.wardle.v1alpha1.Flunder": {"type": "object", "x-kubernetes-group-version-kind": kinds}},
+        "definitions": {"com.example.wardle.v1alpha1.Flunder": {"type": "object",
+            "x-kubernetes-group-version-kind": kinds}},
     })
 }
 

@@ -10,7 +10,8 @@ use crate::cluster::{Server, Store};
 const KEY: &str = "/registry/configmaps/default/counted";
 
 fn counted(number: i64) -> (String, Bytes) {
-    let metadata = json!({"name": "counted", "namespace": "default", "uid": "u", "creationTimestamp": "2026-01-01T00:00:00Z"});
+    let metadata = json!({"name": "counted", "namespace": "default", "uid": "u",
+        "creationTimestamp": "2026-01-01T00:00:00Z"});
     let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata, "data": {"n": number.to_string()}});
     (KEY.to_owned(), map.to_string().into())
 }
@@ -56,7 +57,8 @@ fn old(number: i64) -> (String, Bytes) {
     } else {
         json!({})
     };
-    let metadata = json!({"name": name, "namespace": "default", "uid": name, "creationTimestamp": "2026-01-01T00:00:00Z",
+    let metadata = json!({"name": name, "namespace": "default", "uid": name,
+        "creationTimestamp": "2026-01-01T00:00:00Z",
         "labels": labels});
     let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata});
     (

@@ -103,7 +103,8 @@ fn sent(method: Method, path: &str, content_type: &str, body: impl Into<Vec<u8>>
 
 fn pod() -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}, "finalizers": ["a.b/c"]},
-        "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": "100m"}},
+        "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80}],
+            "resources": {"limits": {"cpu": "100m"}},
             "env": [{"name": "E", "value": "v"}]}], "tolerations": [{"operator": "Exists"}]}})
 }
 

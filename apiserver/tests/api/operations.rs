@@ -238,7 +238,8 @@ fn definition(plural: &str) -> Value {
     let kind = format!("{}{}", plural[..1].to_uppercase(), &plural[1..]);
     json!({"metadata": {"name": format!("{plural}.example.com"), "labels": {"of": plural}}, "spec": {
         "group": "example.com", "scope": "Namespaced",
-        "names": {"plural": plural, "singular": plural.trim_end_matches('s'), "kind": kind, "listKind": format!("{kind}List")},
+        "names": {"plural": plural, "singular": plural.trim_end_matches('s'), "kind": kind,
+            "listKind": format!("{kind}List")},
         "versions": [{"name": "v1", "served": true, "storage": true,
             "schema": {"openAPIV3Schema": {"type": "object"}}}]}})
 }

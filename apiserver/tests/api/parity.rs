@@ -114,7 +114,8 @@ async fn custom_resources_have_typed_list_items_and_defaulted_status() {
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;
-    let status = json!({"type": "object", "default": {}, "properties": {"phase": {"type": "string", "default": "New"}}});
+    let status = json!({"type": "object", "default": {},
+        "properties": {"phase": {"type": "string", "default": "New"}}});
     let definition = json!({"metadata": {"name": "doors.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "doors", "kind": "Door"},
         "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
@@ -174,7 +175,8 @@ async fn scale_writes_own_the_replicas_field() {
             .unwrap()
             .contains(r#""patcher" with subresource "scale""#)
     );
-    let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": {"replicas": 3}});
+    let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"},
+        "spec": {"replicas": 3}});
     for (force, code) in [(false, 409), (true, 200)] {
         assert_eq!(
             client
@@ -378,7 +380,8 @@ async fn managed_fields_use_the_version_of_the_request() {
             "/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers/a?fieldManager={version}"
         )
     };
-    let object = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"}, "spec": {
+    let object = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
+        "spec": {
         "maxReplicas": 2, "targetCPUUtilizationPercentage": 50,
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"},
     }});

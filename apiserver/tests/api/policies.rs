@@ -78,7 +78,8 @@ async fn policies_and_json_patches_see_field_sets_as_objects() {
         "[object, oldObject].all(o, o == null || 'f:spec' in dyn(o.metadata).managedFields[0].fieldsV1)";
     let spec = json!({"validations": [{"expression": is_tree}]});
     enforce(&client, "validating", "p", spec, json!(["Deny"])).await;
-    let spec = json!({"reinvocationPolicy": "Never", "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression":
+    let spec = json!({"reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression":
         "[JSONPatch{op: 'add', path: '/metadata/managedFields/0/fieldsV1/f:spec/f:paused', value: {}}]"}}]});
     enforce(&client, "mutating", "p", spec, Value::Null).await;
     let (code, made) = client.post(DEPLOYMENTS, &deployment("a", 1)).await;

@@ -49,7 +49,8 @@ async fn a_pods_life_by_its_subresources() {
     // The kubelet patches the status and takes the answer in protobuf.
     let ready = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}],
         "containerStatuses": [{"name": "c", "ready": true, "image": "i", "imageID": "x", "restartCount": 0,
-            "resources": {"requests": {"cpu": "100m"}}, "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}}]}});
+            "resources": {"requests": {"cpu": "100m"}},
+            "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}}]}});
     let form = "application/strategic-merge-patch+json";
     let (code, running) = client.patch(&format!("{PODS}/p/status"), form, &ready).await;
     assert_eq!(
@@ -63,7 +64,8 @@ async fn a_pods_life_by_its_subresources() {
     assert_eq!(types, ["Ready", "PodScheduled"], "merged by type: {running}");
 
     let mut looked_into = running.clone();
-    looked_into["spec"]["ephemeralContainers"] = json!([{"name": "debug", "image": "d", "terminationMessagePolicy": "File", "imagePullPolicy": "Always"}]);
+    looked_into["spec"]["ephemeralContainers"] = json!([{"name": "debug", "image": "d",
+        "terminationMessagePolicy": "File", "imagePullPolicy": "Always"}]);
     let path = format!("{PODS}/p/ephemeralcontainers");
     let looked_into = updated(&client, &path, &looked_into).await;
     assert_eq!(looked_into["spec"]["ephemeralContainers"][0]["name"], "debug");
@@ -78,7 +80,8 @@ async fn a_pods_life_by_its_subresources() {
         "200m"
     );
 
-    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p", "namespace": "default"},
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction",
+        "metadata": {"name": "p", "namespace": "default"},
         "deleteOptions": {"gracePeriodSeconds": 0}});
     let evicted = created(&client, &format!("{PODS}/p/eviction"), &eviction).await;
     assert_eq!(
@@ -108,7 +111,8 @@ async fn a_budget_refuses_an_eviction() {
     budget["status"] = json!({"observedGeneration": 1, "disruptionsAllowed": 0, "currentHealthy": 1,
         "desiredHealthy": 1, "expectedPods": 1});
     updated(&client, &format!("{budgets}/b/status"), &budget).await;
-    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p", "namespace": "default"}});
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction",
+        "metadata": {"name": "p", "namespace": "default"}});
     let (code, refused) = client.create(&format!("{PODS}/p/eviction"), &eviction).await;
     assert_eq!(code, StatusCode::TOO_MANY_REQUESTS, "{refused}");
     assert_eq!(

@@ -91,7 +91,10 @@ async fn rights_end_where_they_were_given() {
     let store = Store::start().await;
     let server = start(&store).await;
     let client = server.client().await;
-    let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": "b"}});
+    let map = |name: &str| {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
+            "data": {"a": "b"}})
+    };
     let apply = |name: &str| format!("/api/v1/namespaces/a/configmaps/{name}?fieldManager=ben");
     let reviews = "/apis/authentication.k8s.io/v1/namespaces/a/tokenreviews";
     let exec = "/api/v1/namespaces/a/pods/none/exec?command=sh&stdout=true";

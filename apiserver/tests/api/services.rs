@@ -105,8 +105,10 @@ async fn a_server_that_starts_frees_nothing_that_another_one_has_just_taken() {
         "range": "30000-32767", "data": STANDARD.encode([0x80])});
     store.put(PORTS, range.to_string().into()).await.unwrap();
     let left = json!({"kind": "Service", "apiVersion": "v1",
-        "metadata": {"name": "left", "namespace": "default", "uid": "left", "creationTimestamp": "2026-01-01T00:00:00Z"},
-        "spec": {"type": "NodePort", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"], "ports": [{"port": 80, "nodePort": 30_008}]}});
+        "metadata": {"name": "left", "namespace": "default", "uid": "left",
+            "creationTimestamp": "2026-01-01T00:00:00Z"},
+        "spec": {"type": "NodePort", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"],
+            "ports": [{"port": 80, "nodePort": 30_008}]}});
     let key = "/registry/services/specs/default/left";
     store.put(key, left.to_string().into()).await.unwrap();
     let server = Server::start(&store).await;

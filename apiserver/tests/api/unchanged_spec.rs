@@ -38,7 +38,8 @@ async fn create(client: &Client) -> Value {
 }
 
 fn constraints(operations: &[&str]) -> Value {
-    json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": operations, "resources": ["pods"]}]})
+    json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": operations,
+        "resources": ["pods"]}]})
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,7 +95,8 @@ async fn policies_see_and_change_the_whole_spec() {
         assert_eq!(pod["spec"], spec, "{pod}");
     }
 
-    let copy = "[JSONPatch{op: 'add', path: '/spec/containers/0/image', value: object.spec.containers[0].env[0].value}]";
+    let copy = "[JSONPatch{op: 'add', path: '/spec/containers/0/image', value: \
+        object.spec.containers[0].env[0].value}]";
     let policy = json!({"matchConstraints": constraints(&["UPDATE"]), "reinvocationPolicy": "Never",
         "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": copy}}]});
     enforce(&client, "mutating", "p", policy, Value::Null).await;

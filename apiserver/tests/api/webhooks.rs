@@ -357,7 +357,8 @@ async fn webhooks_that_do_not_answer_fail_closed_or_open() {
         let (got, answer) = client.post(CONFIG_MAPS, &config_map("a", json!({}))).await;
         assert_eq!(got.as_u16(), code, "{answer}");
         if code == 500 {
-            let start = "Internal error occurred: failed calling webhook \"one.example.com\": failed to call webhook: Post \"https://";
+            let start = "Internal error occurred: failed calling webhook \"one.example.com\": failed to \
+                call webhook: Post \"https://";
             assert!(
                 message(&answer).starts_with(start) && message(&answer).contains(wanted),
                 "{answer}"

@@ -119,7 +119,8 @@ mod tests {
     fn creates_a_claim_owned_by_the_pod() {
         let template =
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
-        let volumes = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "w", "emptyDir": {}}]);
+        let volumes = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": template}},
+            {"name": "w", "emptyDir": {}}]);
         let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"},
                          "spec": {"containers": [], "volumes": volumes}});
         let mut pod: Pod = serde_json::from_value(pod).unwrap();

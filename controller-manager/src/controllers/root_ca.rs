@@ -18,7 +18,9 @@ const NAME: &str = "root-ca-certificate-publisher-controller";
 const MAP: &str = "kube-root-ca.crt";
 const DATA: &str = "ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
-const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
+const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when \
+    using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
+    guaranteed across distributions of Kubernetes clusters.";
 
 /// Starts the controller; without --root-ca-file there is nothing to publish.
 pub fn start(context: &Context) {

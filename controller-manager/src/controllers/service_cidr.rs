@@ -63,7 +63,8 @@ fn reconcile(range: &ServiceCIDR, is_needed: impl Fn() -> bool, now: Timestamp) 
         }
         None => finalizer,
         Some(_) if is_needed() => {
-            let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
+            let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or \
+                create a new ServiceCIDR";
             set_ready(range, "False", "Terminating", message, now)
         }
         Some(deleted) => match u64::try_from(deleted.0.as_second() + DELETION_GRACE_S - now.as_second()) {

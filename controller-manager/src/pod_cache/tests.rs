@@ -11,7 +11,8 @@ fn replica(number: u8) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {
-            "name": format!("web-{number}"), "namespace": "shop", "uid": format!("u{number}"), "creationTimestamp": time,
+            "name": format!("web-{number}"), "namespace": "shop", "uid": format!("u{number}"),
+            "creationTimestamp": time,
             "labels": {"app": "web"}, "annotations": {"controller.kubernetes.io/pod-deletion-cost": "1"},
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "r"}],
         },
@@ -23,7 +24,8 @@ fn replica(number: u8) -> Value {
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
         },
         "status": {
-            "phase": "Running", "qosClass": "Burstable", "startTime": time, "podIPs": [{"ip": format!("10.0.0.{number}")}],
+            "phase": "Running", "qosClass": "Burstable", "startTime": time,
+            "podIPs": [{"ip": format!("10.0.0.{number}")}],
             "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": time, "observedGeneration": 1}],
             "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
                 "state": {"running": {}}, "resources": {"requests": {"cpu": "2"}}}],

@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn keeps_the_resources_in_a_status_only_during_a_resize() {
         for (applied, is_kept) in [("1", false), ("2", true)] {
-            let status = json!({"name": "c", "resources": {"requests": {"cpu": applied}}, "allocatedResources": {"cpu": "1"}});
+            let status = json!({"name": "c", "resources": {"requests": {"cpu": applied}},
+                "allocatedResources": {"cpu": "1"}});
             let mut pod: Pod = crate::testing::object(json!({
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
                 "status": {"containerStatuses": [status]},

@@ -243,7 +243,8 @@ mod tests {
         for line in [
             "kubeadm join 192.0.2.1:6443 --token abcdef.0123456789abcdef --discovery-token-ca-cert-hash sha256:00",
             "kubeadm join --config join.yaml",
-            "kubeadm init --pod-network-cidr 10.244.0.0/16 --apiserver-advertise-address=192.0.2.1 --upload-certs=false",
+            "kubeadm init --pod-network-cidr 10.244.0.0/16 --apiserver-advertise-address=192.0.2.1 \
+             --upload-certs=false",
             "kubeadm init --config init.yaml --ignore-preflight-errors=all",
             "kubeadm init phase certs",
             "kubeadm init phase upload-certs --upload-certs",
@@ -264,7 +265,8 @@ mod tests {
     /// Runs a command that only writes files below `dir`.
     async fn kubeadm(dir: &std::path::Path, line: &str) -> anyhow::Result<()> {
         let line = format!(
-            "kubeadm {line} --state-dir DIR --node-name n --apiserver-advertise-address 192.0.2.1 --service-manager none"
+            "kubeadm {line} --state-dir DIR --node-name n --apiserver-advertise-address 192.0.2.1 \
+             --service-manager none"
         );
         let words = line
             .split(' ')

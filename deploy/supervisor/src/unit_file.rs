@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn our_units_parse() {
-        let text = "[Unit]\nAfter=network-online.target b.service\n[Service]\nType=notify\nExecStart=/bin/a \\\n    --x=1\n\
+        let text = "[Unit]\nAfter=network-online.target b.service\n[Service]\nType=notify\n\
+            ExecStart=/bin/a \\\n    --x=1\n\
                     Restart=always\nRestartSec=200ms\nTimeoutStopSec=30s\n";
         let service = parse("a", text).unwrap();
         assert_eq!(service.command, ["/bin/a", "--x=1"]);

@@ -63,7 +63,8 @@ async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status>
     let freed = free(inputs, pods, wanted).await?;
     if freed < wanted {
         let message = format!(
-            "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found {freed} bytes eligible to free."
+            "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but \
+             only found {freed} bytes eligible to free."
         );
         inputs.recorder.event_on(
             super::this_node(&inputs.node, &inputs.node_name),

@@ -98,7 +98,8 @@ pub(crate) async fn ensure_mirror(inputs: &Inputs, pod: &Pod) -> Option<Pod> {
             Some(old)
         }
         Err(error) => {
-            tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "failed to create a mirror pod; retrying");
+            tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error),
+                "failed to create a mirror pod; retrying");
             None
         }
     }
@@ -341,8 +342,9 @@ mod tests {
 
     #[test]
     fn manifests_are_read_like_kubectl_reads_them() {
-        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  \
-                    containers: [{env: [{name: A, value: yes}], resources: {limits: {cpu: 1}}}]";
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\n\
+                    spec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  containers: [{env: [{name: A, \
+                    value: yes}], resources: {limits: {cpu: 1}}}]";
         let spec = serde_json::json!(parse(text, "node").unwrap().spec);
         assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 0o644);
         assert_eq!(spec["containers"][0]["resources"]["requests"]["cpu"], "1");

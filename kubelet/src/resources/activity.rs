@@ -154,7 +154,8 @@ metrics! {
         "Duration of preparing and unpreparing a pod's ResourceClaims";
     volume_operations: Timings = timings(|| Histogram::new(SLOW)), "volume_operation_total_seconds",
         "Seconds from the first attempt to mount a volume until it is mounted";
-    volume_measurements: Timings = timings(|| Histogram::new(FAST)), "kubelet_volume_metric_collection_duration_seconds",
+    volume_measurements: Timings = timings(|| Histogram::new(FAST)),
+    "kubelet_volume_metric_collection_duration_seconds",
         "Duration of measuring a volume's usage";
 }
 

@@ -77,7 +77,8 @@ pub async fn follow(cri: Cri, listener: SharedListener) {
                 tracing::info!(?source, "container event API is not implemented; falling back");
             }
             Err(status) => {
-                tracing::warn!(error = %crate::resources::cri::describe(&status), "container event stream failed; reconnecting");
+                tracing::warn!(error = %crate::resources::cri::describe(&status),
+                    "container event stream failed; reconnecting");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             Ok(()) => tokio::time::sleep(Duration::from_secs(1)).await,

@@ -359,7 +359,8 @@ mod tests {
 
     #[test]
     fn a_pod_from_the_api_cannot_claim_to_be_static() {
-        let metadata = serde_json::json!({"creationTimestamp": "2026-01-01T00:00:00Z", "annotations": {CONFIG_SOURCE: "file"}});
+        let metadata = serde_json::json!({"creationTimestamp": "2026-01-01T00:00:00Z",
+            "annotations": {CONFIG_SOURCE: "file"}});
         let mut pod = serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap();
         annotate_source(&mut pod);
         assert!(!is_static(&pod));

@@ -75,7 +75,8 @@ mod tests {
 
     fn refused(name: &str, host_network: bool, patterns: &[&str]) -> Option<String> {
         let sysctls = json!([{"name": name, "value": "1"}]);
-        let pod = json!({"spec": {"containers": [], "hostNetwork": host_network, "securityContext": {"sysctls": sysctls}}});
+        let pod = json!({"spec": {"containers": [], "hostNetwork": host_network,
+            "securityContext": {"sysctls": sysctls}}});
         let patterns: Vec<String> = patterns.iter().map(|p| (*p).to_owned()).collect();
         forbidden(&serde_json::from_value(pod).unwrap(), &patterns)
     }

@@ -109,7 +109,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         () = shutdown.wait() => return Ok(()),
     }
     start_loops(&config, &host, &pods);
-    tracing::info!(node = %config.node_name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
+    tracing::info!(node = %config.node_name, runtime = %runtime.runtime_name, version = %runtime.runtime_version,
+        "kubelet started");
     shutdown.wait().await;
     Ok(())
 }
@@ -252,7 +253,8 @@ async fn connect_runtime(cri: &Cri, shutdown: &Shutdown) -> Option<keelson_proto
         match cri.status().await.and(cri.version().await) {
             Ok(version) => return Some(version),
             Err(status) => {
-                tracing::warn!(error = %crate::resources::cri::describe(&status), "cannot connect to the container runtime; retrying")
+                tracing::warn!(error = %crate::resources::cri::describe(&status),
+                    "cannot connect to the container runtime; retrying")
             }
         }
         tokio::select! {

@@ -162,12 +162,15 @@ fn configz(server: &Server) -> Answer {
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
         "address": config.server.address, "port": config.server.port, "readOnlyPort": 0,
         "healthzPort": config.server.healthz_port, "clusterDNS": config.dns.servers, "clusterDomain": config.dns.domain,
-        "cgroupDriver": server.inputs.cgroups.driver().as_str(), "cgroupRoot": config.cgroup_root, "cgroupsPerQOS": config.cgroups_per_qos,
+        "cgroupDriver": server.inputs.cgroups.driver().as_str(), "cgroupRoot": config.cgroup_root,
+        "cgroupsPerQOS": config.cgroups_per_qos,
         "maxPods": config.max_pods, "podLogsDir": config.pod_logs_dir, "seccompDefault": config.seccomp_default,
-        "containerRuntimeEndpoint": format!("unix://{}", config.runtime.socket.display()), "rotateCertificates": config.rotate_certificates,
+        "containerRuntimeEndpoint": format!("unix://{}", config.runtime.socket.display()),
+        "rotateCertificates": config.rotate_certificates,
         "serverTLSBootstrap": config.server.tls_bootstrap,
         "nodeLeaseDurationSeconds": config.lease_duration_s, "containerLogMaxFiles": config.log_files_max,
-        "authentication": {"anonymous": {"enabled": config.server.anonymous}, "webhook": {"enabled": config.server.token_webhook}},
+        "authentication": {"anonymous": {"enabled": config.server.anonymous},
+            "webhook": {"enabled": config.server.token_webhook}},
     });
     let mut shown = config.document.clone();
     // The headers may hold credentials.

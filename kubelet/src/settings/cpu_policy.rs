@@ -54,7 +54,8 @@ impl Policy {
                 "prefer-align-cpus-by-uncorecache" => policy.aligns_caches = enabled,
                 _ if enabled => {
                     return Err(refuse(
-                        "only full-pcpus-only, strict-cpu-reservation and prefer-align-cpus-by-uncorecache are supported",
+                        "only full-pcpus-only, strict-cpu-reservation and prefer-align-cpus-by-uncorecache \
+                         are supported",
                     ));
                 }
                 _ => {}

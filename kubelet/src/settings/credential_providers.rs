@@ -31,7 +31,8 @@ pub(crate) enum Error {
     #[error("duplicate provider name {0:?} found in configuration file(s)")]
     Duplicate(String),
     #[error(
-        "no kind {kind:?} is registered for version {version:?}: want CredentialProviderConfig of kubelet.config.k8s.io/v1"
+        "no kind {kind:?} is registered for version {version:?}: want CredentialProviderConfig of \
+         kubelet.config.k8s.io/v1"
     )]
     WrongKind { kind: String, version: String },
     #[error("providers: Required value: at least 1 item in plugins is required")]
@@ -254,7 +255,8 @@ mod tests {
                 "unknown field `nonsense`",
             ),
             (
-                "name: x, matchImages: [a], tokenAttributes: {serviceAccountTokenAudience: '', cacheType: Token, requireServiceAccount: true}",
+                "name: x, matchImages: [a], tokenAttributes: {serviceAccountTokenAudience: '', cacheType: \
+                 Token, requireServiceAccount: true}",
                 "serviceAccountTokenAudience: Required value",
             ),
         ] {

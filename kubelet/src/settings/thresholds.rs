@@ -300,7 +300,8 @@ mod tests {
 
     #[test]
     fn minimum_reclaim_raises_a_crossed_threshold() {
-        let file = json!({"evictionHard": {"memory.available": "1Gi"}, "evictionMinimumReclaim": {"memory.available": "1Gi"}});
+        let file = json!({"evictionHard": {"memory.available": "1Gi"},
+            "evictionMinimumReclaim": {"memory.available": "1Gi"}});
         let memory = &thresholds(file).unwrap().all[0];
         let enough = left(1 << 30, 50);
         assert_eq!(
@@ -326,7 +327,8 @@ mod tests {
                 "{field} {signal} {least}"
             );
         }
-        let soft = json!({"evictionSoft": {"memory.available": "1Gi"}, "evictionSoftGracePeriod": {"memory.available": "1m30s"}});
+        let soft = json!({"evictionSoft": {"memory.available": "1Gi"},
+            "evictionSoftGracePeriod": {"memory.available": "1m30s"}});
         let soft = thresholds(soft).unwrap();
         assert_eq!(soft.all.last().unwrap().grace, Some(Duration::from_secs(90)));
     }

@@ -36,7 +36,8 @@ impl Worker {
                 self.adopted = true;
             }
             Err(status) => {
-                tracing::warn!(pod = %pod::full_name(&self.pod), error = %cri::describe(&status), "failed to read the pod's runtime state");
+                tracing::warn!(pod = %pod::full_name(&self.pod), error = %cri::describe(&status),
+                    "failed to read the pod's runtime state");
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
                 self.mailbox.put_relist();
             }

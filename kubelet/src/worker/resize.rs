@@ -22,7 +22,8 @@ enum ResizeError {
     #[error("cannot update the pod's cgroup: {0}")]
     Cgroup(#[from] std::io::Error),
     #[error(
-        "cannot decrease memory limits: attempting to set container {name:?} memory limit ({limit}) below current usage ({usage})"
+        "cannot decrease memory limits: attempting to set container {name:?} memory limit ({limit}) below \
+         current usage ({usage})"
     )]
     BelowUsage { name: String, limit: u64, usage: u64 },
 }

@@ -239,7 +239,8 @@ impl StatusSender {
                     self.lost(&uid, &step);
                 }
                 Err(error) => {
-                    tracing::warn!(%uid, error = %keelson_base::error::chain(&error), "failed to update the pod status; retrying");
+                    tracing::warn!(%uid, error = %keelson_base::error::chain(&error),
+                        "failed to update the pod status; retrying");
                     self.drop_rejected_final_status(&uid, &error);
                     tokio::time::sleep(retry).await;
                     retry = (retry * 2).min(RETRY_MAX);

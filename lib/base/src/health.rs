@@ -319,7 +319,8 @@ mod tests {
 
     #[tokio::test]
     async fn answers_are_upstreams() {
-        let failed = "[+]ping ok\n[+]loop ok\n[+]hook/roles ok\n[-]synced failed: reason withheld\nreadyz check failed\n";
+        let failed = "[+]ping ok\n[+]loop ok\n[+]hook/roles ok\n[-]synced failed: reason withheld\n\
+            readyz check failed\n";
         let unknown = "[+]ping ok\n[+]loop excluded: ok\n\
                        warn: some health checks cannot be excluded: no matches for \"a\",\"b\"\nlivez check passed\n";
         for (path, status, body) in [

@@ -193,7 +193,8 @@ pub fn server_url(server: &str, default_scheme: &str) -> Result<Uri, Error> {
 fn warn_unverified(path: &Path) {
     static REPORTED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     if REPORTED.lock().insert(path.to_owned()) {
-        tracing::warn!(path = %path.display(), "insecure-skip-tls-verify is set: the server's certificate is not verified");
+        tracing::warn!(path = %path.display(),
+            "insecure-skip-tls-verify is set: the server's certificate is not verified");
     }
 }
 

@@ -249,7 +249,8 @@ mod tests {
             "a-b": {"type": "object", "additionalProperties": text}, "namespace": text, "unset": text,
             "day": {"type": "string", "format": "date"}, "keep": {"type": "string", "format": "duration"},
             "set": {"type": "array", "x-kubernetes-list-type": "set", "items": text}}});
-        let value = json!({"a-b": {"x-y": "z"}, "namespace": "n", "unset": null, "day": "2026-01-02", "keep": "1d", "set": ["a", "b"]});
+        let value = json!({"a-b": {"x-y": "z"}, "namespace": "n", "unset": null, "day": "2026-01-02", "keep": "1d",
+            "set": ["a", "b"]});
         let declared = Declaration::new(&schema, "Spec", false, Untyped::Hidden).unwrap();
         let environment = Environment::default().with("self", declared.cel_type().clone());
         for rule in [

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn special_addresses_are_not_remote_hosts() {
-        let special = "0.0.0.0 0.1.2.3 127.0.0.2 169.254.1.1 224.0.0.1 255.255.255.255 :: ::1 ::ffff:192.0.2.1 fe80::1 ff02::1";
+        let special = "0.0.0.0 0.1.2.3 127.0.0.2 169.254.1.1 224.0.0.1 255.255.255.255 :: ::1 \
+            ::ffff:192.0.2.1 fe80::1 ff02::1";
         for (addresses, expected) in [(special, false), ("192.0.2.1 10.0.0.0 fd00::1", true)] {
             for address in addresses.split(' ') {
                 assert_eq!(is_remote_host(address.parse().unwrap()), expected, "{address}");

@@ -111,8 +111,8 @@ pub fn is_dns1123_subdomain_with_underscore(text: &str) -> Vec<String> {
         .split('.')
         .all(|label| framed(label.strip_prefix('_').unwrap_or(label), lower_alnum, b"-_"));
     checked(text, DNS1123_SUBDOMAIN_MAX, shaped, || {
-        let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', \
-                       and must start and end with an alphanumeric character";
+        let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, \
+                       '_', '-' or '.', and must start and end with an alphanumeric character";
         let format = r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*";
         regex_error(message, format, &["example.com"])
     })
@@ -132,8 +132,9 @@ pub fn is_dns1035_label(text: &str) -> Vec<String> {
 pub fn is_wildcard_dns1123_subdomain(text: &str) -> Vec<String> {
     let shaped = text.strip_prefix("*.").is_some_and(subdomain_shaped);
     checked(text, DNS1123_SUBDOMAIN_MAX, shaped, || {
-        let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must \
-                       consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
+        let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS \
+                       subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and \
+                       end with an alphanumeric character";
         regex_error(message, &format!(r"\*\.{SUBDOMAIN_FMT}"), &["*.example.com"])
     })
 }
@@ -156,7 +157,8 @@ pub fn is_fully_qualified_domain_name(text: &str) -> Vec<String> {
 
 /// A label key, annotation key, resource name or finalizer: `[prefix/]name`.
 pub fn is_qualified_name(text: &str) -> Vec<String> {
-    let message = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
+    let message = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
+        alphanumeric character";
     let examples = ["MyName", "my.name", "123-abc"];
     let mut errors = Vec::new();
     let mut parts = text.split('/');
@@ -333,8 +335,8 @@ pub fn is_config_map_key(text: &str) -> Vec<String> {
 pub fn is_env_var_name(text: &str) -> Vec<String> {
     let first = text.bytes().next().is_some_and(|byte| !byte.is_ascii_digit());
     if !first || !text.bytes().all(|byte| alnum(byte) || b"-._".contains(&byte)) {
-        let message = "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', \
-                       and must not start with a digit";
+        let message = "a valid environment variable name must consist of alphabetic characters, digits, \
+                       '_', '-', or '.', and must not start with a digit";
         let refusal = regex_error(
             message,
             "[-._a-zA-Z][-._a-zA-Z0-9]*",
@@ -356,7 +358,9 @@ pub fn is_relaxed_env_var_name(text: &str) -> Vec<String> {
         .all(|byte| (0x20..=0x7e).contains(&byte) && byte != b'=')
     {
         errors.push(
-            "a valid environment variable name must consist only of printable ASCII characters other than '='".to_owned(),
+            "a valid environment variable name must consist only of printable ASCII characters other than \
+             '='"
+            .to_owned(),
         );
     }
     errors
@@ -426,9 +430,9 @@ mod tests {
     #[test]
     fn labels_tell_upstreams_text() {
         assert!(is_dns1123_label("a-1").is_empty());
-        let text = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and \
-                    end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is \
-                    '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
+        let text = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \
+                    and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', \
+                    regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
         assert_eq!(is_dns1123_label("A"), [text]);
         assert_eq!(
             is_dns1123_label(&"a".repeat(64)),

@@ -109,7 +109,8 @@ pub fn repeated_keys(bytes: &[u8]) -> Vec<String> {
 /// Writes a value with sorted keys, quoting the strings that YAML 1.1 would read as another type.
 pub fn to_string(value: &Value) -> String {
     // Scripts read the keys in a kubeconfig with grep, so long values stay on their key's line.
-    let options = serde_saphyr::ser_options! { indent_step: 2, compact_list_indent: true, folded_wrap_chars: usize::MAX };
+    let options = serde_saphyr::ser_options! { indent_step: 2, compact_list_indent: true,
+    folded_wrap_chars: usize::MAX };
     serde_saphyr::to_string_with_options(value, options).expect("a JSON value has a YAML form")
 }
 

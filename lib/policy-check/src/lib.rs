@@ -233,10 +233,13 @@ mod tests {
     fn checks_custom_resources_against_their_openapi_schema() {
         let kind = json!({"group": "example.com", "version": "v1", "kind": "Pool"});
         let document = json!({"paths": {"/apis/example.com/v1/pools": {"get": {KIND_EXTENSION: kind}}},
-            "components": {"schemas": {"Pool": {KIND_EXTENSION: [kind], "type": "object", "properties": {"size": {"type": "integer"}}}}}});
+            "components": {"schemas": {"Pool": {KIND_EXTENSION: [kind], "type": "object",
+                "properties": {"size": {"type": "integer"}}}}}});
         let policy = json!({"spec": {
-            "validations": [{"expression": "object.size > size(object.metadata.labels)"}, {"expression": "object.sise > 1"}],
-            "matchConstraints": {"resourceRules": [{"apiGroups": ["example.com", "apps", "*"], "apiVersions": ["v1"], "resources": ["pools"]}]}}});
+            "validations": [{"expression": "object.size > size(object.metadata.labels)"},
+                {"expression": "object.sise > 1"}],
+            "matchConstraints": {"resourceRules": [{"apiGroups": ["example.com", "apps", "*"], "apiVersions": ["v1"],
+                "resources": ["pools"]}]}}});
         assert_eq!(Vec::from_iter(needed_documents(&policy)), ["example.com/v1"]);
         let warnings = type_check_with(&policy, &[("example.com/v1".to_owned(), document)].into());
         assert!(

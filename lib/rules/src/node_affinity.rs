@@ -86,7 +86,10 @@ mod tests {
             ]
             .into(),
         );
-        let label = |key: &str, operator: &str, values: Value| json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]});
+        let label = |key: &str, operator: &str, values: Value| {
+            json!({"matchExpressions": [{"key": key,
+                "operator": operator, "values": values}]})
+        };
         let table = [
             (vec![label("zone", "In", json!(["a"]))], true),
             (vec![label("zone", "In", json!(["b"]))], false),
@@ -107,7 +110,8 @@ mod tests {
         for (terms, expected) in table {
             let spec: PodSpec = serde_json::from_value(json!({
                 "containers": [],
-                "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}},
+                "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms":
+                    terms}}},
             }))
             .unwrap();
             assert_eq!(matches(&spec, &node), expected, "{terms:?}");

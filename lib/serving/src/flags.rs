@@ -40,7 +40,8 @@ pub struct Flags {
     #[arg(long, default_value = "")]
     pub cert_dir: String,
     /// Serve HTTP/1.1 only.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub disable_http2_serving: bool,
     /// The maximum number of streams in an HTTP/2 connection; 0 for the default.
     #[arg(long, default_value_t = 0)]
@@ -50,7 +51,8 @@ pub struct Flags {
     #[arg(long)]
     pub authentication_kubeconfig: Option<PathBuf>,
     /// Do not look up missing client CAs in the cluster.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = false)]
     pub authentication_skip_lookup: bool,
     /// Start even if the client CA lookup fails, and keep retrying it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]

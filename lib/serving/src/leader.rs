@@ -11,7 +11,8 @@ use keelson_machinery::time::parse_std_duration;
 #[derive(Args, Clone, Debug)]
 pub struct LeaderFlags {
     /// Run controllers only while holding the leader lease.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        default_value_t = true)]
     leader_elect: bool,
     /// Time after which another replica may take over a lease that was not renewed.
     #[arg(long, value_parser = parse_std_duration, default_value = "15s")]

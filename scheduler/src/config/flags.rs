@@ -94,8 +94,8 @@ mod tests {
     use super::*;
 
     /// Every flag of upstream's reference of 1.36, but `--help` and `--version`.
-    const UPSTREAM: &str = "--allow-metric-labels=m,l=a --allow-metric-labels-manifest=/x --authentication-kubeconfig=/x \
-        --authentication-skip-lookup --authentication-token-webhook-cache-ttl=10s \
+    const UPSTREAM: &str = "--allow-metric-labels=m,l=a --allow-metric-labels-manifest=/x \
+        --authentication-kubeconfig=/x --authentication-skip-lookup --authentication-token-webhook-cache-ttl=10s \
         --authentication-tolerate-lookup-failure --authorization-always-allow-paths=/healthz,/readyz,/livez \
         --authorization-kubeconfig=/x --authorization-webhook-cache-authorized-ttl=10s \
         --authorization-webhook-cache-unauthorized-ttl=10s --bind-address=0.0.0.0 --cert-dir=/x --client-ca-file=/x \

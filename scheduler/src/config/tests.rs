@@ -27,9 +27,9 @@ fn weight(profile: &Profile, name: &str) -> Option<i64> {
 
 #[test]
 fn plugins_are_enabled_disabled_and_weighed() {
-    let rest = "profiles:\n- schedulerName: mine\n  plugins:\n    score:\n      disabled: [{name: ImageLocality}]\n      \
-                    enabled: [{name: NodeAffinity, weight: 7}]\n    multiPoint:\n      disabled: [{name: DefaultPreemption}, \
-                    {name: TaintToleration}]\n";
+    let rest = "profiles:\n- schedulerName: mine\n  plugins:\n    score:\n      disabled: [{name: \
+                    ImageLocality}]\n      enabled: [{name: NodeAffinity, weight: 7}]\n    \
+                    multiPoint:\n      disabled: [{name: DefaultPreemption}, {name: TaintToleration}]\n";
     let mine = &profiles(rest).unwrap()[0];
     assert_eq!(&*mine.name, "mine");
     assert_eq!(weight(mine, "NodeAffinity"), Some(7));
@@ -47,8 +47,9 @@ fn plugins_are_enabled_disabled_and_weighed() {
 #[test]
 fn arguments_reach_their_plugins() {
     let rest = "profiles:\n- pluginConfig:\n  - name: NodeResourcesFit\n    args:\n      scoringStrategy:\n        \
-                    type: RequestedToCapacityRatio\n        requestedToCapacityRatio: {shape: [{utilization: 0, score: 0}, \
-                    {utilization: 100, score: 10}]}\n  - name: InterPodAffinity\n    args: {hardPodAffinityWeight: 5}\n";
+                    type: RequestedToCapacityRatio\n        requestedToCapacityRatio: {shape: \
+                    [{utilization: 0, score: 0}, {utilization: 100, score: 10}]}\n  - name: \
+                    InterPodAffinity\n    args: {hardPodAffinityWeight: 5}\n";
     let args = &profiles(rest).unwrap()[0].args;
     let expected = ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]);
     assert_eq!(

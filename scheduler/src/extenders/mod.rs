@@ -116,7 +116,8 @@ impl Extender {
 
     /// Asks the extender to bind the pod.
     pub async fn bind(&self, pod: &Pod, node: &str) -> Result<(), ExtenderError> {
-        let arguments = json!({"PodName": pod.name, "PodNamespace": pod.class.namespace, "PodUID": pod.uid.0, "Node": node});
+        let arguments = json!({"PodName": pod.name, "PodNamespace": pod.class.namespace, "PodUID": pod.uid.0,
+            "Node": node});
         self.call(&self.config.bind_verb, &arguments).await.map(drop)
     }
 }

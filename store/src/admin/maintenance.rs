@@ -150,7 +150,10 @@ async fn alarms(channel: Channel, action: &Alarm) -> Result<Value, Status> {
             client.alarm(request).await?;
         }
     }
-    let render = |alarm: &pb::AlarmMember| json!({"member": format!("{:x}", alarm.member_id), "alarm": alarm.alarm().as_str_name()});
+    let render = |alarm: &pb::AlarmMember| {
+        json!({"member": format!("{:x}", alarm.member_id),
+            "alarm": alarm.alarm().as_str_name()})
+    };
     Ok(json!({"alarms": alarms.iter().map(render).collect::<Value>()}))
 }
 

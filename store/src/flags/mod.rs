@@ -213,7 +213,8 @@ pub struct Flags {
     #[arg(long, default_value_t = 1000)]
     pub election_timeout: u64,
     /// Uses Raft pre-vote, so that a rejoining member does not disrupt the leader.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true",
+        require_equals = true)]
     pub pre_vote: Switch,
     /// Interval between watch progress notifications.
     #[arg(
@@ -232,16 +233,20 @@ pub struct Flags {
     #[arg(long, default_value = "20s")]
     pub grpc_keepalive_timeout: String,
     /// Serves the JSON gateway under /v3.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true",
+        require_equals = true)]
     pub enable_grpc_gateway: Switch,
     /// Removes all other members and keeps the local data. Use after permanent loss of quorum.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub force_new_cluster: Switch,
     /// Refuses to start if the data hash differs from the peers'.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub experimental_initial_corrupt_check: Switch,
     /// Rejects membership changes that would lose quorum.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true",
+        require_equals = true)]
     pub strict_reconfig_check: Switch,
     /// Comma-separated NAME=true|false pairs. Only InitialCorruptCheck has an effect.
     #[arg(long, default_value = "")]

@@ -17,7 +17,8 @@ pub struct Security {
     #[arg(long, value_parser = optional_path, default_value = "")]
     pub trusted_ca_file: OptionalPath,
     /// Requires client certificates and uses their CN as the user name.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub client_cert_auth: Switch,
     /// Revoked client certificates, PEM or DER.
     #[arg(long, value_parser = optional_path, default_value = "")]
@@ -26,7 +27,8 @@ pub struct Security {
     #[arg(long, default_value = "")]
     pub client_cert_allowed_hostname: String,
     /// Generates a self-signed certificate if --cert-file is not set.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub auto_tls: Switch,
     /// Certificate for peer connections. Reloaded when it changes.
     #[arg(long, value_parser = optional_path, default_value = "")]
@@ -38,7 +40,8 @@ pub struct Security {
     #[arg(long, value_parser = optional_path, default_value = "")]
     pub peer_trusted_ca_file: OptionalPath,
     /// Requires a certificate from connecting peers.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub peer_client_cert_auth: Switch,
     /// Certificate for outgoing peer connections. Defaults to --peer-cert-file.
     #[arg(long, value_parser = optional_path, default_value = "")]
@@ -56,10 +59,12 @@ pub struct Security {
     #[arg(long, default_value = "")]
     pub peer_cert_allowed_hostname: String,
     /// Accepts peer certificates that have no SAN for the peer's address.
-    #[arg(long, alias = "peer-skip-client-san-verification", value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, alias = "peer-skip-client-san-verification", value_parser = switch, num_args = 0..=1,
+        default_value = "false", default_missing_value = "true", require_equals = true)]
     pub experimental_peer_skip_client_san_verification: Switch,
     /// Generates a self-signed certificate if --peer-cert-file is not set.
-    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
+    #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true",
+        require_equals = true)]
     pub peer_auto_tls: Switch,
     /// Validity of generated certificates in years.
     #[arg(long, default_value_t = 1)]

@@ -129,7 +129,9 @@ fn revision_bump_is_limited_to_half_the_range() {
 
 #[test]
 fn keys_of_a_config_file_are_flags() {
-    let text = "name: b\nquota-backend-bytes: 100\nclient-transport-security:\n  cert-file: /c\n  client-cert-auth: true\n  crl-file: /crl\npeer-transport-security:\n  trusted-ca-file: /ca\n  allowed-cn: [a, b]\n  auto-tls: true\nlog-outputs: [stdout, /log]\nlogger: zap\n";
+    let text = "name: b\nquota-backend-bytes: 100\nclient-transport-security:\n  cert-file: /c\n  \
+        client-cert-auth: true\n  crl-file: /crl\npeer-transport-security:\n  trusted-ca-file: /ca\n  \
+        allowed-cn: [a, b]\n  auto-tls: true\nlog-outputs: [stdout, /log]\nlogger: zap\n";
     let (cli, passed_over) = read_file(text).unwrap();
     assert_eq!(
         (cli.flags.name.as_str(), cli.flags.quota_backend_bytes),

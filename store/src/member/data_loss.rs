@@ -73,7 +73,8 @@ pub(crate) fn check(disk: &dyn Disk, layout: &Layout, log: &Report, applied: u64
     let applied = applied.max(progress.map_or(0, |progress| progress.applied.saturating_sub(torn)));
     if applied > last {
         let what = format!(
-            "the log ends at entry {last}, but entry {applied} was applied: acknowledged writes are missing from the log"
+            "the log ends at entry {last}, but entry {applied} was applied: acknowledged writes are missing \
+             from the log"
         );
         return Err(DiskError::corrupt(&layout.wal, 0, what).into());
     }

@@ -57,7 +57,8 @@ pub enum Fatal {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(
-        "the log ends at entry {last}, but this member has acknowledged entry {acknowledged}: its disk is an old copy. {}",
+        "the log ends at entry {last}, but this member has acknowledged entry {acknowledged}: its disk is \
+         an old copy. {}",
         crate::advice::REPLACE_MEMBER
     )]
     OldDisk { last: u64, acknowledged: u64 },

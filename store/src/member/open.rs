@@ -94,8 +94,8 @@ pub enum OpenError {
     #[error("{} holds the log of another program or version: {what}", path.display())]
     Genesis { path: PathBuf, what: String },
     #[error(
-        "{}: no intact snapshot reaches the log, which starts at entry {first}: run `kube-store restore` again if it was \
-         interrupted, or restore the directory from a copy",
+        "{}: no intact snapshot reaches the log, which starts at entry {first}: run `kube-store restore` \
+         again if it was interrupted, or restore the directory from a copy",
         path.display()
     )]
     Gap { path: PathBuf, first: u64 },

@@ -139,8 +139,8 @@ pub(super) fn prepare(tcp: &TcpStream) -> std::io::Result<()> {
 }
 
 /// What is said of a peer that speaks something else.
-const NO_MEMBER: &str = "the peer is not a kube-store. etcd and kube-store cannot share a cluster: migrate all members at \
- once with `kube-store snapshot save` and `kube-store restore`";
+const NO_MEMBER: &str = "the peer is not a kube-store. etcd and kube-store cannot share a cluster: migrate \
+ all members at once with `kube-store snapshot save` and `kube-store restore`";
 
 /// Whether an attempt failed because nobody listens there.
 pub fn is_absent(error: &std::io::Error) -> bool {
@@ -194,9 +194,9 @@ pub(super) async fn run(inner: Arc<Inner>, id: u64, urls: Vec<String>, mut queue
                     if is_removal && !*inner.shared.removed.borrow() {
                         tracing::warn!(
                             peer = format!("{id:x}"),
-                            "ignoring the peer's removal notice because this member recently had a leader. If the peer was \
-                             started with --force-new-cluster by mistake, stop it, remove it with `kube-store member remove {id:x}` \
-                             and add it again with an empty data directory"
+                            "ignoring the peer's removal notice because this member recently had a leader. \
+                             If the peer was started with --force-new-cluster by mistake, stop it, remove \
+                             it with `kube-store member remove {id:x}` and add it again with an empty data directory"
                         );
                     }
                 }

@@ -124,8 +124,8 @@ fn refusal(peers: &Peers, hello: &Hello) -> Option<String> {
     if hello.cluster_id != identity.cluster_id {
         return Some(format!(
             "member {:x} belongs to cluster {:x}, not to {:x}: its data directory or its --initial-cluster and \
-             --initial-cluster-token belong to another cluster; correct them, or start it with an empty directory after \
-             adding it as a member",
+             --initial-cluster-token belong to another cluster; correct them, or start it with an empty \
+             directory after adding it as a member",
             hello.from, hello.cluster_id, identity.cluster_id
         ));
     }

@@ -39,7 +39,8 @@ impl Kind {
 
     pub fn object(self, index: usize) -> Value {
         let name = format!("{PREFIX}-{index}");
-        let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": PREFIX, "resources": {"requests": {"storage": "1Mi"}}});
+        let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": PREFIX,
+            "resources": {"requests": {"storage": "1Mi"}}});
         let spec = match self {
             Self::Namespace => json!({}),
             Self::Volume => json!({

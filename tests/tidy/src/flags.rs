@@ -71,8 +71,9 @@ mod tests {
 
     #[test]
     fn reads_commands_and_flags_from_help() {
-        let help = "Commands:\n  init  Creates\n        more text\n  help  Prints\n\nOptions:\n  -v, --v <V>  Level\n      \
-                    --force[=<BOOL>]\n          --no is text [alias: --yes]\n  -h, --help\n";
+        let help = "Commands:\n  init  Creates\n        more text\n  help  Prints\n\n\
+                    Options:\n  -v, --v <V>  Level\n      --force[=<BOOL>]\n          --no is text [alias: \
+                    --yes]\n  -h, --help\n";
         assert_eq!(Vec::from_iter(subcommands(help)), ["init"]);
         assert_eq!(Vec::from_iter(flags(help)), ["-v", "--v", "--force", "--yes"]);
     }

@@ -87,7 +87,8 @@ impl Segment {
                     Ok(None) => {}
                     Err(error) => tracing::warn!(interface = self.port.link.name, %error, "cannot receive"),
                 },
-                () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now).into()), if deadline.is_some() => self.tick(),
+                () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now).into()),
+                    if deadline.is_some() => self.tick(),
             }
         }
     }

@@ -187,7 +187,9 @@ mod tests {
         } else {
             json!(["IPv4", "IPv6"])
         };
-        from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {"ingress": [{"ip": current}]}}})).unwrap()
+        from_value(json!({"metadata": {"name": name}, "spec": spec,
+            "status": {"loadBalancer": {"ingress": [{"ip": current}]}}}))
+        .unwrap()
     }
 
     /// Service `m` has 10.0.0.1, a Node has 10.0.0.2, and 10.0.0.3 is reserved.
@@ -276,7 +278,8 @@ mod tests {
     /// `default` includes the addresses of `own`.
     fn allocate_in(namespace: &str, own: &str, mut service: Service) -> String {
         service.metadata.namespace = Some(namespace.to_owned());
-        let data = json!({"default": "10.0.0.1-10.0.0.9, fd00::/63", "own": format!("10.0.0.1-10.0.0.4, fd00::/64, {own}")});
+        let data = json!({"default": "10.0.0.1-10.0.0.9, fd00::/63",
+            "own": format!("10.0.0.1-10.0.0.4, fd00::/64, {own}")});
         let pools = Pools::read(&from_value(json!({"data": data})).unwrap());
         allocate(&service, &pools, &BTreeSet::new())
             .map_or_else(|error| error.to_string(), |ips| format!("{ips:?}"))

@@ -135,7 +135,8 @@ fn assign(service: &Service, ips: &[IpAddr], now: Timestamp) -> Option<Action> {
         return None;
     }
     let ingress: Value = ips.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-    let condition = json!({"type": ASSIGNED, "status": "True", "reason": "Assigned", "message": "", "lastTransitionTime": Time(now)});
+    let condition = json!({"type": ASSIGNED, "status": "True", "reason": "Assigned", "message": "",
+        "lastTransitionTime": Time(now)});
     let write = patch_status(
         service,
         &json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]}),

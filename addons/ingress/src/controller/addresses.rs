@@ -31,7 +31,8 @@ pub fn trim_node(node: &mut Node) {
 }
 
 pub fn is_unchanged(event: &Event<Node>) -> bool {
-    matches!(event, Event::Modified { old, new } if old.status == new.status && old.metadata.labels == new.metadata.labels)
+    matches!(event, Event::Modified { old,
+        new } if old.status == new.status && old.metadata.labels == new.metadata.labels)
 }
 
 /// The load balancer addresses of the proxy's Service, or else those of the nodes.

@@ -313,7 +313,8 @@ impl Hosts {
                 Refusal::OtherKind => Problem::new(
                     "HostnameConflict",
                     format_args!(
-                        "Host {pattern} is ignored: an HTTPRoute and a GRPCRoute cannot share it, and the other is older"
+                        "Host {pattern} is ignored: an HTTPRoute and a GRPCRoute cannot share it, and the \
+                         other is older"
                     ),
                 ),
             },

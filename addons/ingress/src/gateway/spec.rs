@@ -110,7 +110,8 @@ specs! {
     }
     Retry { codes: Vec<u16>, attempts: Option<i64>, backoff: Option<String> }
     Timeouts { request: Option<String>, backend_request: Option<String> }
-    Match { path: Option<TypedValue>, method: Option<MethodMatch>, headers: Vec<NamedValue>, query_params: Vec<NamedValue> }
+    Match { path: Option<TypedValue>, method: Option<MethodMatch>, headers: Vec<NamedValue>,
+        query_params: Vec<NamedValue> }
     GrpcMethod { r#type: String, service: String, method: String }
     TypedValue { r#type: String, value: String }
     NamedValue { r#type: String, name: String, value: String }
@@ -127,7 +128,8 @@ specs! {
     HeaderModifier { set: Vec<NamedValue>, add: Vec<NamedValue>, remove: Vec<String> }
     Mirror { backend_ref: Reference, percent: Option<u32>, fraction: Option<Fraction> }
     Fraction { numerator: u32, denominator: u32 }
-    UrlChange { scheme: Option<String>, hostname: Option<String>, port: Option<u16>, path: Option<PathModifier>, status_code: u16 }
+    UrlChange { scheme: Option<String>, hostname: Option<String>, port: Option<u16>, path: Option<PathModifier>,
+        status_code: u16 }
     PathModifier { r#type: String, replace_full_path: String, replace_prefix_match: String }
     Cors {
         allow_origins: Vec<String>,

@@ -95,7 +95,8 @@ pub fn parent(kind: &str, name: &str) -> Value {
 
 pub fn listener(port: u16, hostname: &str, from: &str) -> Value {
     let namespaces = json!({"from": from, "selector": {"matchLabels": {"open": "yes"}}});
-    json!({"name": format!("{hostname}{port}"), "port": port, "protocol": "HTTP", "hostname": hostname, "allowedRoutes": {"namespaces": namespaces}})
+    json!({"name": format!("{hostname}{port}"), "port": port, "protocol": "HTTP", "hostname": hostname,
+        "allowedRoutes": {"namespaces": namespaces}})
 }
 
 pub fn gateway(listeners: &[Value]) -> Value {
@@ -125,7 +126,8 @@ impl Fixture {
         let Key { namespace, name: own } = key(name);
         self.created += 1;
         let time = jiff::Timestamp::from_second(self.created).unwrap().to_string();
-        let metadata = json!({"namespace": namespace, "name": own, "uid": self.created.to_string(), "generation": 1, "creationTimestamp": time});
+        let metadata = json!({"namespace": namespace, "name": own, "uid": self.created.to_string(), "generation": 1,
+            "creationTimestamp": time});
         let mut object: Object = from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
         if let Some(old) = self.cluster.objects.get(&(kind, key(name))) {
             object.metadata = old.metadata.clone();

@@ -232,7 +232,8 @@ fn reservations_override_the_record_wildcards_and_rules_without_a_host() {
         ingress("c/team", "team.corp.test", &["/"]),
         with_tls(ingress("a/wild", "*.corp.test", &["/"]), "*.corp.test"),
     ];
-    let reserved = "\u{feff}# Teams\r\nCorp.test. = a\r\nteam.corp.test=c, d;later.corp.test=d\nfree.test=a\nopen.free.test=*";
+    let reserved = "\u{feff}# Teams\r\nCorp.test. = a\r\nteam.corp.test=c, d;later.corp.test=d\n\
+        free.test=a\nopen.free.test=*";
     let table = configured(
         &ingresses,
         json!({"reserved-domains": reserved}),

@@ -192,7 +192,8 @@ fn exact_paths_win_then_the_longest_prefix_of_whole_segments() {
 
 #[test]
 fn wildcards_match_one_label_and_default_backends_stay_in_their_namespace() {
-    let default = json!({"metadata": {"namespace": "one", "name": "d"}, "spec": {"defaultBackend": backend("default")}});
+    let default = json!({"metadata": {"namespace": "one", "name": "d"},
+        "spec": {"defaultBackend": backend("default")}});
     let table = table(&[
         default,
         ingress("one/w", "*.a.test", &["/w"]),

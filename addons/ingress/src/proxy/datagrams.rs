@@ -72,7 +72,8 @@ pub async fn serve(
     loop {
         tokio::select! {
             () = &mut closed => break,
-            _ = sweep.tick() => relay.sessions.retain(|_, session| session.link.used.lock().elapsed() < UDP_IDLE_TIMEOUT),
+            _ = sweep.tick() => relay.sessions.retain(|_,
+                session| session.link.used.lock().elapsed() < UDP_IDLE_TIMEOUT),
             _ = socket.readable() => BUFFER.with_borrow_mut(|buffer| {
                 if let Ok((length, client)) = socket.try_recv_from(buffer) {
                     relay.forward(client, &buffer[..length]);

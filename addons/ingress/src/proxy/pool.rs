@@ -278,7 +278,8 @@ impl Pool {
         let sender = self.set_up(target, stream, upstream).await;
         // A failure under one Ingress's own TLS settings says nothing about the endpoint.
         sender.inspect_err(|error| match upstream.tls {
-            Some(_) => tracing::debug!(address = %target.address, error = keelson_base::error::chain(error), "TLS failed"),
+            Some(_) => tracing::debug!(address = %target.address, error = keelson_base::error::chain(error),
+                "TLS failed"),
             None => self.penalize(target.address, error),
         })
     }

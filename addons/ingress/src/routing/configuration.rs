@@ -58,10 +58,14 @@ impl Configuration {
             if self.selects_all {
                 return true;
             }
-            let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
+            let field = ingress
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.ingress_class_name.as_ref());
             if let Some(name) = field.filter(|name| !self.classes.contains(*name)) {
                 let message = format!(
-                    "IngressClass {name} does not exist. To have Keelson serve it, create it with controller {CONTROLLER}"
+                    "IngressClass {name} does not exist. To have Keelson serve it, create it with \
+                     controller {CONTROLLER}"
                 );
                 warnings.push(Note::warning(ingress.as_ref(), "IngressClassNotFound", message));
             }

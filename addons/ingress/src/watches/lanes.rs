@@ -70,7 +70,8 @@ impl<W: Work> Lanes<W> {
             tokio::select! {
                 changed = self.work.changed() => due.extend(changed),
                 Some(ended) = turns.join_next() => {
-                    let (namespace, lane): (String, Lane<W::State>) = ended.expect("compiling a namespace does not panic");
+                    let (namespace, lane): (String, Lane<W::State>) = ended.expect("compiling a namespace \
+                        does not panic");
                     self.busy.remove(&namespace);
                     if lane.is_kept {
                         self.idle.insert(namespace, lane);

@@ -238,7 +238,8 @@ mod tests {
 
     #[test]
     fn explanation_does_not_quote_the_line() {
-        let reason = "failed to parse field [log] of type [date] in document with id 'a'. Preview of field's value: 'hunter2'";
+        let reason = "failed to parse field [log] of type [date] in document with id 'a'. Preview of \
+            field's value: 'hunter2'";
         assert_eq!(
             explanation(&json!({"type": "mapper_parsing_exception", "reason": reason})),
             "mapper_parsing_exception: failed to parse field [log] of type [date]"

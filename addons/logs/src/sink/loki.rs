@@ -108,7 +108,8 @@ mod tests {
         let push = encode(&records, "one", &mut StreamBudget::default(), 2, Instant::now());
         let push: serde_json::Value = push.parse().unwrap();
         let stdout = json!({
-            "stream": {"node": "one", "namespace": "shop", "pod": "web-0", "container": "nginx", "stream": "stdout", "app": "web"},
+            "stream": {"node": "one", "namespace": "shop", "pod": "web-0", "container": "nginx", "stream": "stdout",
+                "app": "web"},
             "values": [["86400123456789", "a"], ["86400123456789", "\"c"]],
         });
         assert_eq!(push["streams"][0]["values"][0][1], "b");

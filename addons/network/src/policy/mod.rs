@@ -161,8 +161,8 @@ impl<'a> Enforcer<'a> {
 
 fn report_limit(recorder: &Recorder, namespace: &str) {
     let message = format!(
-        "The NetworkPolicies of namespace {namespace} need more than {} rules or {} addresses on this node. The rules that \
-         do not fit allow nothing",
+        "The NetworkPolicies of namespace {namespace} need more than {} rules or {} addresses on this node. \
+         The rules that do not fit allow nothing",
         budget::RULES_MAX,
         budget::ADDRESSES_MAX
     );

@@ -52,7 +52,10 @@ impl Seen<'_> {
         let a = self.attributes;
         let shown = &self.versions.forms()[form];
         let kind = |kind: &GroupVersionKind| json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
-        let resource = |resource: &GroupVersionResource| json!({"group": resource.group, "version": resource.version, "resource": resource.resource});
+        let resource = |resource: &GroupVersionResource| {
+            json!({"group": resource.group, "version": resource.version,
+                "resource": resource.resource})
+        };
         let mut request = json!({
             "kind": kind(&shown.kind),
             "resource": resource(&shown.resource),

@@ -324,7 +324,8 @@ fn judged(policy: Value, bound: Value, replicas: i64) -> Verdict {
 
 #[test]
 fn policies_refuse_as_upstreams_do() {
-    let denied = "deployments.apps \"web\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: ";
+    let denied = "deployments.apps \"web\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' \
+        denied request: ";
     let max = json!({"apiVersion": "v1", "kind": "ConfigMap"});
     let reference = json!({"paramRef": {"name": "limit", "parameterNotFoundAction": "Deny"}});
     for (spec, bound, replicas, code, message) in [
@@ -373,7 +374,8 @@ fn policies_refuse_as_upstreams_do() {
             (code, format!("{denied}{message}"))
         );
     }
-    let params = json!({"validations": [{"expression": "object.spec.replicas <= int(params.data.max)"}], "paramKind": max});
+    let params = json!({"validations": [{"expression": "object.spec.replicas <= int(params.data.max)"}],
+        "paramKind": max});
     assert!(judged(params, reference, 5).refusal.is_none());
 }
 
@@ -441,9 +443,18 @@ fn patched(expression: &str) -> Value {
 fn policies_change_objects() {
     let object = mutated(
         json!([
-            applied("Object{metadata: Object.metadata{annotations: {'by': 'policy'}}, spec: Object.spec{replicas: object.spec.replicas + 1}}"),
-            patched("[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b'), value: string(object.spec.replicas)}]"),
-            patched("[JSONPatch{op: 'test', path: '/spec/replicas', value: 9}, JSONPatch{op: 'remove', path: '/spec'}]"),
+            applied(
+                "Object{metadata: Object.metadata{annotations: {'by': 'policy'}}, spec: \
+                 Object.spec{replicas: object.spec.replicas + 1}}"
+            ),
+            patched(
+                "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b'), value: \
+                 string(object.spec.replicas)}]"
+            ),
+            patched(
+                "[JSONPatch{op: 'test', path: '/spec/replicas', value: 9}, JSONPatch{op: 'remove', \
+                 path: '/spec'}]"
+            ),
         ]),
         1,
     )
@@ -462,7 +473,8 @@ fn wrong_changes_are_refused() {
         ),
         (
             applied(
-                "Object{spec: Object.spec{template: Object.spec.template{spec: Object.spec.template.spec{tolerations: []}}}}",
+                "Object{spec: Object.spec{template: Object.spec.template{spec: \
+                 Object.spec.template.spec{tolerations: []}}}}",
             ),
             "may not mutate atomic arrays, maps or structs: .spec.template.spec.tolerations",
         ),

@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn approving_and_signing_take_their_verbs() {
-        let request = json!({"metadata": {"name": "r"}, "spec": {"signerName": "a.b/c"}, "status": {"certificate": "x"}});
+        let request = json!({"metadata": {"name": "r"}, "spec": {"signerName": "a.b/c"},
+            "status": {"certificate": "x"}});
         let old = json!({"metadata": {"name": "r"}, "spec": {"signerName": "a.b/c"}});
         let plugins: [(&dyn Admission, &str, &str); 2] = [
             (&CertificateApproval, "approval", "approve"),
@@ -188,8 +189,8 @@ mod tests {
                 let message = match allowed {
                     true => String::new(),
                     false => format!(
-                        "certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: user not permitted to {verb} \
-                         requests with signerName \"a.b/c\""
+                        "certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: user not \
+                         permitted to {verb} requests with signerName \"a.b/c\""
                     ),
                 };
                 assert_eq!(case.run(plugin, &[]).message(), message);

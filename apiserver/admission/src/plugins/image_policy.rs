@@ -100,7 +100,8 @@ pub fn review(a: &AdmissionAttributes<'_>, pod: &Value) -> Option<Value> {
         }
     }
     Some(
-        json!({"apiVersion": "imagepolicy.k8s.io/v1alpha1", "kind": "ImageReview", "metadata": {}, "spec": spec, "status": {"allowed": false}}),
+        json!({"apiVersion": "imagepolicy.k8s.io/v1alpha1", "kind": "ImageReview", "metadata": {}, "spec": spec,
+            "status": {"allowed": false}}),
     )
 }
 

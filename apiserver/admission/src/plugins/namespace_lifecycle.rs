@@ -85,7 +85,8 @@ mod tests {
             ),
             (
                 case(Operation::Create, "gone", "web"),
-                "pods \"web\" is forbidden: unable to create new content in namespace gone because it is being terminated",
+                "pods \"web\" is forbidden: unable to create new content in namespace gone because it is \
+                 being terminated",
             ),
             (case(Operation::Update, "gone", "web"), ""),
             (case(Operation::Update, "none", "web"), ""),

@@ -151,7 +151,8 @@ mod tests {
         let plugin = OwnerReferencesPermissionEnforcement {
             resource_of: crate::Config::default().resource_of,
         };
-        let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "d", "blockOwnerDeletion": true});
+        let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "d",
+            "blockOwnerDeletion": true});
         let case = Case::pod(
             Operation::Create,
             json!({"metadata": {"ownerReferences": [owner]}}),
@@ -162,7 +163,8 @@ mod tests {
         };
         for (scope, allowed) in [("Namespaced", true), ("Cluster", false)] {
             let crd = json!({"kind": DEFINITIONS.to_string(), "metadata": {"name": "databases.example.com"},
-                "spec": {"group": "example.com", "scope": scope, "names": {"plural": "databases"}, "versions": [{"name": "v1"}]},
+                "spec": {"group": "example.com", "scope": scope, "names": {"plural": "databases"},
+                    "versions": [{"name": "v1"}]},
                 "status": {"acceptedNames": {"kind": "Database"}}});
             assert_eq!(
                 plugin

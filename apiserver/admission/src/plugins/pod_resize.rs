@@ -142,7 +142,10 @@ mod tests {
     use crate::testing::Case;
 
     fn resize(plugin: &dyn Admission, cpu: &str, node_status: Value) -> String {
-        let pod = |cpu: &str| json!({"spec": {"nodeName": "n", "initContainers": [{"resources": {"requests": {"cpu": cpu}}}]}});
+        let pod = |cpu: &str| {
+            json!({"spec": {"nodeName": "n",
+                "initContainers": [{"resources": {"requests": {"cpu": cpu}}}]}})
+        };
         let mut case = Case::pod(Operation::Update, pod(cpu));
         (case.subresource, case.old) = ("resize", Some(pod("1")));
         let node = json!({"kind": "nodes", "metadata": {"name": "n"}, "status": node_status});

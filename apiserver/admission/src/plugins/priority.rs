@@ -154,8 +154,8 @@ mod tests {
             ),
             (
                 json!({"priority": 7}),
-                "the integer value of priority (7) must not be provided in pod spec; priority admission controller computed \
-                 0 from the given PriorityClass name",
+                "the integer value of priority (7) must not be provided in pod spec; priority admission \
+                 controller computed 0 from the given PriorityClass name",
             ),
         ] {
             let case = Case::pod(
@@ -169,8 +169,8 @@ mod tests {
         let second = Case::new(Operation::Create, resource, class("b", 1, true));
         assert_eq!(
             second.run(&Priority, &[class("a", 1, true)]).message(),
-            "priorityclasses.scheduling.k8s.io \"b\" is forbidden: PriorityClass a is already marked as default. Only one \
-             default can exist"
+            "priorityclasses.scheduling.k8s.io \"b\" is forbidden: PriorityClass a is already marked as \
+             default. Only one default can exist"
         );
     }
 }

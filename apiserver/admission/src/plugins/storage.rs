@@ -138,8 +138,8 @@ impl Admission for PersistentVolumeClaimResize {
         if expandable {
             return Ok(());
         }
-        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
-                   resize";
+        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the \
+                   pvc must support resize";
         Err(a.forbidden(claim, why))
     }
 }
@@ -249,8 +249,8 @@ mod tests {
             (
                 claim("1Gi", "Bound", "fixed"),
                 "2Gi",
-                "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
-                 resize",
+                "only dynamically provisioned pvc can be resized and the storageclass that provisions the \
+                 pvc must support resize",
             ),
         ] {
             let mut new = old.clone();

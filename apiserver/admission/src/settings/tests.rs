@@ -130,7 +130,8 @@ fn limited_resources_need_a_covering_quota() {
             .1
             .ends_with("match these scopes: [{PriorityClass In [critical]}]")
     );
-    let quota = json!({"kind": "resourcequotas", "metadata": {"namespace": "dev", "name": "q"}, "spec": {"scopes": ["PriorityClass"]}});
+    let quota = json!({"kind": "resourcequotas", "metadata": {"namespace": "dev", "name": "q"},
+        "spec": {"scopes": ["PriorityClass"]}});
     assert_eq!(critical().effects(&plugin, &[quota]).1, "");
 }
 

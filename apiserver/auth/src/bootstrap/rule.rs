@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn rules_expand_sorted() {
         let rule = named("update get", "core", "configmaps", "b a");
-        let wanted = json!({"verbs": ["get", "update"], "apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a", "b"]});
+        let wanted = json!({"verbs": ["get", "update"], "apiGroups": [""], "resources": ["configmaps"],
+            "resourceNames": ["a", "b"]});
         assert_eq!(rule.to_value(), wanted);
     }
 }

@@ -144,7 +144,8 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     match user.name.is_empty() {
         true if user == UserInfo::default() => Ok(None),
         true => Err(Status::bad_request(
-            "requested impersonation of groups, uid or extra without impersonating a user: set Impersonate-User as well",
+            "requested impersonation of groups, uid or extra without impersonating a user: set \
+             Impersonate-User as well",
         )),
         false => Ok(Some(user)),
     }

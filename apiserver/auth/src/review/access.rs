@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn answers_carry_decision_and_reason() {
-        let spec = json!({"user": "bob", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "dev"}});
+        let spec = json!({"user": "bob",
+            "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "dev"}});
         let review = json!({"spec": spec});
         assert_eq!(
             subject_access_review(&review, &AlwaysAllow).unwrap()["status"],

@@ -192,7 +192,8 @@ fn match_conditions_select_requests() {
             "{target}"
         );
     }
-    let spec = json!({"user": "ann", "group": ["system:authenticated"], "resourceAttributes": {"verb": "get", "resource": "pods"}});
+    let spec = json!({"user": "ann", "group": ["system:authenticated"],
+        "resourceAttributes": {"verb": "get", "resource": "pods"}});
     assert_eq!(webhook.request(&request("ann", "get", ""))["spec"], spec);
 }
 

@@ -24,8 +24,10 @@ const ISSUER: &str = "https://issuer";
 
 fn payload() -> Vec<u8> {
     let account = json!({"name": "ci", "uid": "sa-1"});
-    let own = json!({"namespace": "dev", "serviceaccount": account, "pod": {"name": "web", "uid": "p"}, "warnafter": 4607});
-    let claims = json!({"aud": ["api"], "exp": 4600, "iat": 1000, "nbf": 1000, "iss": ISSUER, "jti": "id", "kubernetes.io": own,
+    let own = json!({"namespace": "dev", "serviceaccount": account, "pod": {"name": "web", "uid": "p"},
+        "warnafter": 4607});
+    let claims = json!({"aud": ["api"], "exp": 4600, "iat": 1000, "nbf": 1000, "iss": ISSUER, "jti": "id",
+        "kubernetes.io": own,
         "sub": "system:serviceaccount:dev:ci"});
     claims.to_string().into_bytes()
 }

@@ -24,7 +24,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::integer(
         "Ready",
-        "numberReady is the number of nodes that should be running the daemon pod and have one or more of the daemon pod running with a Ready Condition.",
+        "numberReady is the number of nodes that should be running the daemon pod and have one or more of \
+         the daemon pod running with a Ready Condition.",
     ),
     cells::integer(
         "Up-to-date",
@@ -32,7 +33,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::integer(
         "Available",
-        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod running and available",
+        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod \
+         running and available",
     ),
     cells::text(
         "Node Selector",

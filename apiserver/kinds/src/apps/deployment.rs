@@ -17,7 +17,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::text(
         "Available",
-        "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by this deployment.",
+        "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by \
+         this deployment.",
     ),
     cells::AGE,
     cells::CONTAINERS,
@@ -249,7 +250,8 @@ mod tests {
             (
                 with("/spec/selector", json!({"matchLabels": {"app": "api"}})),
                 vec![
-                    "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`",
+                    "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not \
+                     match template `labels`",
                 ],
             ),
             (
@@ -284,7 +286,8 @@ mod tests {
         assert_eq!(
             update(&Deployment, new, web()),
             [
-                "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"web\",\"tier\":\"front\"}}: field is immutable"
+                "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"web\",\"tier\":\"front\"}}: \
+                 field is immutable"
             ]
         );
     }

@@ -16,11 +16,13 @@ const COLUMNS: &[Column] = &[
     cells::NAME,
     cells::text(
         "Reference",
-        "scaleTargetRef points to the target resource to scale, and is used to the pods for which metrics should be collected, as well as to actually change the replica count.",
+        "scaleTargetRef points to the target resource to scale, and is used to the pods for which metrics \
+         should be collected, as well as to actually change the replica count.",
     ),
     cells::text(
         "Targets",
-        "metrics contains the specifications for which to use to calculate the desired replica count (the maximum replica count across all metrics will be used).",
+        "metrics contains the specifications for which to use to calculate the desired replica count (the \
+         maximum replica count across all metrics will be used).",
     ),
     cells::text(
         "MinPods",
@@ -32,7 +34,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::text(
         "Replicas",
-        "currentReplicas is current number of replicas of pods managed by this autoscaler, as last seen by the autoscaler.",
+        "currentReplicas is current number of replicas of pods managed by this autoscaler, as last seen by \
+         the autoscaler.",
     ),
     cells::AGE,
 ];

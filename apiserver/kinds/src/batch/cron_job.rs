@@ -94,7 +94,11 @@ impl Kind for CronJob {
             out.extend(job_spec::warnings(&spec.child("jobTemplate").child("spec")));
         }
         if spec.child("schedule").str().contains("TZ") {
-            out.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
+            out.push(
+                "cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see \
+                 https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
+                    .to_owned(),
+            );
         }
         out
     }

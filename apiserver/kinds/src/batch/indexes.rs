@@ -51,8 +51,8 @@ fn interval(part: &str, completions: i64) -> Result<(i64, i64), String> {
             both => Ok(both),
         },
         _ => Err(format!(
-            "the fragment {part:?} violates the requirement that an index interval can have at most two parts separated \
-             by '-'"
+            "the fragment {part:?} violates the requirement that an index interval can have at most two \
+             parts separated by '-'"
         )),
     }
 }

@@ -306,8 +306,8 @@ mod tests {
                 "status.conditions: Invalid value: cannot disable the terminal Failed=True condition",
                 "status.conditions: Invalid value: cannot disable the terminal FailureTarget=True condition",
                 "status.failed: Invalid value: 1: cannot decrease the failed counter",
-                "status.startTime: Invalid value: \"2026-01-01T00:01:00Z\": field is immutable for unsuspended job once \
-                 set",
+                "status.startTime: Invalid value: \"2026-01-01T00:01:00Z\": field is immutable for \
+                 unsuspended job once set",
             ]
         );
     }
@@ -319,7 +319,8 @@ mod tests {
         assert_eq!(
             update(of("0,7"), of("0")),
             [
-                "status.completedIndexes: Invalid value: \"0,7\": error parsing completedIndexes: too large index: \"7\""
+                "status.completedIndexes: Invalid value: \"0,7\": error parsing completedIndexes: too large \
+                 index: \"7\""
             ]
         );
         assert_eq!(update(of("0,7"), of("0,7")), [""; 0], "the spec may have shrunk");

@@ -419,8 +419,8 @@ mod tests {
         assert_eq!(
             update(REQUEST, ""),
             [
-                "status.certificate: Invalid value: \"<certificate data>\": only CERTIFICATE PEM blocks are allowed, found \
-                 \"CERTIFICATE REQUEST\"",
+                "status.certificate: Invalid value: \"<certificate data>\": only CERTIFICATE PEM blocks are \
+                 allowed, found \"CERTIFICATE REQUEST\"",
             ]
         );
         assert_eq!(

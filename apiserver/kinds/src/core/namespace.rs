@@ -177,7 +177,8 @@ mod tests {
                 json!({"metadata": {"name": "a"}, "spec": {"finalizers": ["x"]}})
             ),
             [
-                "spec.finalizers: Invalid value: \"x\": name is neither a standard finalizer name nor is it fully qualified"
+                "spec.finalizers: Invalid value: \"x\": name is neither a standard finalizer name nor is it \
+                 fully qualified"
             ]
         );
     }

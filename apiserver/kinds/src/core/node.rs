@@ -311,8 +311,8 @@ fn features(e: &mut FieldErrors, list: &Cursor) {
         } else if !is_feature_name(name) {
             let detail = format!(
                 "invalid feature name {name:?}: must start with an UpperCamelCase segment, with subsequent segments \
-                 separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters \
-                 and slashes"
+                 separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only \
+                 alphanumeric characters and slashes"
             );
             check::invalid_str(e, &feature, detail);
         }

@@ -53,7 +53,8 @@ const COLUMNS: &[Column] = &[
     cells::AGE,
     cells::wide(
         "VolumeMode",
-        "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw block state.",
+        "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in \
+         raw block state.",
     ),
 ];
 
@@ -121,7 +122,8 @@ impl Kind for PersistentVolume {
             warnings::add(
                 &mut out,
                 &policy,
-                "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.",
+                "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use \
+                 dynamic provisioning.",
             );
         }
         for term in spec

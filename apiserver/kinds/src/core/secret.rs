@@ -174,7 +174,10 @@ mod tests {
 
     #[test]
     fn types_need_their_keys() {
-        let secret = |kind: &str, data: Value| json!({"metadata": {"name": "a", "namespace": "b"}, "type": kind, "data": data});
+        let secret = |kind: &str, data: Value| {
+            json!({"metadata": {"name": "a", "namespace": "b"}, "type": kind,
+                "data": data})
+        };
         let table = [
             (
                 secret("kubernetes.io/tls", json!({})),
@@ -190,7 +193,8 @@ mod tests {
             (
                 secret("kubernetes.io/dockerconfigjson", json!({".dockerconfigjson": ""})),
                 vec![
-                    "data[.dockerconfigjson]: Invalid value: \"<secret contents redacted>\": unexpected end of JSON input",
+                    "data[.dockerconfigjson]: Invalid value: \"<secret contents redacted>\": unexpected end \
+                     of JSON input",
                 ],
             ),
             (

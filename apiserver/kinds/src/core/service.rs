@@ -26,7 +26,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::text(
         "External-IP",
-        "externalIPs is a list of IP addresses for which nodes in the cluster will also accept traffic for this service.",
+        "externalIPs is a list of IP addresses for which nodes in the cluster will also accept traffic for \
+         this service.",
     ),
     cells::text("Port(s)", "The list of ports that are exposed by this service."),
     cells::AGE,

@@ -10,17 +10,20 @@ pub enum Problem {
     #[error("tls: failed to find any PEM data in {0} input")]
     NoPem(&'static str),
     #[error(
-        "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched"
+        "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM \
+         inputs may have been switched"
     )]
     Switched,
     #[error(
-        "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [{0}]"
+        "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of \
+         the following types: [{0}]"
     )]
     NoCertificate(String),
     #[error("tls: found a certificate rather than a key in the PEM for the private key")]
     KeyIsCertificate,
     #[error(
-        "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [{0}]"
+        "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM \
+         blocks of the following types: [{0}]"
     )]
     NoKey(String),
     #[error("x509: malformed certificate")]

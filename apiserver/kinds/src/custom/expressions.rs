@@ -343,7 +343,8 @@ impl Judge<'_> {
         let name = rule.name();
         let detail = match error {
             EvaluateError::Failed(why) if why.starts_with("no such overload") => format!(
-                "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {name}"
+                "'{why}': call arguments did not match a supported operator, function or macro signature \
+                 for rule: {name}"
             ),
             EvaluateError::Failed(why) => format!("{why} evaluating rule: {name}"),
             EvaluateError::CostLimit => format!(

@@ -50,7 +50,8 @@ fn a_definition_is_a_resource_in_each_served_version() {
 #[test]
 fn status_and_spec_are_written_apart() {
     let kind = crontabs();
-    let mut new = json!({"metadata": {"name": "a", "namespace": "d"}, "spec": {"replicas": 1}, "status": {"replicas": 9}});
+    let mut new = json!({"metadata": {"name": "a", "namespace": "d"}, "spec": {"replicas": 1},
+        "status": {"replicas": 9}});
     kind.set_defaults(&mut new);
     kind.prepare_create(&mut new);
     assert_eq!(new["spec"], json!({"replicas": 1, "color": "blue"}));

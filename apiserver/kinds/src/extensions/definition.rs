@@ -429,13 +429,17 @@ mod tests {
             obj["spec"]["conversion"] = conversion;
             create(&CustomResourceDefinition, obj)
         };
-        let webhook = |versions: Value| json!({"clientConfig": {"url": "https://a"}, "conversionReviewVersions": versions});
+        let webhook = |versions: Value| {
+            json!({"clientConfig": {"url": "https://a"},
+                "conversionReviewVersions": versions})
+        };
         let converted = |webhook: Value| errors(json!({"strategy": "Webhook", "webhook": webhook}));
         assert_eq!(converted(webhook(json!(["v2", "v1beta1"]))), Vec::<String>::new());
         assert_eq!(
             converted(webhook(json!(["v2"]))),
             [
-                "spec.conversion.conversionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, v1beta1"
+                "spec.conversion.conversionReviewVersions: Invalid value: [\"v2\"]: must include at least \
+                 one of v1, v1beta1"
             ]
         );
         assert_eq!(

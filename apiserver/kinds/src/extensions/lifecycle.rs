@@ -229,7 +229,8 @@ mod tests {
 
     fn definition(plural: &str, short: &str) -> Value {
         json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {"group": "example.com",
-            "names": {"plural": plural, "singular": "", "kind": plural.to_uppercase(), "listKind": "", "shortNames": [short]}},
+            "names": {"plural": plural, "singular": "", "kind": plural.to_uppercase(), "listKind": "",
+                "shortNames": [short]}},
             "status": {"acceptedNames": {"plural": "", "kind": ""}, "conditions": null}})
     }
 

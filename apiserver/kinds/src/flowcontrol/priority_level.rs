@@ -31,7 +31,8 @@ const COLUMNS: &[Column] = &[
     ),
     cells::text(
         "QueueLengthLimit",
-        "queueLengthLimit is the maximum number of requests allowed to be waiting in a given queue of this priority level at a time",
+        "queueLengthLimit is the maximum number of requests allowed to be waiting in a given queue of this \
+         priority level at a time",
     ),
     cells::AGE,
 ];

@@ -11,7 +11,8 @@ const COLUMNS: &[Column] = &[
     cells::NAME,
     cells::text(
         "Handler",
-        "handler specifies the underlying runtime and configuration that the CRI implementation will use to handle pods of this class.",
+        "handler specifies the underlying runtime and configuration that the CRI implementation will use to \
+         handle pods of this class.",
     ),
     cells::AGE,
 ];

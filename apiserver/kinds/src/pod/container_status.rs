@@ -120,8 +120,9 @@ fn user(e: &mut FieldErrors, status: &Cursor, os: &str) {
 
 /// What a container reports must be something it asked for: an amount, a claim, or a claim made for an amount.
 fn belongs(e: &mut FieldErrors, resource: &Cursor, container: &Value, extended: &Cursor) {
-    const NO_CLAIM: &str = "must match one of the container's resource claims as 'claim:<claimName>/<requestName>' when \
-                            container.resources.claims[*].request is set or 'claim:<claimName>' when it is empty";
+    const NO_CLAIM: &str = "must match one of the container's resource claims as \
+                            'claim:<claimName>/<requestName>' when container.resources.claims[*].request is \
+                            set or 'claim:<claimName>' when it is empty";
     let name = resource.child("name");
     let own = &container["resources"];
     let (known, detail) = match name.str().strip_prefix("claim:") {

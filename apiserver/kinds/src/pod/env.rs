@@ -105,7 +105,8 @@ fn value_from(e: &mut FieldErrors, c: &Cursor, has_value: bool) {
         }
     }
     if sources == 0 {
-        let detail = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`";
+        let detail = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, \
+            `secretKeyRef` or `fileKeyRef`";
         e.invalid(c.path(), "", detail);
     } else if has_value {
         e.invalid(c.path(), "", "may not be specified when `value` is not empty");

@@ -141,7 +141,8 @@ mod tests {
     #[test]
     fn requests_follow_from_containers_and_then_from_limits() {
         let mut spec = json!({"resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
-            "containers": [{"resources": {"requests": {"cpu": "500m"}}}, {"resources": {"requests": {"cpu": "250m"}}}]});
+            "containers": [{"resources": {"requests": {"cpu": "500m"}}},
+                {"resources": {"requests": {"cpu": "250m"}}}]});
         set_defaults(&mut spec);
         assert_eq!(
             spec["resources"]["requests"],

@@ -15,8 +15,8 @@ const CONSUMPTIONS_MAX: usize = 2;
 const COUNTERS_MAX: usize = 32;
 const OPTIONS_MAX: usize = 10;
 
-const ONE_PLACE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` \
-                         is set to true in the ResourceSlice spec";
+const ONE_PLACE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
+                         `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
 
 /// A device; `places`: each says for itself where it is.
 pub fn device(e: &mut FieldErrors, c: &Cursor, places: bool) {
@@ -128,8 +128,8 @@ fn place(e: &mut FieldErrors, c: &Cursor, wanted: bool) {
         .count();
     if !wanted {
         if given > 0 {
-            let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to \
-                          true in the ResourceSlice spec";
+            let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if \
+                          `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
             e.invalid(c.path(), keelson_machinery::Value::Null, detail);
         }
         return;
@@ -162,8 +162,8 @@ fn request_policy(e: &mut FieldErrors, c: &Cursor, all: &Cursor) {
     let (values, range) = (c.child("validValues"), c.child("validRange"));
     let which = match (values.is_empty(), range.is_absent()) {
         (false, false) => {
-            let detail = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same \
-                          time";
+            let detail = "exactly one policy can be specified, cannot specify \"validValues\" and \
+                          \"validRange\" at the same time";
             e.forbidden(c.path(), detail);
             return;
         }
@@ -307,16 +307,17 @@ mod tests {
         assert_eq!(
             of(json!({"default": "2Gi", "validRange": {"min": "1Gi", "max": "20Gi"}})),
             [
-                "capacity[memory].requestPolicy.validRange.max: Invalid value: \"20Gi\": max is larger than capacity value: 10Gi"
+                "capacity[memory].requestPolicy.validRange.max: Invalid value: \"20Gi\": max is larger than \
+                 capacity value: 10Gi"
             ]
         );
         assert_eq!(
             of(json!({"default": "3Gi", "validValues": ["2Gi", "1Gi"]})),
             [
-                "capacity[memory].requestPolicy.validValues[1]: Invalid value: \"1Gi\": values must be sorted in ascending \
-                 order",
-                "capacity[memory].requestPolicy.validValues: Invalid value: \"3Gi\": default value is not valid according to \
-                 the requestPolicy",
+                "capacity[memory].requestPolicy.validValues[1]: Invalid value: \"1Gi\": values must be \
+                 sorted in ascending order",
+                "capacity[memory].requestPolicy.validValues: Invalid value: \"3Gi\": default value is not \
+                 valid according to the requestPolicy",
             ]
         );
         assert_eq!(

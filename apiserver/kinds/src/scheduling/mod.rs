@@ -22,7 +22,8 @@ const COLUMNS: &[Column] = &[
     Column::new(
         "Global-Default",
         "boolean",
-        "globalDefault specifies whether this PriorityClass should be considered as the default priority for pods that do not have any priority class.",
+        "globalDefault specifies whether this PriorityClass should be considered as the default priority \
+         for pods that do not have any priority class.",
         0,
     ),
     cells::AGE,

@@ -59,24 +59,33 @@ const PIECES: &[&str] = &[
 
 fn definition() -> Value {
     let text = json!({"type": "string", "pattern": "^[a-z]+$", "maxLength": 5, "format": "hostname"});
-    let items = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "maxItems": 9,
-        "items": {"type": "object", "required": ["name"], "properties": {"name": text, "port": {"x-kubernetes-int-or-string": true}}}});
+    let items = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
+        "maxItems": 9,
+        "items": {"type": "object", "required": ["name"],
+            "properties": {"name": text, "port": {"x-kubernetes-int-or-string": true}}}});
     let spec = json!({"type": "object", "required": ["size"], "default": {"size": 1, "items": []},
-        "x-kubernetes-validations": [{"rule": "self.size < 10 && self.items.all(i, i.name != 'x')", "messageExpression": "string(self.size)"}],
+        "x-kubernetes-validations": [{"rule": "self.size < 10 && self.items.all(i, i.name != 'x')",
+            "messageExpression": "string(self.size)"}],
         "properties": {"size": {"type": "integer", "minimum": 0, "multipleOf": 1, "default": 3}, "items": items,
-            "kind": {"type": "string", "enum": ["a", "b"]}, "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
-            "labels": {"type": "object", "additionalProperties": text}, "ratio": {"type": "number", "maximum": 2.5, "nullable": true}}});
-    let schema = json!({"type": "object", "properties": {"spec": spec, "status": {"type": "object", "properties": {"size": {"type": "integer"}}}}});
+            "kind": {"type": "string", "enum": ["a", "b"]},
+            "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+            "labels": {"type": "object", "additionalProperties": text},
+            "ratio": {"type": "number", "maximum": 2.5, "nullable": true}}});
+    let schema = json!({"type": "object",
+        "properties": {"spec": spec, "status": {"type": "object", "properties": {"size": {"type": "integer"}}}}});
     let column = |kind: &str, path: &str| json!({"name": "N", "type": kind, "jsonPath": path});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
-        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size", "labelSelectorPath": ".status.sel"}},
+        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.size",
+            "statusReplicasPath": ".status.size", "labelSelectorPath": ".status.sel"}},
         "selectableFields": [{"jsonPath": ".spec.kind"}],
-        "additionalPrinterColumns": [column("integer", ".spec.size"), column("string", ".spec.items[?(@.name==\"a\")].port"),
+        "additionalPrinterColumns": [column("integer", ".spec.size"),
+            column("string", ".spec.items[?(@.name==\"a\")].port"),
             column("date", ".spec['kind']"), column("string", ".spec.items[*].name")]});
     let names =
         json!({"plural": "as", "singular": "a", "kind": "A", "listKind": "AList", "shortNames": ["x"]});
     json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "as.b.c"},
-        "spec": {"group": "b.c", "scope": "Namespaced", "names": names, "versions": [version]}, "status": {"acceptedNames": names}})
+        "spec": {"group": "b.c", "scope": "Namespaced", "names": names, "versions": [version]},
+        "status": {"acceptedNames": names}})
 }
 
 fn objects() -> Vec<Value> {

@@ -46,7 +46,8 @@ fn requests_of_a_claim() {
         ),
         [
             "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required",
-            "spec.devices.requests[1].exactly.count: Invalid value: 2: must not be specified when allocationMode is 'All'",
+            "spec.devices.requests[1].exactly.count: Invalid value: 2: must not be specified when \
+             allocationMode is 'All'",
             "spec.devices.requests[1]: Duplicate value: \"a\"",
         ]
     );
@@ -55,12 +56,12 @@ fn requests_of_a_claim() {
             "constraints": [{"requests": ["b", "a/x"], "matchAttribute": "numa"}],
             "config": [{"opaque": {"driver": "gpu.example.com", "parameters": [1]}}]})),
         [
-            "spec.devices.constraints[0].requests[0]: Invalid value: \"b\": must be the name of a request in the claim or the \
-             name of a request and a subrequest separated by '/'",
-            "spec.devices.constraints[0].requests[1]: Invalid value: \"a/x\": must be the name of a request in the claim or \
-             the name of a request and a subrequest separated by '/'",
-            "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name must be a domain and \
-             a name separated by a slash",
+            "spec.devices.constraints[0].requests[0]: Invalid value: \"b\": must be the name of a request \
+             in the claim or the name of a request and a subrequest separated by '/'",
+            "spec.devices.constraints[0].requests[1]: Invalid value: \"a/x\": must be the name of a request \
+             in the claim or the name of a request and a subrequest separated by '/'",
+            "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name \
+             must be a domain and a name separated by a slash",
             "spec.devices.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object",
         ]
     );
@@ -117,9 +118,10 @@ fn devices_of_a_slice() {
     assert_eq!(
         slice(json!({"allNodes": true, "pool": {"name": "n/A", "resourceSliceCount": 0, "generation": -1}})),
         [
-            "spec.pool.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
-             characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used \
-             for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
+            "spec.pool.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of lower \
+             case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric \
+             character (e.g. 'example.com', regex used for validation is \
+             '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
             "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero",
             "spec.pool.generation: Invalid value: -1: must be greater than or equal to zero",
             "spec: Invalid value: \"{`nodeName`, `allNodes`}\": exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
@@ -131,13 +133,15 @@ fn devices_of_a_slice() {
             {"name": "d", "attributes": {"a-b": {"string": "x", "int": 1}, "v": {"version": "1"}}},
             {"name": "d", "allNodes": true, "taints": [{"key": "a", "effect": "Never"}]}]})),
         [
-            "spec.devices[0].attributes[a-b]: Invalid value: \"a-b\": a valid C identifier must start with alphabetic character or \
-             '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex \
-             used for validation is '[A-Za-z_][A-Za-z0-9_]*')",
-            "spec.devices[0].attributes[a-b]: Invalid value: {\"int\":1,\"string\":\"x\"}: exactly one value must be specified",
-            "spec.devices[0].attributes[v].version: Invalid value: \"1\": must be a string compatible with semver.org spec 2.0.0",
-            "spec.devices[1].taints[0].effect: Unsupported value: \"Never\": supported values: \"NoExecute\", \"NoSchedule\", \
-             \"None\"",
+            "spec.devices[0].attributes[a-b]: Invalid value: \"a-b\": a valid C identifier must start with \
+             alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. \
+             'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')",
+            "spec.devices[0].attributes[a-b]: Invalid value: {\"int\":1,\"string\":\"x\"}: exactly one \
+             value must be specified",
+            "spec.devices[0].attributes[v].version: Invalid value: \"1\": must be a string compatible with \
+             semver.org spec 2.0.0",
+            "spec.devices[1].taints[0].effect: Unsupported value: \"Never\": supported values: \
+             \"NoExecute\", \"NoSchedule\", \"None\"",
             "spec.devices[1]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can only be set if \
              `perDeviceNodeSelection` is set to true in the ResourceSlice spec",
             "spec.devices[1]: Duplicate value: \"d\"",
@@ -190,8 +194,8 @@ fn what_was_allocated_stays() {
     assert_eq!(
         allocate(json!({"allocation": allocation("b")}), json!({})),
         [
-            "status.allocation.devices.results[0].request: Invalid value: \"b\": must be the name of a request in the claim or \
-             the name of a request and a subrequest separated by '/'",
+            "status.allocation.devices.results[0].request: Invalid value: \"b\": must be the name of a \
+             request in the claim or the name of a request and a subrequest separated by '/'",
         ]
     );
     assert_eq!(
@@ -206,7 +210,10 @@ fn what_was_allocated_stays() {
 #[test]
 fn devices_report_only_when_allocated() {
     let results = json!([{"request": "a", "driver": "a.b", "pool": "p", "device": "d"}]);
-    let device = |name: &str| json!({"driver": "a.b", "pool": "p", "device": name, "networkData": {"ips": ["10.0.0.1"]}});
+    let device = |name: &str| {
+        json!({"driver": "a.b", "pool": "p", "device": name,
+            "networkData": {"ips": ["10.0.0.1"]}})
+    };
     let status =
         |device: Value| json!({"allocation": {"devices": {"results": results}}, "devices": [device]});
     let found = allocate(status(device("e")), status(device("d")));
@@ -214,8 +221,8 @@ fn devices_report_only_when_allocated() {
         found,
         [
             "status.devices[0]: Invalid value: \"a.b/p/e\": must be an allocated device in the claim",
-            "status.devices[0].networkData.ips[0]: Invalid value: \"10.0.0.1\": must be a valid address in CIDR form, (e.g. \
-             10.9.8.7/24 or 2001:db8::1/64)",
+            "status.devices[0].networkData.ips[0]: Invalid value: \"10.0.0.1\": must be a valid address in \
+             CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)",
         ]
     );
 }

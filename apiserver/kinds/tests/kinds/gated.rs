@@ -10,12 +10,14 @@ const MARK: &str = "gated";
 const GATED: &[&str] = &[
     "CSINodeStatus.storageHealth", "ClusterTrustBundleProjection.user", "ConfigMapVolumeSource.defaultUser",
     "Device.nodeAllocatableResources", "DeviceCounterConsumption.compatibilityGroups",
-    "DeviceRequestAllocationResult.skipNodeOperations", "DeviceSubRequest.derivedAttributes", "DownwardAPIVolumeFile.user",
+    "DeviceRequestAllocationResult.skipNodeOperations", "DeviceSubRequest.derivedAttributes",
+    "DownwardAPIVolumeFile.user",
     "DownwardAPIVolumeSource.defaultUser", "EmptyDirVolumeSource.mode", "ExactDeviceRequest.derivedAttributes",
     "GRPCAction.mode", "HTTPGetAction.protocol", "JobSpec.scheduling", "KeyToPath.user", "NodeSpec.podPreemptionPolicy",
     "PersistentVolumeClaimStatus.healthStatus", "PodCertificateProjection.user", "PodSpec.evictionResponders",
     "PodSpec.schedulingGroup", "PodStatus.nodeAllocatableResourceClaimStatuses", "PodStatus.volumeHealth",
-    "ProjectedVolumeSource.defaultUser", "ResourceSliceSpec.partitionTypeAttribute", "ResourceSliceSpec.skipNodeOperations",
+    "ProjectedVolumeSource.defaultUser", "ResourceSliceSpec.partitionTypeAttribute",
+    "ResourceSliceSpec.skipNodeOperations",
     "SecretVolumeSource.defaultUser", "ServiceAccountTokenProjection.user", "VolumeMount.bindMountOptions",
     "VolumeMountStatus.volumeStatus",
 ];

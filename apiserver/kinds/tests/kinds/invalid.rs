@@ -42,7 +42,8 @@ fn workloads() {
             json!({"spec": {"template": template(app.clone())}}),
             vec![
                 "spec.selector: Required value",
-                "spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match template `labels`",
+                "spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match \
+                 template `labels`",
             ],
         ),
         (
@@ -307,11 +308,12 @@ fn jobs() {
                 {"action": "FailIndex", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
                 {"action": "Count"}]}}),
             vec![
-                "spec.podFailurePolicy.rules[0].onExitCodes.values[1]: Invalid value: 0: must not be 0 for the In operator",
+                "spec.podFailurePolicy.rules[0].onExitCodes.values[1]: Invalid value: 0: must not be 0 for \
+                 the In operator",
                 "spec.podFailurePolicy.rules[0].onExitCodes.values[2]: Duplicate value: 3",
                 "spec.podFailurePolicy.rules[0].onExitCodes.values: Invalid value: [3,0,3]: must be ordered",
-                "spec.podFailurePolicy.rules[1].action: Invalid value: \"FailIndex\": requires the backoffLimitPerIndex \
-                 to be set",
+                "spec.podFailurePolicy.rules[1].action: Invalid value: \"FailIndex\": requires the \
+                 backoffLimitPerIndex to be set",
                 "spec.podFailurePolicy.rules[2]: Invalid value: specifying one of OnExitCodes and OnPodConditions is \
                  required",
             ],
@@ -320,19 +322,19 @@ fn jobs() {
             json!({"successPolicy": {"rules": [{}, {"succeededIndexes": "0-1", "succeededCount": 3},
                 {"succeededIndexes": "0,7"}]}}),
             vec![
-                "spec.successPolicy.rules[0]: Required value: at least one of succeededCount or succeededIndexes must be \
-                 specified",
-                "spec.successPolicy.rules[1].succeededCount: Invalid value: 3: must be less than or equal to 2 (the number \
-                 of indexes in the specified succeededIndexes field)",
-                "spec.successPolicy.rules[2].succeededIndexes: Invalid value: \"0,7\": error parsing succeededIndexes: too \
-                 large index: \"7\"",
+                "spec.successPolicy.rules[0]: Required value: at least one of succeededCount or \
+                 succeededIndexes must be specified",
+                "spec.successPolicy.rules[1].succeededCount: Invalid value: 3: must be less than or equal \
+                 to 2 (the number of indexes in the specified succeededIndexes field)",
+                "spec.successPolicy.rules[2].succeededIndexes: Invalid value: \"0,7\": error parsing \
+                 succeededIndexes: too large index: \"7\"",
             ],
         ),
         (
             json!({"successPolicy": {"rules": []}}),
             vec![
-                "spec.successPolicy.rules: Required value: at least one rules must be specified when the successPolicy is \
-                 specified",
+                "spec.successPolicy.rules: Required value: at least one rules must be specified when the \
+                 successPolicy is specified",
             ],
         ),
     ];
@@ -408,8 +410,10 @@ fn storage() {
                 "nodeAllocatableUpdatePeriodSeconds": 5}}),
             vec![
                 "spec.tokenRequests[1].audience: Duplicate value: \"a\"",
-                "spec.tokenRequests[2].expirationSeconds: Invalid value: 60: may not specify a duration less than 10 minutes",
-                "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 5: must be greater than or equal to 10 seconds",
+                "spec.tokenRequests[2].expirationSeconds: Invalid value: 60: may not specify a duration \
+                 less than 10 minutes",
+                "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 5: must be greater than or equal \
+                 to 10 seconds",
             ],
         ),
         (
@@ -428,7 +432,8 @@ fn storage() {
                 "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
                 "csi": {"driver": "a.b", "volumeHandle": "v"}}}}}),
             vec![
-                "spec.source.inlineVolumeSpec.capacity: Forbidden: may not be specified in the context of inline volumes",
+                "spec.source.inlineVolumeSpec.capacity: Forbidden: may not be specified in the context of \
+                 inline volumes",
             ],
         ),
         (
@@ -443,7 +448,10 @@ fn storage() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn services_nodes_and_requests() {
-    let service = |annotations: Value, spec: Value| json!({"metadata": {"name": "a", "namespace": "d", "annotations": annotations}, "spec": spec});
+    let service = |annotations: Value, spec: Value| {
+        json!({"metadata": {"name": "a", "namespace": "d",
+            "annotations": annotations}, "spec": spec})
+    };
     let ports = json!([{"port": 80}]);
     check(vec![
         (
@@ -466,8 +474,8 @@ fn services_nodes_and_requests() {
                 json!({"ports": ports}),
             ),
             vec![
-                "metadata.annotations[service.beta.kubernetes.io/load-balancer-source-ranges]: Forbidden: may only be used \
-                 when `type` is 'LoadBalancer'",
+                "metadata.annotations[service.beta.kubernetes.io/load-balancer-source-ranges]: Forbidden: \
+                 may only be used when `type` is 'LoadBalancer'",
             ],
         ),
         (
@@ -521,8 +529,8 @@ fn services_nodes_and_requests() {
             "configmaps",
             json!({"metadata": {"name": "a", "namespace": "d", "finalizers": ["mine"]}}),
             vec![
-                "metadata.finalizers[0]: Invalid value: \"mine\": name is neither a standard finalizer name nor is it fully \
-                 qualified",
+                "metadata.finalizers[0]: Invalid value: \"mine\": name is neither a standard finalizer name \
+                 nor is it fully qualified",
             ],
         ),
     ]);

@@ -432,34 +432,34 @@ fn systems_and_the_pod_as_a_whole() {
         (
             json!({"securityContext": {"windowsOptions": {"runAsUserName": "a\\b\\c"}}}),
             vec![
-                "spec.securityContext.windowsOptions.runAsUserName: Invalid value: \"a\\\\b\\\\c\": runAsUserName cannot \
-                 contain more than one backslash",
+                "spec.securityContext.windowsOptions.runAsUserName: Invalid value: \"a\\\\b\\\\c\": \
+                 runAsUserName cannot contain more than one backslash",
             ],
         ),
         (
             json!({"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}},
                 "containers": [asks(json!({"requests": {"cpu": "1500m"}, "limits": {"cpu": "3"}}))]}),
             vec![
-                "spec.resources.requests[cpu]: Invalid value: \"1\": must be greater than or equal to aggregate container \
-                 requests of 1500m",
-                "spec.resources.containers[0][cpu].limits: Invalid value: \"3\": must be less than or equal to pod limits \
-                 of 2",
+                "spec.resources.requests[cpu]: Invalid value: \"1\": must be greater than or equal to \
+                 aggregate container requests of 1500m",
+                "spec.resources.containers[0][cpu].limits: Invalid value: \"3\": must be less than or equal \
+                 to pod limits of 2",
             ],
         ),
         (
             json!({"containers": [asks(json!({"limits": {"cpu": "1", "hugepages-2Mi": "3Mi"}}))]}),
             vec![
-                "spec.containers[0].resources.limits[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer \
-                 multiple of hugepages-2Mi",
-                "spec.containers[0].resources.requests[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer \
-                 multiple of hugepages-2Mi",
+                "spec.containers[0].resources.limits[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not \
+                 positive integer multiple of hugepages-2Mi",
+                "spec.containers[0].resources.requests[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not \
+                 positive integer multiple of hugepages-2Mi",
             ],
         ),
         (
             json!({"tolerations": [{"key": "a", "operator": "Gt", "value": "1"}]}),
             vec![
-                "spec.tolerations[0].operator: Unsupported value: \"Gt\": supported values: \"Equal\", \"Exists\", \"Lt\", \
-                 \"Gt\"",
+                "spec.tolerations[0].operator: Unsupported value: \"Gt\": supported values: \"Equal\", \
+                 \"Exists\", \"Lt\", \"Gt\"",
             ],
         ),
     ];
@@ -479,7 +479,8 @@ fn keys_of_labels_select_once() {
     assert_eq!(
         create(spread),
         [
-            "spec.topologySpreadConstraints[0][0]: Invalid value: \"hash\": exists in both matchLabelKeys and labelSelector"
+            "spec.topologySpreadConstraints[0][0]: Invalid value: \"hash\": exists in both matchLabelKeys \
+             and labelSelector"
         ]
     );
 }
@@ -505,8 +506,8 @@ fn annotations_that_once_were_fields() {
             "container.apparmor.security.beta.kubernetes.io/x",
             "unconfined",
             vec![
-                "metadata.annotations[container.apparmor.security.beta.kubernetes.io/x]: Invalid value: \"x\": container \
-                 not found"
+                "metadata.annotations[container.apparmor.security.beta.kubernetes.io/x]: Invalid value: \
+                 \"x\": container not found"
                     .to_owned(),
             ],
         ),
@@ -514,8 +515,8 @@ fn annotations_that_once_were_fields() {
             "seccomp.security.alpha.kubernetes.io/pod",
             "none",
             vec![
-                "metadata.annotations.seccomp.security.alpha.kubernetes.io/pod: Invalid value: \"none\": must be a valid \
-                 seccomp profile"
+                "metadata.annotations.seccomp.security.alpha.kubernetes.io/pod: Invalid value: \"none\": \
+                 must be a valid seccomp profile"
                     .to_owned(),
             ],
         ),

@@ -52,7 +52,8 @@ fn migration_keeps_its_resource_version_and_outcome() {
         let condition =
             |name| json!({"type": name, "status": "True", "reason": "R", "lastTransitionTime": CREATED});
         let mut migration = pending.clone();
-        migration["status"] = json!({"resourceVersion": version, "conditions": Vec::from_iter(conditions.iter().map(condition))});
+        migration["status"] = json!({"resourceVersion": version,
+            "conditions": Vec::from_iter(conditions.iter().map(condition))});
         migration
     };
     let done = with("7", &["Succeeded"]);

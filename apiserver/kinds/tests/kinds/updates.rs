@@ -22,7 +22,10 @@ fn update(group: &str, resource: &str, old: Value, new: Value) -> Vec<String> {
 
 #[test]
 fn what_was_said_once_stays() {
-    let driver = |id: &str, count: i64| json!({"spec": {"drivers": [{"name": "a.b", "nodeID": id, "allocatable": {"count": count}}]}});
+    let driver = |id: &str, count: i64| {
+        json!({"spec": {"drivers": [{"name": "a.b", "nodeID": id,
+            "allocatable": {"count": count}}]}})
+    };
     let ranges = |list: &[&str]| json!({"spec": {"cidrs": list}});
     let table = [
         (
@@ -70,8 +73,8 @@ fn what_was_said_once_stays() {
             ranges(&["10.1.0.0/16", "10.2.0.0/16"]),
             vec![
                 "spec.cidrs[0]: Invalid value: \"10.1.0.0/16\": field is immutable",
-                "spec.cidrs: Invalid value: [\"10.1.0.0/16\",\"10.2.0.0/16\"]: may specify no more than one IP for each IP \
-                 family, i.e 192.168.0.0/24 and 2001:db8::/64",
+                "spec.cidrs: Invalid value: [\"10.1.0.0/16\",\"10.2.0.0/16\"]: may specify no more than one \
+                 IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
             ],
         ),
     ];
@@ -90,7 +93,8 @@ fn mandatory_levels_stay() {
     let kind = find("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations").unwrap();
     let level = |shares: i64| {
         json!({"metadata": {"name": "catch-all", "uid": "u", "resourceVersion": "1"}, "spec": {"type": "Limited",
-            "limited": {"nominalConcurrencyShares": shares, "lendablePercent": 0, "limitResponse": {"type": "Reject"}}}})
+            "limited": {"nominalConcurrencyShares": shares, "lendablePercent": 0,
+                "limitResponse": {"type": "Reject"}}}})
     };
     assert_eq!(kind.validate(&level(5), Some(&level(5))).0.len(), 0);
     let errors = kind.validate(&level(6), Some(&level(5)));

@@ -202,8 +202,8 @@ pub(crate) fn refuse_reserved_name(a: &AdmissionAttributes<'_>, object: &Value) 
         return Ok(());
     }
     let detail = format!(
-        "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed \
-         via the API"
+        "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and \
+         cannot be managed via the API"
     );
     let mut errors = FieldErrors::default();
     errors.invalid(&keelson_machinery::Path::new("metadata.name"), name, detail);

@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn options_are_read_and_checked() {
         let options = DeleteOptions::parse(json!({
-            "gracePeriodSeconds": 0, "propagationPolicy": "Foreground", "preconditions": {"uid": "u"}, "dryRun": ["All"],
+            "gracePeriodSeconds": 0, "propagationPolicy": "Foreground", "preconditions": {"uid": "u"},
+            "dryRun": ["All"],
         }))
         .unwrap();
         assert_eq!(options.grace_s, Some(0));

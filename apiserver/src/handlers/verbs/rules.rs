@@ -228,7 +228,10 @@ mod tests {
     #[test]
     fn a_new_time_alone_is_no_change() {
         let entry = |time: &str, manager: &str| json!({"manager": manager, "time": time, "fieldsV1": {}});
-        let object = |time: &str, manager: &str, data: i32| json!({"metadata": {"managedFields": [entry(time, manager)]}, "data": data});
+        let object = |time: &str, manager: &str, data: i32| {
+            json!({"metadata": {"managedFields": [entry(time,
+                manager)]}, "data": data})
+        };
         let old = object("1", "a", 1);
         for (mut new, same) in [
             (object("2", "a", 1), true),

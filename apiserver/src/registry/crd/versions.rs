@@ -146,7 +146,8 @@ impl Versions {
         let _place = self.places.try_acquire().map_err(|_| {
             let of = &self.webhook.definition;
             let message = format!(
-                "{CONVERSIONS_MAX} requests are already waiting for the conversion webhook of {of}, please try again later"
+                "{CONVERSIONS_MAX} requests are already waiting for the conversion webhook of {of}, please \
+                 try again later"
             );
             Status::too_many_requests(message, 1)
         })?;

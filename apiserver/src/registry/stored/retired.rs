@@ -78,7 +78,8 @@ pub(super) fn convert(kind: &str, raw: &[u8], object: &mut Value) -> Result<(), 
         "Ingress" => add_backends(&Ingress::decode(raw)?.spec, &mut object["spec"]),
         // An empty selector meant no pods, and now means all.
         "PodDisruptionBudget" if object["spec"]["selector"] == json!({}) => {
-            let never = json!({"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", "operator": "Exists"});
+            let never = json!({"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match",
+                "operator": "Exists"});
             object["spec"]["selector"] = json!({"matchExpressions": [never]});
         }
         _ => {}

@@ -255,7 +255,8 @@ mod tests {
         let list: Value = serde_json::from_slice(&list(&[line("1"), line("2")])).unwrap();
         assert_eq!(
             list,
-            json!({"kind": "EventList", "apiVersion": "audit.k8s.io/v1", "metadata": {}, "items": [{"auditID": "1"}, {"auditID": "2"}]})
+            json!({"kind": "EventList", "apiVersion": "audit.k8s.io/v1", "metadata": {},
+                "items": [{"auditID": "1"}, {"auditID": "2"}]})
         );
     }
 

@@ -40,7 +40,8 @@ impl Audits {
         );
         registry.register(
             "apiserver_audit_error",
-            "Counter of audit events that failed to be audited properly. Plugin identifies the plugin affected by the error.",
+            "Counter of audit events that failed to be audited properly. Plugin identifies the plugin \
+             affected by the error.",
             audits.errors.clone(),
         );
         audits

@@ -58,7 +58,8 @@ impl Audit {
         let Some(policy) = options.audit_policy_file.as_ref().filter(|_| has_backend) else {
             if options.audit_policy_file.is_some() || has_backend {
                 tracing::warn!(
-                    "auditing is off: it requires --audit-policy-file, and --audit-log-path or --audit-webhook-config-file"
+                    "auditing is off: it requires --audit-policy-file, and --audit-log-path or \
+                     --audit-webhook-config-file"
                 );
             }
             return Ok(None);

@@ -80,7 +80,8 @@ async fn strict_mode_rejects_a_request_that_cannot_be_audited() {
     for (flags, code) in [
         ("--audit-log-mode=blocking-strict --audit-log-path=/dev/full", 500),
         (
-            "--audit-webhook-mode=blocking-strict --audit-webhook-config-file=wrong.conf --audit-webhook-initial-backoff=1ms",
+            "--audit-webhook-mode=blocking-strict --audit-webhook-config-file=wrong.conf \
+             --audit-webhook-initial-backoff=1ms",
             500,
         ),
         // Succeeds only if the attempts above created nothing.

@@ -59,7 +59,8 @@ async fn webhook_mode_decides_requests_impersonation_and_escalation() {
         );
     }
     // Only the webhook grants the verb `escalate`, which admission asks for synchronously.
-    let role = json!({"metadata": {"name": "wide"}, "rules": [{"verbs": ["*"], "apiGroups": [""], "resources": ["*"]}]});
+    let role = json!({"metadata": {"name": "wide"},
+        "rules": [{"verbs": ["*"], "apiGroups": [""], "resources": ["*"]}]});
     assert_eq!(
         server
             .post("ann", &format!("{RBAC}/clusterroles"), role)

@@ -72,7 +72,8 @@ impl Backend {
     /// Answers reviews with the status that `decide` derives from their spec.
     pub fn review(&self, decide: fn(&Value) -> Option<Value>) {
         self.respond(move |_, review| {
-            Some(json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "status": decide(&review["spec"])?}))
+            Some(json!({"apiVersion": review["apiVersion"], "kind": review["kind"],
+                "status": decide(&review["spec"])?}))
         });
     }
 

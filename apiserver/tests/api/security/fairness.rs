@@ -19,7 +19,8 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
     )
     .await;
     let (webhook, slow) = hang_labelled_creates(&server, &files).await;
-    let schema = json!({"metadata": {"name": "ann"}, "spec": {"priorityLevelConfiguration": {"name": "tiny"}, "rules": [{
+    let schema = json!({"metadata": {"name": "ann"},
+        "spec": {"priorityLevelConfiguration": {"name": "tiny"}, "rules": [{
         "subjects": [{"kind": "User", "user": {"name": "ann"}}],
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
     }]}});
@@ -32,7 +33,8 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
     .await;
     let message = r#"This FlowSchema references the PriorityLevelConfiguration object named "tiny" but there is no such object"#;
     assert_eq!(condition().await["message"], message);
-    let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}});
+    let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0,
+        "limitResponse": {"type": "Reject"}});
     let level = server
         .create(
             LEVELS,

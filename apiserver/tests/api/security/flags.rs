@@ -49,7 +49,11 @@ fn every_upstream_flag_is_known() {
 #[test]
 fn unsafe_or_contradictory_settings_stop_the_start() {
     let files = Files::new();
-    files.write("authn.yaml", "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, anonymous: {enabled: true}}");
+    files.write(
+        "authn.yaml",
+        "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, \
+         anonymous: {enabled: true}}",
+    );
     let store = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let store_url = format!("http://{}", store.local_addr().unwrap());
     for (flags, message) in [
@@ -84,8 +88,8 @@ fn unsafe_or_contradictory_settings_stop_the_start() {
 #[tokio::test]
 async fn anonymous_access_tls_12_and_apis_can_be_switched_off() {
     let (store, files) = (Store::start().await, Files::new());
-    let flags = "--anonymous-auth=true --tls-min-version=VersionTLS13 --runtime-config=batch/v1=false,apps/v1/daemonsets=false \
-        --feature-gates=WatchList=false,ComponentFlagz=false";
+    let flags = "--anonymous-auth=true --tls-min-version=VersionTLS13 \
+        --runtime-config=batch/v1=false,apps/v1/daemonsets=false --feature-gates=WatchList=false,ComponentFlagz=false";
     let server = Secured::start(&store, &files, flags).await;
     assert_eq!(
         server.get("", "/api/v1/secrets").await.code,
@@ -130,8 +134,8 @@ const CERTIFICATES: &str = r#"set -e
         openssl x509 -text -in $ca-user.crt | grep 'Version: 1'
     done"#;
 
-const HARDENED: &str = "--anonymous-auth=false --authorization-mode=Node,RBAC --profiling=false --client-ca-file=ca.crt \
-    --enable-admission-plugins=NodeRestriction,AlwaysPullImages,DenyServiceExternalIPs --service-account-lookup=true \
+const HARDENED: &str = "--anonymous-auth=false --authorization-mode=Node,RBAC --profiling=false \
+    --client-ca-file=ca.crt --enable-admission-plugins=NodeRestriction,AlwaysPullImages,DenyServiceExternalIPs --service-account-lookup=true \
     --service-account-extend-token-expiration=false --request-timeout=300s --kubelet-certificate-authority=ca.crt \
     --audit-log-path=audit.log --audit-log-maxage=30 --audit-log-maxbackup=10 --audit-log-maxsize=100 \
     --audit-log-mode=blocking-strict --audit-log-compress --enable-bootstrap-token-auth=True --storage-backend=etcd3 \

@@ -28,7 +28,8 @@ fn configure(files: &Files) {
             "webhooks",
         ),
     ];
-    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
+        "plugins": plugins});
     files.write("admission.json", file);
 }
 

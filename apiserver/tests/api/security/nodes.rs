@@ -141,7 +141,8 @@ async fn mirror_pods_need_their_node_as_owner_and_reference_nothing() {
     let (store, files) = (Store::start().await, Files::new());
     let server = Secured::start(&store, &files, "--enable-admission-plugins=NodeRestriction").await;
     let node = create_node(&server, "n1", "n1", 10250).await;
-    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": node["metadata"]["uid"], "controller": true});
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": node["metadata"]["uid"],
+        "controller": true});
     let create = async |owners: Value, (field, value): (&str, Value)| {
         let mut pod = pod("static", "n1");
         pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});

@@ -38,11 +38,15 @@ const SUBJECTS: [(&str, &str); 8] = [
     ("system:kube-scheduler", "system:authenticated"),
     ("system:kube-proxy", "system:authenticated"),
 ];
-const PATHS: &str = "/ /api /apis/apps /healthz /readyz/etcd /livez /version /metrics /openapi/v3 /openid/v1/jwks /flagz /logs";
+const PATHS: &str = "/ /api /apis/apps /healthz /readyz/etcd /livez /version /metrics /openapi/v3 \
+    /openid/v1/jwks /flagz /logs";
 
 /// Objects named `n1` that node `n1` is related to, and bindings in the namespace `default`.
 async fn populate(server: &Secured) {
-    let bind = |role: &str, subject| json!({"metadata": {"generateName": "x"}, "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [subject]});
+    let bind = |role: &str, subject| {
+        json!({"metadata": {"generateName": "x"},
+            "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [subject]})
+    };
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
     server
         .create(
@@ -75,11 +79,14 @@ async fn populate(server: &Secured) {
         ],
     });
     let volume = json!({
-        "capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "claimRef": {"namespace": "default", "name": "n1"},
-        "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": {"namespace": "kube-system", "name": "other"}},
+        "capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"],
+        "claimRef": {"namespace": "default", "name": "n1"},
+        "csi": {"driver": "d", "volumeHandle": "h",
+            "nodeStageSecretRef": {"namespace": "kube-system", "name": "other"}},
     });
     let attachment = json!({"attacher": "d", "nodeName": "n1", "source": {"persistentVolumeName": "n1"}});
-    let slice = json!({"driver": "d", "nodeName": "n1", "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}});
+    let slice = json!({"driver": "d", "nodeName": "n1",
+        "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}});
     for (collection, spec) in [
         ("/api/v1/namespaces/default/pods", pod),
         ("/api/v1/persistentvolumes", volume),

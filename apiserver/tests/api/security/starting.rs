@@ -86,7 +86,8 @@ async fn populate(server: &Secured) -> String {
     ] {
         server.create(PODS, pod(name, node)).await;
     }
-    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["serviceaccounts"]});
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"],
+        "resources": ["serviceaccounts"]});
     let policy = json!({"metadata": {"name": "p"}, "spec": {
         "paramKind": {"apiVersion": "v1", "kind": "Pod"}, "matchConstraints": {"resourceRules": [rule]},
         "validations": [{"expression": "params.metadata.name != 'own'"}],

@@ -34,7 +34,8 @@ fn publish(issuer: &Backend, key: &Issuer) {
 
 fn id_token(issuer: &Backend, key: &Issuer, overrides: Value) -> String {
     let expiry = jiff::Timestamp::now().as_second() + 3600;
-    let mut claims = json!({"iss": issuer.url, "aud": "cluster", "exp": expiry, "sub": "ann", "teams": ["dev"], "hd": "a"});
+    let mut claims = json!({"iss": issuer.url, "aud": "cluster", "exp": expiry, "sub": "ann", "teams": ["dev"],
+        "hd": "a"});
     claims
         .as_object_mut()
         .unwrap()
@@ -110,7 +111,8 @@ async fn authentication_config_maps_claims_limits_anonymous_access_and_reloads()
             "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
             "anonymous": {"enabled": true, "conditions": [{"path": "/livez"}]},
             "jwt": [{
-                "issuer": {"url": issuer.url, "audiences": ["cluster"], "certificateAuthority": files.read("backend.crt")},
+                "issuer": {"url": issuer.url, "audiences": ["cluster"],
+                    "certificateAuthority": files.read("backend.crt")},
                 "claimMappings": {"username": {"expression": username}},
             }],
         });
@@ -207,7 +209,8 @@ async fn secret_based_tokens_are_tracked_and_revocable() {
     let key = Issuer::new("", files.read("sa.key").as_bytes()).unwrap();
     let (token, not_stored) = (key.sign(&claims).unwrap(), key.sign(&claims).unwrap());
     let metadata = json!({"name": "ci", "annotations": {"kubernetes.io/service-account.name": "ci"}});
-    let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token", "stringData": {"token": token}});
+    let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token",
+        "stringData": {"token": token}});
     server.create(SECRETS, secret).await;
     let first = server.get(&token, CONFIG_MAPS).await;
     assert!(

@@ -211,7 +211,8 @@ fn surge_creates_the_new_pod_before_deleting_the_old() {
 fn pod_is_pinned_by_name_alone() {
     let mut set = set(0);
     let term = serde_json::json!({"matchExpressions": [{"key": "disk", "operator": "DoesNotExist"}]});
-    let required = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term, term]}});
+    let required = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term,
+        term]}});
     set.spec.as_mut().unwrap().template.spec =
         crate::testing::object(serde_json::json!({"affinity": {"nodeAffinity": required}}));
     let plan = decide(&set, &[node("n1", &[])], &[], &[revision(&set)]);

@@ -469,14 +469,19 @@ mod tests {
         if request.contains("watch=true") {
             return std::future::pending().await;
         }
-        let resource = |name: &str| json!({"resource": name, "responseKind": {"kind": name}, "verbs": ["list", "watch", "delete"]});
+        let resource = |name: &str| {
+            json!({"resource": name, "responseKind": {"kind": name},
+                "verbs": ["list", "watch", "delete"]})
+        };
         let metadata = if request.contains("/owners") {
             json!({"name": "o", "uid": "o", "deletionTimestamp": crate::testing::at(0), "finalizers": [ORPHAN]})
         } else if request.contains("/dependents") {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            json!({"name": "d", "uid": "d", "ownerReferences": [{"apiVersion": "v1", "kind": "owners", "name": "o", "uid": "o"}]})
+            json!({"name": "d", "uid": "d", "ownerReferences": [{"apiVersion": "v1", "kind": "owners", "name": "o",
+                "uid": "o"}]})
         } else {
-            return json!({"items": [{"versions": [{"version": "v1", "resources": [resource("owners"), resource("dependents")]}]}]});
+            return json!({"items": [{"versions": [{"version": "v1",
+                "resources": [resource("owners"), resource("dependents")]}]}]});
         };
         if request.contains('?') {
             json!({"metadata": {"resourceVersion": "1"}, "items": [{"metadata": metadata}]})

@@ -279,7 +279,8 @@ mod tests {
 
     fn spec(behavior: serde_json::Value) -> HorizontalPodAutoscalerSpec {
         let target = serde_json::json!({"kind": "Deployment", "name": "web"});
-        let spec = serde_json::json!({"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 10, "behavior": behavior});
+        let spec = serde_json::json!({"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 10,
+            "behavior": behavior});
         serde_json::from_value(spec).unwrap()
     }
 

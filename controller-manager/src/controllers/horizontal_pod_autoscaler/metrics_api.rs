@@ -153,8 +153,8 @@ pub async fn object(
     match items.as_slice() {
         [one] => milli(&one.value),
         several => Err(format!(
-            "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} results when we \
-             asked for exactly one",
+            "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} \
+             results when we asked for exactly one",
             several.len()
         )),
     }
@@ -227,8 +227,8 @@ async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, St
     let plural = resource.map(|resource| resource.plural);
     let plural = plural.ok_or_else(|| {
         format!(
-            "unable to fetch metrics from custom metrics API: unable to map kind {kind}.{group} to resource: no matches for \
-             kind \"{kind}\" in group \"{group}\""
+            "unable to fetch metrics from custom metrics API: unable to map kind {kind}.{group} to \
+             resource: no matches for kind \"{kind}\" in group \"{group}\""
         )
     })?;
     let resource = match group {

@@ -179,7 +179,10 @@ mod tests {
         };
         Some(match desired_by_spec {
             "/apis/custom.metrics.k8s.io?" => {
-                let version = |version: &str| json!({"groupVersion": format!("custom.metrics.k8s.io/{version}"), "version": version});
+                let version = |version: &str| {
+                    json!({"groupVersion": format!("custom.metrics.k8s.io/{version}"),
+                        "version": version})
+                };
                 let versions = [version("v1beta2"), version("v1beta1")];
                 json!({"name": "custom.metrics.k8s.io", "versions": versions, "preferredVersion": version("v1beta1")})
             }
@@ -195,7 +198,8 @@ mod tests {
             }
             "/api?" => json!({"kind": "APIGroupDiscoveryList", "items": []}),
             "/apis?" => {
-                let resource = json!({"resource": "ingresses", "scope": "Namespaced", "responseKind": {"kind": "Ingress"}});
+                let resource = json!({"resource": "ingresses", "scope": "Namespaced",
+                    "responseKind": {"kind": "Ingress"}});
                 json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "networking.k8s.io"},
                        "versions": [{"version": "v1", "resources": [resource]}]}]})
             }
@@ -245,9 +249,11 @@ mod tests {
     async fn every_kind_of_metric_is_read_and_named() {
         let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main"});
         let found = readings(json!([
-            {"type": "Pods", "pods": {"metric": {"name": "requests"}, "target": {"type": "AverageValue", "averageValue": "20"}}},
+            {"type": "Pods", "pods": {"metric": {"name": "requests"},
+                "target": {"type": "AverageValue", "averageValue": "20"}}},
             {"type": "Object", "object": {"describedObject": ingress,
-                "metric": {"name": "hits", "selector": {"matchLabels": {"verb": "GET"}}}, "target": {"type": "Value", "value": "1k"}}},
+                "metric": {"name": "hits", "selector": {"matchLabels": {"verb": "GET"}}},
+                "target": {"type": "Value", "value": "1k"}}},
             {"type": "External", "external": {"metric": {"name": "queue", "selector": {"matchLabels": {"topic": "in"}}},
                 "target": {"type": "AverageValue", "averageValue": "10"}}},
         ]))
@@ -280,8 +286,10 @@ mod tests {
             {"type": "External", "external": {"metric": {"name": "none"}, "target": value()}},
             {"type": "Object", "object": {"describedObject": {"kind": "Service", "name": "s", "apiVersion": "v1"},
                 "metric": {"name": "m"}, "target": value()}},
-            {"type": "Pods", "pods": {"metric": {"name": "none"}, "target": {"type": "AverageValue", "averageValue": "20"}}},
-            {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}},
+            {"type": "Pods", "pods": {"metric": {"name": "none"},
+                "target": {"type": "AverageValue", "averageValue": "20"}}},
+            {"type": "Resource", "resource": {"name": "cpu",
+                "target": {"type": "Utilization", "averageUtilization": 50}}},
         ]))
         .await;
         let failures: Vec<_> = found
@@ -293,7 +301,8 @@ mod tests {
         assert_eq!(
             failures[0].message,
             format!(
-                "unable to get external metric ns/none/nil: unable to fetch metrics from external metrics API: {missing}"
+                "unable to get external metric ns/none/nil: unable to fetch metrics from external metrics \
+                 API: {missing}"
             )
         );
         assert!(failures[0].prefixed_message.starts_with(

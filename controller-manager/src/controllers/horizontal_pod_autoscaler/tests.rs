@@ -7,7 +7,8 @@ use super::*;
 use crate::testing::cached;
 
 fn pod(name: &str, phase: &str, ready: bool) -> Arc<CachedPod> {
-    let ready = json!({"type": "Ready", "status": if ready { "True" } else { "False" }, "lastTransitionTime": "2030-01-01T00:00:10Z"});
+    let ready = json!({"type": "Ready", "status": if ready { "True" } else { "False" },
+        "lastTransitionTime": "2030-01-01T00:00:10Z"});
     let container = json!({"name": "c", "resources": {"requests": {"cpu": "200m"}}});
     let pod = json!({
         "metadata": {"name": name},
@@ -119,7 +120,8 @@ fn sample_of_a_deleted_pod_counts_for_an_average_but_not_for_a_utilization() {
 }
 
 fn scaler() -> HorizontalPodAutoscaler {
-    let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
+    let metric = json!({"type": "Resource",
+        "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
     let scaler = json!({"metadata": {"name": "web", "namespace": "ns", "generation": 1},
                         "spec": {"scaleTargetRef": target, "maxReplicas": 5, "metrics": [metric]}});
@@ -200,7 +202,8 @@ fn rescale_is_reported() {
 #[test]
 fn metrics_without_the_container_are_missing_not_zero() {
     let containers = json!([{"name": "c", "usage": {"cpu": "5m"}}]);
-    let metrics = json!({"metadata": {"name": "a"}, "timestamp": "2030-01-01T00:00:00Z", "window": "15s", "containers": containers});
+    let metrics = json!({"metadata": {"name": "a"}, "timestamp": "2030-01-01T00:00:00Z", "window": "15s",
+        "containers": containers});
     let metrics: metrics_api::PodMetrics = serde_json::from_value(metrics).unwrap();
     let milli = |container| {
         metrics

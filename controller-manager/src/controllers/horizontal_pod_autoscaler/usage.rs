@@ -183,7 +183,11 @@ impl UsageTarget {
         match (average, target.average_utilization) {
             (Some(value), _) if value.sign() > 0 => Ok(Self::Average(value.milli_value())),
             (_, Some(percent)) if percent > 0 => Ok(Self::Utilization(percent.into())),
-            _ => Err("invalid resource metric source: neither an average utilization target nor an average value (usage) target was set".to_owned()),
+            _ => Err(
+                "invalid resource metric source: neither an average utilization target nor an average \
+                 value (usage) target was set"
+                    .to_owned(),
+            ),
         }
     }
 

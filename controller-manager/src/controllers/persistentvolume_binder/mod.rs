@@ -328,8 +328,9 @@ fn request_external_provisioning(claim: &PersistentVolumeClaim, provisioner: &st
         return Plan::of(vec![Action::update(&updated)]);
     }
     let text = format!(
-        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system \
-         administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
+        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually \
+         by the system administrator. If volume creation is delayed, please verify that the provisioner is \
+         running and correctly registered."
     );
     pending(claim, Some(Note::normal(claim, "ExternalProvisioning", text)))
 }

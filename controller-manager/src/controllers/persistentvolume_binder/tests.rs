@@ -209,7 +209,10 @@ fn volumes_follow_their_claims() {
         merge(&mut all, rest);
         volume("v", "5Gi", all)
     };
-    let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": "Released"}});
+    let policy = |policy: &str| {
+        json!({"spec": {"persistentVolumeReclaimPolicy": policy},
+            "status": {"phase": "Released"}})
+    };
     let (elsewhere, again) = (
         claim(json!({"spec": {"volumeName": "w"}})),
         claim(json!({"metadata": {"uid": "later"}})),

@@ -32,7 +32,10 @@ fn scripted(responses: Vec<(u16, Value)>) -> (Client, Arc<Mutex<Vec<String>>>) {
 }
 
 fn page(token: &str, objects: &[(&str, &str)]) -> (u16, Value) {
-    let item = |(name, version): &(&str, &str)| json!({"metadata": {"namespace": "n", "name": name, "resourceVersion": version}});
+    let item = |(name, version): &(&str, &str)| {
+        json!({"metadata": {"namespace": "n", "name": name,
+            "resourceVersion": version}})
+    };
     let items = Vec::from_iter(objects.iter().map(item));
     (200, json!({"metadata": {"continue": token}, "items": items}))
 }

@@ -495,7 +495,8 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
     }
     if is_worker(layout) || name == KUBELET.name {
         bail!(
-            "kubelets and workers renew their certificates themselves; after an expiry, run 'kubeadm repair certificates'"
+            "kubelets and workers renew their certificates themselves; after an expiry, run 'kubeadm repair \
+             certificates'"
         );
     }
     let policy =

@@ -182,9 +182,11 @@ mod tests {
 
     #[test]
     fn removes_only_the_proxys_chains() {
-        let saved = "# Generated\n*filter\n:KUBE-FIREWALL - [0:0]\n:KUBE-ROUTER-INPUT - [0:0]\n-A INPUT -j KUBE-FIREWALL\nCOMMIT\n\
+        let saved = "# Generated\n*filter\n:KUBE-FIREWALL - [0:0]\n:KUBE-ROUTER-INPUT - [0:0]\n\
+            -A INPUT -j KUBE-FIREWALL\nCOMMIT\n\
             *nat\n:OUTPUT ACCEPT [0:0]\n:KUBE-MARK-MASQ - [0:0]\n:KUBE-SERVICES - [0:0]\n:KUBE-SVC-A - [0:0]\n\
-            -A OUTPUT -m comment --comment \"a b\" -j KUBE-SERVICES\n-A OUTPUT -j KUBE-MARK-MASQ\n-A KUBE-SERVICES -j KUBE-SVC-A\nCOMMIT\n";
+            -A OUTPUT -m comment --comment \"a b\" -j KUBE-SERVICES\n-A OUTPUT -j KUBE-MARK-MASQ\n\
+            -A KUBE-SERVICES -j KUBE-SVC-A\nCOMMIT\n";
         let expected = "*nat\n:KUBE-SERVICES - [0:0]\n:KUBE-SVC-A - [0:0]\n\
             -D OUTPUT -m comment --comment \"a b\" -j KUBE-SERVICES\n-X KUBE-SERVICES\n-X KUBE-SVC-A\nCOMMIT\n";
         assert_eq!(removal_script(saved), expected);

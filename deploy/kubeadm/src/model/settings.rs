@@ -79,13 +79,13 @@ impl Settings {
         if !path.exists() {
             return Ok(None);
         }
-        let settings: Self = serde_json::from_str(&files::read(&path)?)
-            .with_context(|| {
-                format!(
-                    "{} is damaged: put back a copy as the troubleshooting page describes, or reset the node and join it again",
-                    path.display()
-                )
-            })?;
+        let settings: Self = serde_json::from_str(&files::read(&path)?).with_context(|| {
+            format!(
+                "{} is damaged: put back a copy as the troubleshooting page describes, or reset the \
+                 node and join it again",
+                path.display()
+            )
+        })?;
         // A copied state directory must not direct commands at the original.
         Ok((settings.layout.record().canonicalize().ok() == path.canonicalize().ok()).then_some(settings))
     }

@@ -136,7 +136,8 @@ pub fn check(terms: &Terms) -> anyhow::Result<()> {
             && rest.bytes().next_back().is_some_and(inner);
         if !well {
             bail!(
-                "bootstrap group {group:?} is invalid (must match \\Asystem:bootstrappers:[a-z0-9:-]{{0,255}}[a-z0-9]\\z)"
+                "bootstrap group {group:?} is invalid (must match \
+                 \\Asystem:bootstrappers:[a-z0-9:-]{{0,255}}[a-z0-9]\\z)"
             );
         }
     }

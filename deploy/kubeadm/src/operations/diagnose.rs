@@ -202,7 +202,8 @@ mod tests {
         let key = files::read(&layout.pki_file("ca.key")).unwrap();
         let log = format!(
             "{}\nstarted\nvalue SECRET one\n{key}join abcdef.0123456789abcdef\nAuthorization: Bearer SECRET4\n\
-             https://user:SECRET5@proxy.example eyJhbGciOi.SECRET6.x-y password=\"SECRET 7\" {{\"token\":\"SECRET8\"}}\n",
+             https://user:SECRET5@proxy.example eyJhbGciOi.SECRET6.x-y password=\"SECRET 7\" \
+             {{\"token\":\"SECRET8\"}}\n",
             "x".repeat(3 << 20)
         );
         files::write_public(&layout.log().join("kubelet.log"), &log).unwrap();

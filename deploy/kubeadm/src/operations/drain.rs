@@ -145,7 +145,10 @@ mod tests {
 
     #[test]
     fn protects_pods_whose_eviction_loses_something() {
-        let owned = |kind| json!({"ownerReferences": [{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "u", "controller": true}]});
+        let owned = |kind| {
+            json!({"ownerReferences": [{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "u",
+                "controller": true}]})
+        };
         let with_data = json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}]});
         let forced = Policy {
             evict_unmanaged: true,

@@ -87,7 +87,10 @@ where
         uid,
         resource_version: None,
     });
-    let is_gone = |error: &kube::Error| matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409 | 422));
+    let is_gone = |error: &kube::Error| {
+        matches!(error,
+        kube::Error::Api(status) if matches!(status.code, 404 | 409 | 422))
+    };
     let remaining = match api.delete(name, &at_once).await {
         Err(error) if is_gone(&error) => return Ok(false),
         deleted => deleted?.left(),

@@ -250,7 +250,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(Some(dir.path().into()), None);
         assert!(adopt(&layout).unwrap().is_none());
-        let unit = "ExecStart=/old/kubelet \\\n --hostname-override=w \\\n --node-ip=192.0.2.9 --node-labels=a=b $EXTRA\n";
+        let unit = "ExecStart=/old/kubelet \\\n --hostname-override=w \\\n --node-ip=192.0.2.9 \
+            --node-labels=a=b $EXTRA\n";
         files::write_public(&unit_file(&layout, "kubelet"), unit).unwrap();
         files::write_public(
             &layout.kubelet_config(),

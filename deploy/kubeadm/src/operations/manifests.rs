@@ -136,7 +136,10 @@ impl<'a> Writer<'a> {
             api_version, kind, ..
         } = &object.key;
         let (api, key) = self.locate(&object.key).await?.ok_or_else(|| {
-            anyhow!("the cluster has no kind {kind} in {api_version}: check the spelling, or add its CustomResourceDefinition")
+            anyhow!(
+                "the cluster has no kind {kind} in {api_version}: check the spelling, or add its \
+                 CustomResourceDefinition"
+            )
         })?;
         let (params, patch) = (
             PatchParams::apply(FIELD_MANAGER).force().validation_strict(),

@@ -27,7 +27,8 @@ pub(crate) async fn reduce(client: &Client, settings: &Settings) -> anyhow::Resu
     for name in before {
         if left.contains(&name) {
             warn(format!(
-                "certificate {name} is in an administrators' group: have your CA issue one for a new key, without a group"
+                "certificate {name} is in an administrators' group: have your CA issue one for a new key, \
+                 without a group"
             ));
         } else {
             say(

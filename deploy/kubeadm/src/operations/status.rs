@@ -419,7 +419,8 @@ mod tests {
             let fields = json!({"f:metadata": {"f:annotations": {format!("f:{ANNOTATION}"): {}}}});
             let node = json!({"metadata": {
                 "annotations": {ANNOTATION: report.to_string()},
-                "managedFields": [{"time": "2031-01-01T00:00:00Z"}, {"time": "2030-01-01T00:00:00Z", "fieldsV1": fields}],
+                "managedFields": [{"time": "2031-01-01T00:00:00Z"},
+                    {"time": "2030-01-01T00:00:00Z", "fieldsV1": fields}],
             }});
             let status = NodeStatus::of(&serde_json::from_value(node).unwrap(), now.parse().unwrap());
             status.report.components["kube-proxy"] == Health::Healthy

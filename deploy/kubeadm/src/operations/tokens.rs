@@ -55,7 +55,8 @@ pub async fn delete(client: &kube::Client, names: &[String]) -> anyhow::Result<(
         let id = name.split('.').next().unwrap_or(name);
         if id.len() != ID_LENGTH {
             bail!(
-                "given token didn't match pattern \"\\A([a-z0-9]{{6}})\\z\" or \"\\A([a-z0-9]{{6}})\\.([a-z0-9]{{16}})\\z\""
+                "given token didn't match pattern \"\\A([a-z0-9]{{6}})\\z\" or \
+                 \"\\A([a-z0-9]{{6}})\\.([a-z0-9]{{16}})\\z\""
             );
         }
         let deleted = api
@@ -221,9 +222,12 @@ mod tests {
         let shown = render_table(&[one, forever], "2026-01-01T00:00:01Z".parse().unwrap());
         assert_eq!(
             shown,
-            "TOKEN                     TTL         EXPIRES                USAGES                   DESCRIPTION   EXTRA GROUPS\n\
-             abcdef.0123456789abcdef   23h         2026-01-02T00:00:00Z   authentication,signing   <none>        system:bootstrappers:kubeadm:default-node-token\n\
-             abcdef.0123456789abcdef   <forever>   <never>                authentication,signing   <none>        <none>\n"
+            "TOKEN                     TTL         EXPIRES                USAGES                   \
+             DESCRIPTION   EXTRA GROUPS\n\
+             abcdef.0123456789abcdef   23h         2026-01-02T00:00:00Z   authentication,signing   \
+             <none>        system:bootstrappers:kubeadm:default-node-token\n\
+             abcdef.0123456789abcdef   <forever>   <never>                authentication,signing   \
+             <none>        <none>\n"
         );
     }
 }

@@ -115,7 +115,8 @@ pub fn dns_service(settings: &Settings) -> anyhow::Result<Value> {
 
 /// A ConfigMap in `kube-system`.
 pub fn config_map(name: &str, data: &Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "kube-system"}, "data": data})
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "kube-system"},
+        "data": data})
 }
 
 impl Cluster {

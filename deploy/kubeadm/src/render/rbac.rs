@@ -221,7 +221,8 @@ pub fn dns_policy() -> [Value; 2] {
         "matchConstraints": {"resourceRules": [slice_writes(&["CREATE", "UPDATE", "DELETE"])]},
         "matchConditions": [{"name": "dns", "expression": is_worker}],
         "variables": [{"name": "node", "expression": "request.userInfo.username.split(':')[2]"}],
-        "validations": ([own_name, own_node, one_address].map(|check| json!({"expression": check, "message": message}))),
+        "validations": ([own_name, own_node, one_address].map(|check| json!({"expression": check,
+            "message": message}))),
     });
     policy(DNS_POLICY, &spec, None)
 }
@@ -269,7 +270,10 @@ pub(crate) fn expulsion(node: &str) -> Vec<Value> {
         &[rule("keelson.io", &["revocations"], &["use"])],
         &[],
     );
-    let creates = |group: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": ["*"], "resources": [resource], "operations": ["CREATE"]});
+    let creates = |group: &str, resource: &str| {
+        json!({"apiGroups": [group], "apiVersions": ["*"],
+            "resources": [resource], "operations": ["CREATE"]})
+    };
     let spec = json!({
         "paramKind": {"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRoleBinding"},
         "matchConstraints": {"resourceRules": [

@@ -307,7 +307,8 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
             (3, "io.containerd.cri.v1.images"),
         ] {
             let dump = format!(
-                "version = {version}\nroot = '/r'\nimports = ['/c']\n[plugins.'{plugin}'.registry]\nconfig_path = '/own'"
+                "version = {version}\nroot = '/r'\nimports = ['/c']\n[plugins.'{plugin}'.registry]\n\
+                 config_path = '/own'"
             );
             let files = containerd(&dump).unwrap();
             let config: Table = file(&files, "/x/registries/containerd.toml").parse().unwrap();

@@ -180,7 +180,8 @@ mod tests {
         std::fs::write(
             &bootstrap,
             "apiVersion: v1\nkind: Config\nclusters: [{name: c, cluster: {server: \"https://x\"}}]\n\
-             users: [{name: t, user: {token: a.b}}]\ncontexts: [{name: c, context: {cluster: c, user: t}}]\ncurrent-context: c\n",
+             users: [{name: t, user: {token: a.b}}]\ncontexts: [{name: c, context: {cluster: c, user: t}}]\n\
+             current-context: c\n",
         )
         .unwrap();
         write_kubeconfig(&bootstrap, &target, &current).unwrap();
@@ -270,7 +271,8 @@ mod tests {
         ] {
             let file = json!({
                 "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}], "current-context": "c",
-                "users": [{"name": "u", "user": user}], "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+                "users": [{"name": "u", "user": user}],
+                "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
             });
             std::fs::write(&path, file.to_string()).unwrap();
             let error = ensure(&config).await.unwrap_err().to_string();

@@ -148,7 +148,8 @@ impl Serving {
             None => Err(why),
         });
         if let Err(why) = &held {
-            tracing::info!(why = %chain(why.as_ref()), "no serving certificate yet: TLS handshakes fail until one is signed");
+            tracing::info!(why = %chain(why.as_ref()),
+                "no serving certificate yet: TLS handshakes fail until one is signed");
         }
         let serving = Self {
             dir: dir.to_owned(),
@@ -207,7 +208,8 @@ impl Serving {
                         }
                         Err(error) => {
                             self.failures.0.inc();
-                            tracing::warn!(error = %chain(error.as_ref()), "failed to obtain a serving certificate; retrying");
+                            tracing::warn!(error = %chain(error.as_ref()),
+                                "failed to obtain a serving certificate; retrying");
                             tokio::time::sleep(pause).await;
                             pause = (pause * 2).min(RETRY_MAX);
                         }

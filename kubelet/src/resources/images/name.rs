@@ -138,7 +138,8 @@ mod tests {
         }
         assert_eq!(
             with_default_tag("NGINX").unwrap_err().to_string(),
-            "couldn't parse image name \"NGINX\": invalid reference format: repository name (library/NGINX) must be lowercase"
+            "couldn't parse image name \"NGINX\": invalid reference format: repository name (library/NGINX) \
+             must be lowercase"
         );
         for (image, whole) in [
             ("nginx:1", "docker.io/library/nginx"),

@@ -40,7 +40,8 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "failed to resolve recursive read-only mode: volume {0:?} requested recursive read-only mode, but it is not supported by the runtime"
+        "failed to resolve recursive read-only mode: volume {0:?} requested recursive read-only mode, but \
+         it is not supported by the runtime"
     )]
     RecursiveReadOnly(String),
     #[error("cannot access {0}: {1}")]

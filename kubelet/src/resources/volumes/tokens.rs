@@ -84,7 +84,8 @@ impl Tokens {
                     let soon = now
                         .checked_add(jiff::SignedDuration::from_secs(60))
                         .unwrap_or(now);
-                    tracing::warn!(pod = %pod::full_name(pod), %error, "failed to renew a service account token; retrying");
+                    tracing::warn!(pod = %pod::full_name(pod), %error,
+                        "failed to renew a service account token; retrying");
                     Ok(Token {
                         renew_at: soon,
                         ..held

@@ -67,7 +67,10 @@ impl Seen {
             return;
         }
         for container in pod::containers(pod) {
-            let is_started = |action: &PodAction| matches!(action, PodAction::StartContainer(start) if start.name == container.name);
+            let is_started = |action: &PodAction| {
+                matches!(action,
+                PodAction::StartContainer(start) if start.name == container.name)
+            };
             if let Some(latest) = self.runtime.latest(&container.name)
                 && latest.state == ContainerState::Running
                 && restart::policy(pod, container) != "Always"

@@ -144,7 +144,8 @@ mod tests {
             &["ndots:5"],
         );
         check(
-            json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"nameservers": ["9.9.9.9"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}),
+            json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"nameservers": ["9.9.9.9"],
+                "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}),
             &["9.9.9.9"],
             &[],
             &["ndots:2", "edns0"],

@@ -407,7 +407,8 @@ fn termination_message_outlives_its_file() {
 fn pod_with_totals() -> Pod {
     pod(
         json!({"overhead": {"cpu": "10m", "memory": "1Mi"}, "containers": [
-            {"name": "a", "resources": {"requests": {"cpu": "1", "ephemeral-storage": "1Gi"}, "limits": {"cpu": "2", "memory": "8Mi"}}},
+            {"name": "a", "resources": {"requests": {"cpu": "1", "ephemeral-storage": "1Gi"},
+                "limits": {"cpu": "2", "memory": "8Mi"}}},
             {"name": "b", "resources": {"requests": {"cpu": "500m", "memory": "4Mi"}, "limits": {"memory": "8Mi"}}},
         ]}),
     )
@@ -434,7 +435,8 @@ fn pod_without_pod_level_resources_reports_its_totals() {
     let patch = crate::rules::status::patch::render("u", &pending, &running).unwrap();
     assert_eq!(
         patch["status"]["resources"],
-        json!({"requests": {"cpu": "1510m", "memory": "5Mi", "ephemeral-storage": null}, "limits": {"cpu": null, "memory": "17Mi"}})
+        json!({"requests": {"cpu": "1510m", "memory": "5Mi", "ephemeral-storage": null},
+            "limits": {"cpu": null, "memory": "17Mi"}})
     );
 }
 

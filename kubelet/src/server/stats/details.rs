@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn reports_the_disks_of_the_node_only() {
-        let mounts = "/dev/test1 / ext4 rw 0 0\ntmpfs /run tmpfs rw 0 0\n/dev/test2 /var/lib/kubelet/pods/a ext4 rw 0 0\n";
+        let mounts = "/dev/test1 / ext4 rw 0 0\ntmpfs /run tmpfs rw 0 0\n\
+            /dev/test2 /var/lib/kubelet/pods/a ext4 rw 0 0\n";
         let mut out = Exposition::default();
         add_disks(&mut out, &[], mounts, " 8 1 test1 1 2 3 4000 5 6 7 8 9 10 11\n");
         let text = out.render();

@@ -19,7 +19,8 @@ pub enum Error {
     #[error("{setting}: {reason}")]
     Invalid { setting: String, reason: String },
     #[error(
-        "no kind {kind:?} is registered for version {version:?}: want KubeletConfiguration of kubelet.config.k8s.io/v1beta1"
+        "no kind {kind:?} is registered for version {version:?}: want KubeletConfiguration of \
+         kubelet.config.k8s.io/v1beta1"
     )]
     WrongKind { version: String, kind: String },
     #[error(transparent)]
@@ -296,7 +297,8 @@ mod tests {
 
     #[test]
     fn warns_about_unimplemented_fields_that_are_set() {
-        let written_by_tools = "logging: {flushFrequency: 0, options: {json: {infoBufferSize: \"0\"}}}\nmemorySwap: {}\n\
+        let written_by_tools = "logging: {flushFrequency: 0, options: {json: {infoBufferSize: \"0\"}}}\n\
+            memorySwap: {}\n\
                                 evictionPressureTransitionPeriod: 0s\nimageMaximumGCAge: 0s";
         assert!(parse(written_by_tools).unwrap().1.is_empty());
         let asked = parse("featureGates: {NodeSwap: true}\nkubeAPIQPS: 100\nmaxPods: 7").unwrap();

@@ -224,7 +224,8 @@ const LIBRARY: &[Row] = &[
         || json!(true),
     ),
     (
-        "format.dns1123Label().validate('my_name').hasValue() && !format.named('uuid').value().validate('123e4567-e89b-12d3-a456-426614174000').hasValue()",
+        "format.dns1123Label().validate('my_name').hasValue() && \
+         !format.named('uuid').value().validate('123e4567-e89b-12d3-a456-426614174000').hasValue()",
         || json!(true),
     ),
     (
@@ -296,7 +297,8 @@ fn mistakes_are_shown_where_they_are() {
         ),
         (
             "true &&\n'a'.size(1)",
-            "ERROR: <input>:2:9: found no matching overload for 'size' applied to 'string.(int)'\n | 'a'.size(1)\n | ........^",
+            "ERROR: <input>:2:9: found no matching overload for 'size' applied to 'string.(int)'\n | \
+             'a'.size(1)\n | ........^",
         ),
         (
             "nofun(1)",

@@ -76,7 +76,8 @@ fn environment() -> Environment {
 #[test]
 fn any_text_is_refused_or_ends() {
     let environment = environment();
-    let object = json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"replicas": 3, "ports": [{"port": 80}]}});
+    let object = json!({"metadata": {"name": "a", "labels": {"a": "b"}},
+        "spec": {"replicas": 3, "ports": [{"port": 80}]}});
     let variables = vec![("object", Value::from(&object))];
     let inputs: Vec<&[u8]> = EXPRESSIONS.iter().map(|text| text.as_bytes()).collect();
     feed(&inputs, PIECES, ROUNDS, |bytes| {

@@ -53,7 +53,8 @@ fn wrong_types_read_as_gos() {
         ),
         (
             r#"{"template":{"spec":{"containers":{}}}}"#,
-            "json: cannot unmarshal object into Go struct field PodSpec.spec.template.spec.containers of type []v1.Container",
+            "json: cannot unmarshal object into Go struct field PodSpec.spec.template.spec.containers of \
+             type []v1.Container",
         ),
         (
             r#"{"template":[]}"#,
@@ -92,7 +93,8 @@ fn values_become_what_go_would_write() {
     let pod = json!({"metadata": {}, "spec": {"containers": null}});
     assert_eq!(
         bare,
-        json!({"kind": "Deployment", "metadata": {}, "spec": {"selector": null, "strategy": {}, "template": pod}, "status": {}})
+        json!({"kind": "Deployment", "metadata": {}, "spec": {"selector": null, "strategy": {}, "template": pod},
+            "status": {}})
     );
 }
 
@@ -110,7 +112,8 @@ fn broken_bodies_are_clear_and_bounded() {
 
 #[test]
 fn yaml_reads_as_json() {
-    let body = b"kind: Pod\nspec:\n  containers:\n  - name: a\n    tty: yes\n  activeDeadlineSeconds: 010\n  bogus: 1\n";
+    let body = b"kind: Pod\nspec:\n  containers:\n  - name: a\n    tty: yes\n  activeDeadlineSeconds: \
+        010\n  bogus: 1\n";
     let decoded = yaml(body, pod(), Strictness::Warn).unwrap();
     assert_eq!(decoded.value["spec"]["containers"][0]["tty"], true);
     assert_eq!(decoded.value["spec"]["activeDeadlineSeconds"], 8);

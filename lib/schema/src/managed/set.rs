@@ -257,7 +257,8 @@ mod tests {
 
     #[test]
     fn fields_v1_reads_and_writes() {
-        let text = json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"k:{\"x\":1,\"y\":\"z\"}": {".": {}, "f:d": {}}}, "f:e": {"v:\"w\"": {}}});
+        let text = json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"k:{\"x\":1,\"y\":\"z\"}": {".": {}, "f:d": {}}},
+            "f:e": {"v:\"w\"": {}}});
         let set = parse(&text).unwrap();
         assert_eq!(set.to_text(), text.to_string());
         let mut paths = Vec::new();

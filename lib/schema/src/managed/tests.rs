@@ -52,8 +52,10 @@ fn writes_take_the_fields_they_change() {
     update(None, &mut created, config_maps(), "kubectl-create", "", NOW);
     assert_eq!(
         meta::field(&created, "managedFields"),
-        &json!([{"manager": "kubectl-create", "operation": "Update", "apiVersion": "v1", "time": NOW, "fieldsType": "FieldsV1",
-            "fieldsV1": {"f:data": {".": {}, "f:k": {}, "f:l": {}}, "f:metadata": {"f:labels": {".": {}, "f:app": {}}}}}])
+        &json!([{"manager": "kubectl-create", "operation": "Update", "apiVersion": "v1", "time": NOW,
+            "fieldsType": "FieldsV1",
+            "fieldsV1": {"f:data": {".": {}, "f:k": {}, "f:l": {}},
+                "f:metadata": {"f:labels": {".": {}, "f:app": {}}}}}])
     );
     let mut edited = created.clone();
     edited["data"]["k"] = "new".into();
@@ -219,7 +221,8 @@ fn configurations_that_do_not_fit_are_refused() {
         apply_to(None, &keyless, "m", false).unwrap()["spec"]["template"]["spec"]["containers"][0]["name"],
         ""
     );
-    let managed = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": [{"manager": "x"}]}});
+    let managed = json!({"apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "a", "managedFields": [{"manager": "x"}]}});
     assert_eq!(refused(managed).message, "metadata.managedFields must be nil");
     assert_eq!(refused(config_map(json!({"a": 1}))).code, 500);
 }
@@ -246,7 +249,8 @@ fn status_and_spec_are_owned_apart() {
     assert_eq!(entry["subresource"], "status");
     assert_eq!(
         entry["fieldsV1"],
-        json!({"f:status": {"f:conditions": {".": {}, "k:{\"type\":\"Available\"}": {".": {}, "f:status": {}, "f:type": {}}}, "f:replicas": {}}})
+        json!({"f:status": {"f:conditions": {".": {},
+            "k:{\"type\":\"Available\"}": {".": {}, "f:status": {}, "f:type": {}}}, "f:replicas": {}}})
     );
 }
 

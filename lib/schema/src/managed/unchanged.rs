@@ -126,7 +126,8 @@ mod tests {
         let def = pod.field("spec").unwrap().shape.object().unwrap();
         let [a, b] = ["A", "B"].map(|name| json!({"name": name, "value": "1"}));
         let stored = json!({"nodeSelector": {"a": "1", "b": "2"}, "containers": [{
-            "name": "c", "args": ["x", "y"], "env": [a, b, b], "livenessProbe": {"periodSeconds": 1, "timeoutSeconds": 1},
+            "name": "c", "args": ["x", "y"], "env": [a, b, b],
+            "livenessProbe": {"periodSeconds": 1, "timeoutSeconds": 1},
             "ports": [{"containerPort": 1, "protocol": "TCP"}, {"containerPort": 2, "protocol": "UDP"}],
         }]});
         let container = |field: &str, value| json!({"containers": [{"name": "c", field: value}]});

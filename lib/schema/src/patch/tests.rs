@@ -70,13 +70,15 @@ fn strategic_merges() {
         // Unions keep only the named keys.
         (
             json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}}),
-            json!({"spec": {"volumes": [{"name": "v", "$retainKeys": ["name", "hostPath"], "hostPath": {"path": "/p"}}]}}),
+            json!({"spec": {"volumes": [{"name": "v", "$retainKeys": ["name", "hostPath"],
+                "hostPath": {"path": "/p"}}]}}),
             json!({"spec": {"volumes": [{"name": "v", "hostPath": {"path": "/p"}}]}}),
         ),
         // Null deletes, and is not stored.
         (
             json!({"spec": {"nodeName": "n", "hostname": "h"}}),
-            json!({"spec": {"nodeName": null, "subdomain": null, "securityContext": {"runAsUser": null, "runAsGroup": 1}}}),
+            json!({"spec": {"nodeName": null, "subdomain": null,
+                "securityContext": {"runAsUser": null, "runAsGroup": 1}}}),
             json!({"spec": {"hostname": "h", "securityContext": {"runAsGroup": 1}}}),
         ),
     ];
@@ -170,7 +172,10 @@ fn json_patches_forgive_absent_fields() {
 
 #[test]
 fn merges_long_lists_in_patch_order() {
-    let pod = |order: Vec<u32>| json!({"spec": {"containers": order.iter().map(|n| json!({"name": n.to_string()})).collect::<Value>()}});
+    let pod = |order: Vec<u32>| {
+        json!({"spec": {"containers": order.iter().map(|n| json!({"name":
+            n.to_string()})).collect::<Value>()}})
+    };
     let reversed = pod((0..20_000).rev().collect());
     assert_eq!(smp(pod((0..15_000).collect()), reversed.clone()), reversed);
 }

@@ -7,7 +7,8 @@ use serde_json::json;
 #[test]
 fn a_config_map_goes_both_ways() {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "b",
-        "labels": {"x": "", "k": "v"}, "generation": -1}, "data": {"k": "v"}, "binaryData": {"b": "AAE="}, "immutable": false});
+        "labels": {"x": "", "k": "v"}, "generation": -1}, "data": {"k": "v"}, "binaryData": {"b": "AAE="},
+        "immutable": false});
     let framed = encode(&object).unwrap();
     assert!(is_framed(&framed));
     assert_eq!(decode(&framed).unwrap(), object);
@@ -15,7 +16,8 @@ fn a_config_map_goes_both_ways() {
 
 #[test]
 fn special_forms_go_both_ways() {
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "creationTimestamp": "2026-01-02T03:04:05Z"},
+    let pod = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "a", "creationTimestamp": "2026-01-02T03:04:05Z"},
         "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "500m"}},
             "livenessProbe": {"httpGet": {"port": "http", "path": "/"}, "initialDelaySeconds": 3}}],
             "volumes": [{"name": "v", "emptyDir": {}}]}, "status": {}});
@@ -26,10 +28,12 @@ fn special_forms_go_both_ways() {
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "metadata": {},
         "spec": {"user": "u", "extra": {"k": ["a", "b"], "e": []}}, "status": {"allowed": false}});
     assert_eq!(decode(&encode(&review).unwrap()).unwrap(), review);
-    let schema = json!({"type": "object", "properties": {"a": {"type": "array", "items": {"type": "string", "maximum": 1.5}},
+    let schema = json!({"type": "object",
+        "properties": {"a": {"type": "array", "items": {"type": "string", "maximum": 1.5}},
         "b": {"additionalProperties": false}, "c": {"additionalProperties": {"default": {"x": [1]}}}},
         "dependencies": {"a": ["b"]}});
-    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "a.b"},
+    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "a.b"},
         "spec": {"group": "b", "scope": "Cluster", "names": {"plural": "a", "kind": "A"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]},
         "status": {"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": null}});

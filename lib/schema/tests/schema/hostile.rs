@@ -12,17 +12,21 @@ fn samples() -> Vec<Value> {
     let container = json!({"name": "c", "image": "i", "resources": {"limits": {"cpu": "100m", "memory": "1Gi"}},
         "ports": [{"containerPort": 80, "protocol": "TCP"}], "env": [{"name": "E", "value": "v"}],
         "livenessProbe": {"httpGet": {"port": "http"}}});
-    let spec = json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}], "nodeSelector": {"a": "b"}});
+    let spec = json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}],
+        "nodeSelector": {"a": "b"}});
     let meta = json!({"name": "a", "namespace": "n", "labels": {"k": "v"}, "creationTimestamp": "2026-01-01T00:00:00Z",
         "finalizers": ["x/y"], "managedFields": [{"manager": "m", "operation": "Update", "apiVersion": "v1",
         "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"k:{\"a\":1}": {".": {}}}}}]});
-    let schema = json!({"type": "object", "properties": {"a": {"items": {"type": "string"}, "default": [1, {"x": null}]}}});
+    let schema = json!({"type": "object",
+        "properties": {"a": {"items": {"type": "string"}, "default": [1, {"x": null}]}}});
     vec![
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}),
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": meta,
-            "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": meta, "spec": spec}}}),
+            "spec": {"replicas": 3, "selector": {"matchLabels": {"a": "b"}},
+                "template": {"metadata": meta, "spec": spec}}}),
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": meta, "data": {"a": "AAECAw=="}}),
-        json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": {"ports": [{"port": 80, "targetPort": "x"}]}}),
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": meta,
+            "spec": {"ports": [{"port": 80, "targetPort": "x"}]}}),
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": meta,
             "spec": {"renewTime": "2026-01-01T00:00:00.000001Z", "leaseDurationSeconds": 15}}),
         json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": meta,
@@ -202,7 +206,8 @@ proptest! {
     }
 
     #[test]
-    fn quantities_read_back(number in "-?[0-9]{1,12}(\\.[0-9]{1,9})?", suffix in "(|n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9])") {
+    fn quantities_read_back(number in "-?[0-9]{1,12}(\\.[0-9]{1,9})?",
+        suffix in "(|n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9])") {
         // A binary form that was rounded up may print without suffix, and reads back as a decimal one.
         let printed = Quantity::parse(&format!("{number}{suffix}")).unwrap().to_string();
         let again = Quantity::parse(&printed).unwrap();

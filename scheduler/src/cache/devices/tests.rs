@@ -75,7 +75,10 @@ fn device_is_allocated_once_except_for_admin_access() {
 
 #[test]
 fn selectors_read_attributes_and_capacity() {
-    let device = |name: &str, version: &str, memory: &str| json!({"name": name, "attributes": {"v": {"version": version}}, "capacity": {"memory": {"value": memory}}});
+    let device = |name: &str, version: &str, memory: &str| {
+        json!({"name": name,
+            "attributes": {"v": {"version": version}}, "capacity": {"memory": {"value": memory}}})
+    };
     for (expression, expected) in [
         (
             "device.attributes['d.example'].v.isGreaterThan(semver('1.9.0'))",
@@ -115,7 +118,10 @@ fn constraints_make_the_search_backtrack() {
 
 #[test]
 fn partitions_share_their_counters() {
-    let partition = |(name, size)| json!({"name": name, "consumesCounters": [{"counterSet": "chip", "counters": {"memory": {"value": size}}}]});
+    let partition = |(name, size)| {
+        json!({"name": name,
+            "consumesCounters": [{"counterSet": "chip", "counters": {"memory": {"value": size}}}]})
+    };
     let state = &mut cluster(
         [("a", "4Gi"), ("w", "8Gi"), ("b", "4Gi")]
             .into_iter()

@@ -133,7 +133,8 @@ mod tests {
         for (type_, expected) in [("Attached", Some(true)), ("Broken", Some(false)), ("Other", None)] {
             let condition =
                 json!({"type": type_, "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-            let status = json!({"allocation": {"devices": {"results": [result]}}, "devices": [{"conditions": [condition]}]});
+            let status = json!({"allocation": {"devices": {"results": [result]}},
+                "devices": [{"conditions": [condition]}]});
             assert_eq!(
                 readiness(&crate::testing::object(json!({"status": status}))),
                 expected

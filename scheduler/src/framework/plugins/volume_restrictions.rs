@@ -71,7 +71,8 @@ impl Filter for VolumeRestrictions {
                 uses(&placement.class, claim) && placement.nodes.iter().any(|(index, _)| index != at.index)
             });
             if here || elsewhere {
-                let reason = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+                let reason = "node has pod using PersistentVolumeClaim with the same name and \
+                    ReadWriteOncePod access mode";
                 return Verdict::unschedulable(reason);
             }
         }

@@ -39,7 +39,8 @@ impl World {
             let entry = format!("{entry:?}");
             drop(state);
             return Err(format!(
-                "members differ at entry {index}: {entry} before, member {id} has revision {revision}, hash {hash:?}; {}",
+                "members differ at entry {index}: {entry} before, member {id} has revision {revision}, hash \
+                 {hash:?}; {}",
                 self.describe_content()
             ));
         }

@@ -157,7 +157,8 @@ impl Work {
             Path::PagedList => self.paged_list().await,
             Path::NamespacedWatchers => self.namespaced_watchers().await,
             Path::Jobs => {
-                let spec = json!({"completionMode": "Indexed", "completions": self.count, "parallelism": self.count, "template": pod()});
+                let spec = json!({"completionMode": "Indexed", "completions": self.count, "parallelism": self.count,
+                    "template": pod()});
                 self.create_one(JOBS, json!({"spec": spec})).await?;
                 self.create(JOBS, |_| json!({"spec": {"suspend": true, "template": pod()}}))
                     .await
@@ -180,7 +181,8 @@ impl Work {
     async fn role_bindings(&self) -> anyhow::Result<()> {
         let sent = load::run(&self.bench, 0..self.count, 16, |connection, number| async move {
             let name = format!("n{number}");
-            let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "view"}, "subjects": [{"kind": "User", "name": name}]});
+            let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "view"},
+                "subjects": [{"kind": "User", "name": name}]});
             let path = format!(
                 "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/rolebindings",
                 objects::namespace(number)

@@ -194,7 +194,8 @@ impl Cluster {
         let same_pod = json!({"uid": metadata["uid"]});
         match action {
             PodAction::Evict => {
-                let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": metadata["name"]}});
+                let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction",
+                    "metadata": {"name": metadata["name"]}});
                 return Ok(Some(
                     api.send("POST", &format!("{path}/eviction"), &eviction).await?,
                 ));

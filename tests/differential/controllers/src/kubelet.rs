@@ -105,7 +105,10 @@ pub fn render_status(pod: &Value, action: &PodAction, clock: Clock) -> Option<Va
         json!({"name": spec["name"], "image": spec["image"], "imageID": "", "ready": ready,
                "restartCount": restarts, "state": state})
     };
-    let condition = |name: &str, holds: bool| json!({"type": name, "status": if holds { "True" } else { "False" }, "lastTransitionTime": time});
+    let condition = |name: &str, holds: bool| {
+        json!({"type": name, "status": if holds { "True" } else { "False" },
+            "lastTransitionTime": time})
+    };
     let mut conditions = items(&pod["status"]["conditions"]).to_vec();
     conditions.retain(|one| one["type"] != "Ready");
     conditions.push(condition("Ready", ready));

@@ -15,6 +15,8 @@ use crate::{report, root};
 /// Lines of a file before its inline tests.
 const FILE_LINES_MAX: usize = 600;
 
+const LINE_COLUMNS_MAX: usize = 120;
+
 /// Files that are longer, with the length they may not pass.
 const OVERSIZED: &[(&str, usize)] = &[];
 
@@ -83,6 +85,22 @@ fn files_are_small() {
         })
         .collect();
     report("files too long", &wrong);
+}
+
+/// rustfmt leaves a whole statement as it is if one of its lines cannot fit.
+#[test]
+fn lines_of_code_are_short() {
+    let can_be_broken = |line: &str| {
+        let is_text = line.trim_start().starts_with("//") || line.contains("r#\"");
+        !is_text && line.split(' ').all(|word| word.len() < LINE_COLUMNS_MAX / 2)
+    };
+    let mut wrong = Vec::new();
+    for (path, text) in sources() {
+        let lines = (1..).zip(text.lines());
+        let long = lines.filter(|(_, line)| line.chars().count() > LINE_COLUMNS_MAX && can_be_broken(line));
+        wrong.extend(long.map(|(number, _)| format!("{path}:{number}")));
+    }
+    report("lines too long", &wrong);
 }
 
 #[test]

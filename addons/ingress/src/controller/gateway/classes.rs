@@ -20,7 +20,8 @@ const FEATURES: &str = "
     BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway GatewayAddressEmpty
     GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation
     GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation
-    GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructurePropagation GatewayPort8080 GatewayStaticAddresses
+    GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructurePropagation GatewayPort8080 \
+    GatewayStaticAddresses
     HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode
     HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteBackendRequestHeaderModification
     HTTPRouteBackendTimeout HTTPRouteCORS HTTPRouteDestinationPortMatching HTTPRouteHostRewrite HTTPRouteMethodMatching
@@ -49,7 +50,10 @@ pub fn plan(cluster: &dyn Cluster, is_experimental: bool, now: Timestamp) -> Vec
     let plan_status = |class: &Object| {
         let status = Status::of(Kind::GatewayClass, class, now);
         let accepted = Condition::unless(ACCEPTED, ours.get(class.name())?.clone());
-        status.patch(json!({"conditions": status.conditions(&status.current, &[accepted]), "supportedFeatures": features}))
+        status.patch(
+            json!({"conditions": status.conditions(&status.current, &[accepted]),
+                "supportedFeatures": features}),
+        )
     };
     all.iter().filter_map(|class| plan_status(class)).collect()
 }

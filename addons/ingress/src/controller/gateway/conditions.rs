@@ -102,7 +102,8 @@ impl<'a> Status<'a> {
             json!({
                 "type": condition.type_, "status": status, "reason": condition.reason, "message": condition.message,
                 "observedGeneration": self.object.metadata.generation,
-                "lastTransitionTime": unchanged.map_or_else(|| format!("{:.0}", self.now).into(), |old| old["lastTransitionTime"].clone()),
+                "lastTransitionTime": unchanged.map_or_else(|| format!("{:.0}", self.now).into(),
+                    |old| old["lastTransitionTime"].clone()),
             })
         };
         let foreign = previous().filter(|old| old["type"].as_str().is_some_and(|name| name.contains('/')));
@@ -133,7 +134,10 @@ impl<'a> Status<'a> {
         (list, key, length_max): (&str, &str, usize),
         mut ours: Vec<(Value, Vec<Condition>)>,
     ) -> Option<Action> {
-        let render = |old: &Value, (reference, conditions): (Value, Vec<Condition>)| json!({key: reference, "controllerName": CONTROLLER, "conditions": self.conditions(old, &conditions)});
+        let render = |old: &Value, (reference, conditions): (Value, Vec<Condition>)| {
+            json!({key: reference,
+                "controllerName": CONTROLLER, "conditions": self.conditions(old, &conditions)})
+        };
         let mut entries = Vec::new();
         for old in items(&self.current[list]) {
             if old["controllerName"] != CONTROLLER {

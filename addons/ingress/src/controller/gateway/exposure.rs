@@ -72,7 +72,8 @@ fn complete(object: &mut Value, name: &str, layout: &Layout, labels: &[(&str, &s
     object["metadata"] = json!({
         "name": name, "labels": own.labels, "annotations": own.annotations,
         "ownerReferences": [{
-            "apiVersion": format!("{GROUP}/v1"), "kind": Kind::Gateway.name(), "name": gateway.name(), "uid": gateway.uid(),
+            "apiVersion": format!("{GROUP}/v1"), "kind": Kind::Gateway.name(), "name": gateway.name(),
+            "uid": gateway.uid(),
             "controller": true,
         }],
     });
@@ -91,7 +92,8 @@ fn render_service(layout: &Layout, ports: &[(PortId, u16)]) -> Value {
         port["targetPort"] = node_port.into();
         port
     }));
-    let mut spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false, "ports": ports});
+    let mut spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+        "allocateLoadBalancerNodePorts": false, "ports": ports});
     match Vec::from_iter(BTreeSet::from_iter(layout.addresses.iter().map(family)))[..] {
         [] => {}
         [only] => spec["ipFamilies"] = json!([only]),
@@ -117,7 +119,8 @@ fn plan_slices(
             .take(NODES_MAX);
         let endpoints = Vec::from_iter(own.map(|(address, node)| endpoint(node, address)));
         let mut slice = json!({
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": address_type, "endpoints": endpoints,
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": address_type,
+            "endpoints": endpoints,
             "ports": Value::from_iter(ports.iter().map(|&(id, node_port)| render_port(id, node_port))),
         });
         let digest = complete(

@@ -142,7 +142,8 @@ impl Parents<'_> {
             let routes = self.attached.get(&listener.id.parent).into_iter().flatten();
             json!({
                 "name": spec.name,
-                "supportedKinds": Value::from_iter(listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()}))),
+                "supportedKinds": Value::from_iter(listener.kinds.iter().map(|kind| json!({"group": GROUP,
+                    "kind": kind.name()}))),
                 "attachedRoutes": routes.filter(|mask| *mask & listener.id.mask != 0).count(),
                 "conditions": status.conditions(old.unwrap_or(&Value::Null), &conditions),
             })

@@ -39,8 +39,8 @@ pub(super) fn check(request: &Request<'_>) -> Verdict {
     );
     ensure(account == actual, || {
         format!(
-            "PodCertificateRequest for pod {name:?} contains serviceAccountName ({account:?}) that differs from running \
-             pod ({actual:?})"
+            "PodCertificateRequest for pod {name:?} contains serviceAccountName ({account:?}) that differs \
+             from running pod ({actual:?})"
         )
     })?;
     named(request, "serviceaccounts", Some(a.namespace), "serviceAccount")?;

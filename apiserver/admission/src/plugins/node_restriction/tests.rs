@@ -11,7 +11,8 @@ fn objects() -> Vec<Value> {
             "kind": "pods", "metadata": {"namespace": "dev", "name": name, "uid": format!("{name}-uid")},
             "spec": {"nodeName": node, "volumes": [
                 {"persistentVolumeClaim": {"claimName": "data"}},
-                {"projected": {"sources": [{"serviceAccountToken": {}}, {"serviceAccountToken": {"audience": "vault"}}]}},
+                {"projected": {"sources": [{"serviceAccountToken": {}},
+                    {"serviceAccountToken": {"audience": "vault"}}]}},
             ]},
         })
     };
@@ -139,7 +140,8 @@ fn pods_of_other_nodes_are_out_of_reach() {
         ),
         (
             write(Operation::Update, "", "own", json!({})),
-            "pods \"own\" is forbidden: unexpected operation \"UPDATE\", node \"n1\" can only create and delete mirror pods",
+            "pods \"own\" is forbidden: unexpected operation \"UPDATE\", node \"n1\" can only create and \
+             delete mirror pods",
         ),
     ] {
         assert_eq!(done.message(), message);
@@ -246,8 +248,8 @@ fn certificates_are_for_its_own_name() {
             "CertificateSigningRequest",
             "certificatesigningrequests",
         );
-        let refused = "certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: can only create a node CSR with \
-                       CN=system:node:n1";
+        let refused = "certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: can only create a \
+                       node CSR with CN=system:node:n1";
         let done = run(case(Operation::Create, resource, request));
         assert_eq!(done.message(), if allowed { "" } else { refused });
     }

@@ -29,8 +29,8 @@ pub(super) fn check(request: &Request<'_>) -> Verdict {
     let pod = pod.ok_or_else(|| Refusal::Missing(Status::not_found(&PODS, name)))?;
     ensure(meta::uid(&pod) == uid, || {
         format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been \
-             deleted and then recreated"
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The object \
+             might have been deleted and then recreated"
         )
     })?;
     ensure(on_node(&pod, request.own), || {

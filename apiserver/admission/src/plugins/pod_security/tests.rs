@@ -51,7 +51,8 @@ fn baseline_texts() {
         ),
         (
             one(json!({"seLinuxOptions": {"type": "x", "role": "r"}})),
-            "seLinuxOptions (container \"c\" set forbidden securityContext.seLinuxOptions: type \"x\"; role may not be set)",
+            "seLinuxOptions (container \"c\" set forbidden securityContext.seLinuxOptions: type \"x\"; role \
+             may not be set)",
         ),
         (
             json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}}),
@@ -167,7 +168,10 @@ fn labelling_a_namespace_checks_the_label_and_its_pods() {
             .contains("must be one of")
     );
     assert_eq!(relabel("strict", "strict").run(&PodSecurity, &[]).message(), "");
-    let pods = ["b", "a"].map(|name| json!({"kind": "pods", "metadata": {"namespace": "dev", "name": name}, "spec": {"hostPID": true}}));
+    let pods = ["b", "a"].map(|name| {
+        json!({"kind": "pods", "metadata": {"namespace": "dev", "name": name},
+            "spec": {"hostPID": true}})
+    });
     let case = relabel("privileged", "baseline");
     let warnings = PodSecurity.warnings(&case.attributes(), &case.object, &reader(&pods));
     assert_eq!(warnings[1..], ["a (and 1 other pod): host namespaces"]);

@@ -91,7 +91,10 @@ fn objects_are_counted_by_both_names() {
     let hard = json!({"count/services": "5", "services.nodeports": "3", "count/deployments.apps": "0"});
     let used = json!({"count/services": "1", "services.nodeports": "1", "count/deployments.apps": "0"});
     let quota = quota(json!({}), hard, used);
-    let service = |ports: usize| json!({"metadata": {"name": "s"}, "spec": {"type": "NodePort", "ports": vec![json!({}); ports]}});
+    let service = |ports: usize| {
+        json!({"metadata": {"name": "s"},
+            "spec": {"type": "NodePort", "ports": vec![json!({}); ports]}})
+    };
     let run = |object: Value, resource, old: Option<Value>| {
         let operation = if old.is_some() {
             Operation::Update

@@ -37,7 +37,8 @@ impl JwtAuthenticator {
         }
         for (field, mapping) in [("username", &mappings.username), ("groups", &mappings.groups)] {
             if !mapping.claim.is_empty() && mapping.prefix.is_none() {
-                let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                let detail = "prefix is required when claim is set. It can be set to an empty string to \
+                    disable prefixing";
                 errors.required(&at.child(field).child("prefix"), detail);
             }
         }

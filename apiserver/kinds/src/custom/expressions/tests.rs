@@ -12,7 +12,8 @@ fn errors(schema: &Value, new: Value, old: Option<Value>) -> Vec<String> {
 }
 
 fn with_rule(rule: Value) -> Value {
-    json!({"type": "object", "properties": {"spec": {"type": "object", "x-kubernetes-validations": [rule], "properties": {
+    json!({"type": "object", "properties": {"spec": {"type": "object", "x-kubernetes-validations": [rule],
+        "properties": {
         "min": {"type": "integer"}, "max": {"type": "integer"}, "name": {"type": "string"},
         "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port"],
             "items": {"type": "object", "properties": {"port": {"type": "integer"}, "proto": {"type": "string"}}}}}}}})
@@ -28,7 +29,8 @@ fn broken_rules_say_so_with_upstreams_texts() {
             Some(r#"spec: Invalid value: failed rule: self.min <= self.max"#),
         ),
         (
-            json!({"rule": "self.min <= self.max", "message": "min is too large", "fieldPath": ".min", "reason": "FieldValueForbidden"}),
+            json!({"rule": "self.min <= self.max", "message": "min is too large", "fieldPath": ".min",
+                "reason": "FieldValueForbidden"}),
             Some("spec.min: Forbidden: min is too large"),
         ),
         (
@@ -83,7 +85,8 @@ fn items_are_compared_by_their_keys() {
 #[test]
 fn a_rule_that_costs_too_much_ends_them_all() {
     let schema = json!({"type": "object", "properties": {"l": {"type": "array", "items": {"type": "integer"},
-        "x-kubernetes-validations": [{"rule": "self.all(a, self.all(b, self.all(c, a + b + c >= 0)))"}, {"rule": "false"}]}}});
+        "x-kubernetes-validations": [{"rule": "self.all(a, self.all(b, self.all(c, a + b + c >= 0)))"},
+            {"rule": "false"}]}}});
     let list: Vec<i32> = (0..400).collect();
     let found = errors(&schema, json!({"l": list}), None);
     assert!(

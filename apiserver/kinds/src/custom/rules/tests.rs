@@ -163,10 +163,12 @@ fn errors_are_bounded() {
 
 #[test]
 fn an_update_may_keep_what_was_wrong() {
-    let item = json!({"type": "object", "properties": {"name": {"type": "string"}, "n": {"type": "integer", "maximum": 1}}});
+    let item = json!({"type": "object",
+        "properties": {"name": {"type": "string"}, "n": {"type": "integer", "maximum": 1}}});
     let schema = json!({"type": "object", "required": ["r"], "properties": {
         "a": {"type": "string", "pattern": "^x$"},
-        "l": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": item}}});
+        "l": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
+            "items": item}}});
     let old = json!({"a": "y", "l": [{"name": "p", "n": 5}], "r": 1});
     let new = json!({"a": "y", "l": [{"name": "q", "n": 1}, {"name": "p", "n": 5}], "r": 1});
     assert_eq!(

@@ -202,7 +202,8 @@ impl Compiler {
             self.costs.retain(|(_, cost)| *cost >= SCHEMA_COST_MAX / 100);
             self.costs.sort_by_key(|(_, cost)| Reverse(*cost));
             for (path, _) in self.costs.iter().take(CONTRIBUTORS_SHOWN) {
-                let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+                let detail = "contributed to estimated rule cost total exceeding cost limit for entire \
+                    OpenAPIv3 schema";
                 self.errors.forbidden(path, detail);
             }
             let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";

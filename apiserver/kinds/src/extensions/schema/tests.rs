@@ -73,7 +73,8 @@ fn refuses_unsound_schemas() {
 
 #[test]
 fn bounds_bring_a_rule_within_the_cost_budget() {
-    let mut list = json!({"type": "array", "items": {"type": "string"}, VALIDATIONS: [{"rule": "self.all(x, x.contains('a'))"}]});
+    let mut list = json!({"type": "array", "items": {"type": "string"},
+        VALIDATIONS: [{"rule": "self.all(x, x.contains('a'))"}]});
     assert!(errors(&list).contains("estimated rule cost exceeds budget by factor of more than 100x"));
     list["maxItems"] = 25.into();
     assert_eq!(errors(&list), "[]");

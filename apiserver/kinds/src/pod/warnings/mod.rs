@@ -38,7 +38,8 @@ pub fn name(new: &Value, old: Option<&Value>, used_in: &str) -> Vec<String> {
         return Vec::new();
     }
     vec![format!(
-        "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is recommended: [{}]",
+        "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is \
+         recommended: [{}]",
         messages.join(" ")
     )]
 }

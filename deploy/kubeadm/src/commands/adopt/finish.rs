@@ -41,7 +41,8 @@ pub(crate) async fn run(
     }
     say(
         PHASE,
-        "The adoption is finished. On each node, replace upstream's packages with Keelson's and run 'kubeadm upgrade node'",
+        "The adoption is finished. On each node, replace upstream's packages with Keelson's and run \
+         'kubeadm upgrade node'",
     );
     Ok(())
 }
@@ -64,7 +65,8 @@ pub(super) async fn check(settings: &Settings) -> anyhow::Result<()> {
         say(
             PHASE,
             format!(
-                "A trial conversion took {took:.1?}. The API will be down for about that long, plus the time to stop and start its server. Containers keep running"
+                "A trial conversion took {took:.1?}. The API will be down for about that long, plus the \
+                 time to stop and start its server. Containers keep running"
             ),
         );
     }

@@ -10,8 +10,8 @@ use super::findings::Findings;
 use crate::operations::api;
 
 const PAGE_ITEMS: u32 = 250;
-const CALICO_NOTICE: &str = "Calico: kube-proxy will use nftables. With nftablesMode Auto, Felix restarts and follows it; \
-    with an older Calico, check your network policies after the first node";
+const CALICO_NOTICE: &str = "Calico: kube-proxy will use nftables. With nftablesMode Auto, Felix restarts \
+    and follows it; with an older Calico, check your network policies after the first node";
 /// The volume sources that the kubelet does not implement.
 const UNSUPPORTED_SOURCES: [&str; 18] = [
     "awsElasticBlockStore",
@@ -378,13 +378,17 @@ mod tests {
 
     #[test]
     fn lists_zones_and_plugins_added_to_a_corefile() {
-        let corefile = ".:53 {\n errors\n # log {\n hosts {\n  10.0.0.1 a\n }\n cache 30\n}\ncorp:53 {\n forward . 10.0.0.2\n}\n}";
+        let corefile = ".:53 {\n errors\n # log {\n hosts {\n  10.0.0.1 a\n }\n cache 30\n}\n\
+            corp:53 {\n forward . 10.0.0.2\n}\n}";
         assert_eq!(corefile_additions(corefile)[..2], ["hosts", "corp:53"]);
     }
 
     #[test]
     fn finds_pods_with_state_that_is_not_taken_over() {
-        let pod = |limits| json!({"spec": {"containers": [{"resources": {"limits": limits}}]}, "status": {"qosClass": "Guaranteed"}});
+        let pod = |limits| {
+            json!({"spec": {"containers": [{"resources": {"limits": limits}}]},
+                "status": {"qosClass": "Guaranteed"}})
+        };
         assert!(held_resources(&pod(json!({"cpu": "1"})), false).is_empty());
         assert_eq!(
             held_resources(&pod(json!({"example.test/gpu": "1"})), true),

@@ -247,7 +247,10 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     };
     findings.change("kube-proxy becomes a systemd unit, and its pod leaves this node");
     if config["mode"] == "ipvs" {
-        findings.change("kube-proxy: open connections through IPVS on this node can end once, and endpoints are then chosen at random");
+        findings.change(
+            "kube-proxy: open connections through IPVS on this node can end once, and endpoints \
+             are then chosen at random",
+        );
         for program in proxy_rules::ipvs::PROGRAMS {
             if proxy_rules::ipvs::is_in_use() && crate::io::process::find(program).is_none() {
                 findings.block(

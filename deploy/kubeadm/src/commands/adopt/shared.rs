@@ -221,8 +221,10 @@ pub(super) async fn withdraw_if_unused(client: &Client) -> anyhow::Result<Vec<St
 
 /// Deletes upstream's kube-proxy and the traces of the adoption.
 pub(super) async fn conclude(client: &Client, shared: &Shared) -> anyhow::Result<()> {
-    let proxy = [("apps/v1", "DaemonSet"), ("v1", "ConfigMap")]
-        .map(|(version, kind)| json!({"apiVersion": version, "kind": kind, "metadata": {"name": PROXY, "namespace": "kube-system"}}));
+    let proxy = [("apps/v1", "DaemonSet"), ("v1", "ConfigMap")].map(|(version, kind)| {
+        json!({"apiVersion": version, "kind": kind,
+            "metadata": {"name": PROXY, "namespace": "kube-system"}})
+    });
     delete_with_record(
         client,
         if shared.proxy_spec.is_some() {
@@ -244,7 +246,10 @@ mod tests {
 
     #[test]
     fn excludes_adopted_nodes_from_each_affinity_term() {
-        let affinity = |terms| json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}});
+        let affinity = |terms| {
+            json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
+                {"nodeSelectorTerms": terms}}})
+        };
         let (own, added) = (
             json!({"key": "a", "operator": "Exists"}),
             json!({"key": LABEL, "operator": "DoesNotExist"}),

@@ -449,9 +449,11 @@ fn store_problem(member: &Member, all: &[&Member]) -> Option<String> {
         let step = advice::for_store(&errors).map_or_else(|| advice::log(STORE), str::to_owned);
         return Some(format!("{errors}; {step}"));
     }
-    member
-        .is_learner
-        .then(|| "it is still a learner; run the interrupted 'kubeadm join' or 'kubeadm repair member' on that node again".to_owned())
+    member.is_learner.then(|| {
+        "it is still a learner; run the interrupted 'kubeadm join' or 'kubeadm repair member' on \
+         that node again"
+            .to_owned()
+    })
 }
 
 /// Judges disks, quota, certificates and settings.

@@ -14,7 +14,10 @@ pub fn apply_to_unit(patches: &[Patch], unit: &mut Unit) -> anyhow::Result<bool>
     } else {
         unit.name
     };
-    let pod = |container: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [container]}});
+    let pod = |container: Value| {
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+            "spec": {"containers": [container]}})
+    };
     let mut patched = apply(
         patches,
         name,

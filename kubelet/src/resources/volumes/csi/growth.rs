@@ -163,7 +163,8 @@ impl Csi {
         if failure.code() != Code::FailedPrecondition {
             return Err(failure.into());
         }
-        tracing::warn!(claim = growth.claim, error = %describe(&failure), "the volume keeps its size while it is in use");
+        tracing::warn!(claim = growth.claim, error = %describe(&failure),
+            "the volume keeps its size while it is in use");
         self.refused_expansions
             .lock()
             .insert(target.into(), growth.capacity.clone());

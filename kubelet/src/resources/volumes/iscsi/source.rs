@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn portals_get_the_default_port_but_the_name_does_not() {
-        let source = json!({"targetPortal": "san", "portals": ["san:3260", "fd00::1", "[fd00::2]:9"], "iqn": "iqn.x", "lun": 2});
+        let source = json!({"targetPortal": "san", "portals": ["san:3260", "fd00::1", "[fd00::2]:9"], "iqn": "iqn.x",
+            "lun": 2});
         let lun = Source::inline(from_value(source).unwrap()).lun;
         assert_eq!(lun.portals, ["san:3260", "[fd00::1]:3260", "[fd00::2]:9"]);
         assert_eq!(lun.name, "kubernetes.io/iscsi/san:iqn.x:2");

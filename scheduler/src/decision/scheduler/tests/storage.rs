@@ -28,7 +28,8 @@ impl World {
     }
 
     fn claim(&mut self, name: &str, annotations: Value, volume: &str) {
-        let spec = json!({"storageClassName": "s", "volumeName": volume, "resources": {"requests": {"storage": "2Gi"}}});
+        let spec = json!({"storageClassName": "s", "volumeName": volume,
+            "resources": {"requests": {"storage": "2Gi"}}});
         let claim = object(
             json!({"metadata": {"name": name, "uid": name, "annotations": annotations}, "spec": spec}),
         );

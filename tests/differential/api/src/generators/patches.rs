@@ -131,7 +131,8 @@ fn deployment(random: &mut StdRng, name: &str) -> Value {
         json!({"containers": [container]}),
         json!({"nodeSelector": node_selector}),
     );
-    let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": {"metadata": {"labels": {"app": "a"}}, "spec": pod}});
+    let spec = json!({"selector": {"matchLabels": {"app": "a"}},
+        "template": {"metadata": {"labels": {"app": "a"}}, "spec": pod}});
     json!({
         "apiVersion": "apps/v1",
         "kind": "Deployment",

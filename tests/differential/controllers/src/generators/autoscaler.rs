@@ -38,7 +38,8 @@ pub fn generate(script: &mut Script) {
         "minReplicas": random.between(1, 2),
         "maxReplicas": random.between(3, 9),
         "metrics": metrics.iter().map(|(_, metric)| metric.clone()).collect::<Value>(),
-        "behavior": if random.chance(65) { json!({"scaleUp": rules(random), "scaleDown": rules(random)}) } else { Value::Null },
+        "behavior": if random.chance(65) { json!({"scaleUp": rules(random),
+            "scaleDown": rules(random)}) } else { Value::Null },
     });
     let mut first: Vec<_> = metrics
         .iter()
@@ -131,17 +132,33 @@ fn metric(random: &mut Random) -> (Source, Value) {
     let service = json!({"apiVersion": "v1", "kind": "Service", "name": "web"});
     let queue =
         json!({"name": "queue", "selector": random.maybe(50, json!({"matchLabels": {"topic": "a"}}))});
-    let resource = |name: &str, target: &Value| json!({"type": "Resource", "resource": {"name": name, "target": target}});
+    let resource = |name: &str, target: &Value| {
+        json!({"type": "Resource",
+            "resource": {"name": name, "target": target}})
+    };
     let container = json!({"name": "cpu", "container": "main", "target": utilization});
     random.pick(&[
         (Source::Resources, resource("cpu", &utilization)),
         (Source::Resources, resource("cpu", &average("120m"))),
         (Source::Resources, resource("memory", &utilization)),
         (Source::Resources, resource("memory", &average("100Mi"))),
-        (Source::Resources, json!({"type": "ContainerResource", "containerResource": container})),
-        (Source::Pods, json!({"type": "Pods", "pods": {"metric": {"name": "requests"}, "target": average("10")}})),
-        (Source::Object, json!({"type": "Object", "object": {"describedObject": service, "metric": {"name": "hits"}, "target": total}})),
-        (Source::External, json!({"type": "External", "external": {"metric": queue, "target": total}})),
+        (
+            Source::Resources,
+            json!({"type": "ContainerResource", "containerResource": container}),
+        ),
+        (
+            Source::Pods,
+            json!({"type": "Pods", "pods": {"metric": {"name": "requests"}, "target": average("10")}}),
+        ),
+        (
+            Source::Object,
+            json!({"type": "Object",
+                "object": {"describedObject": service, "metric": {"name": "hits"}, "target": total}}),
+        ),
+        (
+            Source::External,
+            json!({"type": "External", "external": {"metric": queue, "target": total}}),
+        ),
     ])
 }
 

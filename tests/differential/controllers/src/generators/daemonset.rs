@@ -96,7 +96,8 @@ fn change_node(case: &str, random: &mut Random) -> Operation {
     let patch = match random.below(5) {
         0..=1 => json!({"metadata": {"labels": {"disk": random.pick(&["ssd", "hdd"])}}}),
         2 => {
-            json!({"status": {"conditions": [{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]}})
+            json!({"status": {"conditions": [{"type": "Ready", "status": "True"},
+                {"type": "DiskPressure", "status": "True"}]}})
         }
         _ => {
             // With NoExecute, this controller would race with taint eviction.

@@ -69,7 +69,8 @@ fn prepare_pods(script: &mut Script, owner: &str, replicas: i64) {
     for index in 0..replicas {
         let mut pod = pod(&format!("pod-{index}"));
         if owner == "Widget" {
-            let reference = json!({"apiVersion": "example.com/v1", "kind": owner, "name": "web", "uid": "$uid:web", "controller": true});
+            let reference = json!({"apiVersion": "example.com/v1", "kind": owner, "name": "web", "uid": "$uid:web",
+                "controller": true});
             pod["metadata"]["ownerReferences"] = json!([reference]);
         }
         script.prepare(Operation::create("Pod", pod));

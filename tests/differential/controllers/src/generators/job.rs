@@ -68,7 +68,8 @@ fn failure_policy(random: &mut Random, fatal: &str) -> Value {
     let disrupted = json!([{"type": "DisruptionTarget", "status": "True"}]);
     json!({"rules": random.one_of(json!([
         [{"action": fatal, "onExitCodes": codes("In", 42)}],
-        [{"action": "Ignore", "onPodConditions": disrupted}, {"action": fatal, "onExitCodes": {"operator": "NotIn", "values": [1, 137]}}],
+        [{"action": "Ignore", "onPodConditions": disrupted},
+            {"action": fatal, "onExitCodes": {"operator": "NotIn", "values": [1, 137]}}],
         [{"action": "Count", "onExitCodes": codes("In", 42)}, {"action": "Ignore", "onExitCodes": codes("NotIn", 42)}],
         [{"action": "FailJob", "onPodConditions": disrupted}],
         [{"action": fatal, "onExitCodes": {"containerName": "main", "operator": "In", "values": [1, 42]}}], ]))})

@@ -16,7 +16,10 @@ pub fn generate(script: &mut Script) {
     }
     let random = &mut script.random;
     let general = json!({"metadata": {"name": "general"}, "spec": {"hard": limits(random)}});
-    let by_class = |operator: &str, values: Value| json!({"matchExpressions": [{"scopeName": "PriorityClass", "operator": operator, "values": values}]});
+    let by_class = |operator: &str, values: Value| {
+        json!({"matchExpressions": [{"scopeName": "PriorityClass",
+            "operator": operator, "values": values}]})
+    };
     let mut scoped = random.one_of(json!([
         {"scopes": ["BestEffort"]},
         {"scopes": ["NotBestEffort"]},
@@ -113,7 +116,8 @@ fn consumer(name: &str, random: &mut Random) -> Value {
     if random.chance(85) {
         spec["containers"][0]["resources"] = resources;
         let resources = json!({"requests": {"cpu": "500m", "memory": "64Mi"}, "limits": {"memory": "64Mi"}});
-        let init = json!({"name": "init", "image": "side", "resources": resources, "restartPolicy": random.maybe(50, json!("Always"))});
+        let init = json!({"name": "init", "image": "side", "resources": resources,
+            "restartPolicy": random.maybe(50, json!("Always"))});
         spec["initContainers"] = random.maybe(40, json!([init]));
     }
     spec["activeDeadlineSeconds"] = random.maybe(30, json!(86_400));

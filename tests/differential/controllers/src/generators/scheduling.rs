@@ -94,7 +94,8 @@ fn constrained_pod(case: &str, name: &str, random: &mut Random) -> Value {
     }
     if random.chance(25) {
         let address = random.one_of(json!([null, "10.0.0.1", "10.0.0.2"]));
-        let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": address, "protocol": random.pick(&["TCP", "TCP", "UDP"])});
+        let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": address,
+            "protocol": random.pick(&["TCP", "TCP", "UDP"])});
         spec["containers"][0]["ports"] = json!([port]);
     }
     if random.chance(35) {
@@ -114,7 +115,8 @@ fn constrained_pod(case: &str, name: &str, random: &mut Random) -> Value {
 }
 
 fn add_requests(spec: &mut Value, random: &mut Random) {
-    let requests = json!({"cpu": random.pick(&["100m", "500m", "1", "2500m"]), "memory": random.pick(&["256Mi", "1Gi", "3Gi"])});
+    let requests = json!({"cpu": random.pick(&["100m", "500m", "1", "2500m"]),
+        "memory": random.pick(&["256Mi", "1Gi", "3Gi"])});
     let limits = random.maybe(12, json!({"example.com/device": "1"}));
     spec["containers"][0]["resources"] = random.maybe(80, json!({"requests": requests, "limits": limits}));
     let init = json!({
@@ -138,7 +140,8 @@ fn node_affinity(random: &mut Random) -> Value {
     random.one_of(json!([
         {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [first]}},
         {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [first, second]}},
-        {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 70, "preference": first}, {"weight": 20, "preference": second}]},
+        {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 70, "preference": first},
+            {"weight": 20, "preference": second}]},
     ]))
 }
 

@@ -84,7 +84,8 @@ fn ports(random: &mut Random) -> Value {
     random.one_of(json!([
         [{"port": 80}],
         [{"port": 80, "targetPort": "http"}],
-        [{"name": "a", "port": 80, "targetPort": "http", "appProtocol": "http"}, {"name": "b", "port": 53, "protocol": "UDP"}],
+        [{"name": "a", "port": 80, "targetPort": "http", "appProtocol": "http"},
+            {"name": "b", "port": 53, "protocol": "UDP"}],
         [{"name": "a", "port": 80, "targetPort": 8080}, {"name": "b", "port": 81, "targetPort": "admin"}],
     ]))
 }
@@ -103,7 +104,8 @@ fn backend(case: &str, index: usize, random: &mut Random) -> Vec<Operation> {
         [{"name": "http", "containerPort": 8080}],
         [{"name": "http", "containerPort": 9090}, {"name": "admin", "containerPort": 9091}],
     ]));
-    let sidecar = json!({"name": "side", "image": "side", "restartPolicy": "Always", "ports": [{"name": "admin", "containerPort": 7000}]});
+    let sidecar = json!({"name": "side", "image": "side", "restartPolicy": "Always",
+        "ports": [{"name": "admin", "containerPort": 7000}]});
     spec["initContainers"] = random.maybe(20, json!([sidecar]));
     let addresses = [format!("10.1.0.{}", index + 1), format!("fd00:1::{}", index + 1)];
     let addresses = &addresses[..random.pick(&[0, 1, 1, 2, 2, 2, 2])];
@@ -156,7 +158,8 @@ pub fn mirrored(script: &mut Script) {
 
 fn subsets(ipv6_percent: usize, random: &mut Random) -> Value {
     let subset = |number: i64| {
-        let mut subset = json!({"ports": [{"name": "a", "port": random.pick(&[80, 81]), "appProtocol": random.maybe(20, json!("http"))}]});
+        let mut subset = json!({"ports": [{"name": "a", "port": random.pick(&[80, 81]),
+            "appProtocol": random.maybe(20, json!("http"))}]});
         for host in 1..=random.between(1, 3) {
             let ip = if !random.chance(ipv6_percent) {
                 format!("10.2.{number}.{host}")

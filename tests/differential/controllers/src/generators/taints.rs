@@ -18,7 +18,8 @@ pub fn generate(script: &mut Script) {
         pod["spec"]["tolerations"] = script.random.one_of(json!([
             null,
             [{"operator": "Exists"}],
-            [{"key": "repair", "operator": "Exists"}, {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
+            [{"key": "repair", "operator": "Exists"},
+                {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
             [{"key": "repair", "operator": "Exists"}],
             [{"key": "repair", "value": "disk", "effect": "NoExecute"}],
             [{"key": "repair", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 2_000_000_000}],

@@ -124,7 +124,8 @@ pub fn topology(script: &mut Script) {
     script.prepare(Operation::create("StorageClass", class));
     for index in 0..3 {
         let mut volume = volume(&case, index, &mut script.random);
-        let term = json!({"matchExpressions": [{"key": ZONE, "operator": "In", "values": [script.random.pick(&["a", "b", "c"])]}]});
+        let term = json!({"matchExpressions": [{"key": ZONE, "operator": "In",
+            "values": [script.random.pick(&["a", "b", "c"])]}]});
         volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
         script.prepare(Operation::create(VOLUME, volume));
     }

@@ -157,7 +157,8 @@ pub fn inside<'a>(pid: i32, mount_paths: impl Iterator<Item = &'a String>) -> Va
         "directory": fs::read_link(own("cwd")).ok(),
         "oomScore": read(&own("oom_score_adj")),
         "identity": BTreeMap::from_iter(identity.filter(|(name, _)| fields.contains(name))),
-        "mounts": Listing::from_iter(mounts(&own("mountinfo")).into_iter().filter(|(path, _)| !path.starts_with("/run/"))),
+        "mounts": Listing::from_iter(mounts(&own("mountinfo")).into_iter().filter(|(path,
+            _)| !path.starts_with("/run/"))),
         "files": BTreeMap::from_iter(files),
     })
 }

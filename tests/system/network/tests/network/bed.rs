@@ -82,7 +82,8 @@ pub struct Pod {
 
 fn address_commands(number: usize) -> String {
     format!(
-        "ip address add 192.0.2.{number}/24 dev eth0; ip address add 2001:db8::{number}/64 dev eth0 nodad; ip link set eth0 up"
+        "ip address add 192.0.2.{number}/24 dev eth0; ip address add 2001:db8::{number}/64 dev eth0 nodad; \
+         ip link set eth0 up"
     )
 }
 
@@ -153,7 +154,8 @@ impl Bed {
         }
         for (ip, family) in pod.ips.iter().zip(["IPv4", "IPv6"]) {
             let labels = json!({"kubernetes.io/service-name": name});
-            let endpoint = json!({"addresses": [ip], "nodeName": pod.object["spec"]["nodeName"], "conditions": conditions});
+            let endpoint = json!({"addresses": [ip], "nodeName": pod.object["spec"]["nodeName"],
+                "conditions": conditions});
             let metadata = json!({"namespace": "x", "name": format!("{name}-{family}"), "labels": labels});
             self.api.apply(
                 "endpointslices",

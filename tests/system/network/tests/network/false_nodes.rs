@@ -216,7 +216,8 @@ fn false_addresses_open_no_policy() {
     ];
     let reached = || pod.netns.probe(&targets.map(|target| (target.into(), "TCP")));
     eventually([true; 4], reached);
-    let policy = json!({"metadata": {"namespace": "x", "name": "n"}, "spec": {"policyTypes": ["Egress"], "egress": egress}});
+    let policy = json!({"metadata": {"namespace": "x", "name": "n"},
+        "spec": {"policyTypes": ["Egress"], "egress": egress}});
     bed.api.apply("networkpolicies", policy);
     eventually([false, false, false, true], reached);
 }

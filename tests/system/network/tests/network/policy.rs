@@ -55,7 +55,10 @@ fn random_policies_match_the_model() {
     let mut hosts = Vec::new();
     for (number, namespace) in (1..).zip(["x", "x", "x", "y", "y"]) {
         let pod = bed.nodes[number % 2].pod(namespace, &format!("p{number}"));
-        let port = |(protocol, port): (_, u16)| json!({"name": format!("p{port}"), "protocol": protocol, "port": port, "targetPort": port});
+        let port = |(protocol, port): (_, u16)| {
+            json!({"name": format!("p{port}"), "protocol": protocol, "port": port,
+                "targetPort": port})
+        };
         bed.service(
             number,
             json!({"ports": ports().map(port).collect::<Value>()}),
@@ -195,7 +198,8 @@ fn a_rule_for_kube_dns_pods_admits_only_the_nodes_dns_port() {
         ("kube-dns", json!([{"port": "dns-tcp"}]), [false, true, false]),
         ("other", json!([]), [false; 3]),
     ] {
-        let peer = json!({"namespaceSelector": {"matchLabels": labels}, "podSelector": {"matchLabels": {"k8s-app": app}}});
+        let peer = json!({"namespaceSelector": {"matchLabels": labels},
+            "podSelector": {"matchLabels": {"k8s-app": app}}});
         let mut policy = deny_all();
         policy["spec"]["egress"] = json!([{"to": [peer], "ports": ports}]);
         bed.api.apply("networkpolicies", policy);

@@ -129,11 +129,15 @@ fn external_addresses_capture_no_cluster_ip_or_load_balancer_address() {
     let pod = node.pod("x", "p");
     let balanced = ips("198.51.100.1", "2001:db8:1::1");
     let targets = [service_ips(2), balanced.clone()].concat();
-    let status = |ips: &[IpAddr]| json!({"loadBalancer": {"ingress": Value::from_iter(ips.iter().map(|ip| json!({"ip": ip})))}});
+    let status = |ips: &[IpAddr]| {
+        json!({"loadBalancer": {"ingress": Value::from_iter(ips.iter().map(|ip| json!({"ip":
+            ip})))}})
+    };
     // The port of the pod that responds tells the Services apart.
     let publish = |namespace: &str, number, target: u16, mut spec: Value, status: Value| {
         for (ip, family) in pod.ips.iter().zip(["IPv4", "IPv6"]) {
-            let metadata = json!({"namespace": namespace, "name": family, "labels": {"kubernetes.io/service-name": namespace}});
+            let metadata = json!({"namespace": namespace, "name": family,
+                "labels": {"kubernetes.io/service-name": namespace}});
             let slice = json!({"metadata": metadata, "addressType": family, "endpoints": [{"addresses": [ip]}],
                 "ports": [{"port": target, "protocol": "UDP"}]});
             bed.api.apply("endpointslices", slice);

@@ -26,8 +26,8 @@ enum Fault {
     )]
     NotForwarded,
     #[error(
-        "neither does this node; if that node is running, allow the pod range and UDP port 8472 in the firewalls of both \
-        nodes and between them; with encryption, UDP port 8473"
+        "neither does this node; if that node is running, allow the pod range and UDP port 8472 in the \
+         firewalls of both nodes and between them; with encryption, UDP port 8473"
     )]
     Unreachable,
     #[error(
