@@ -2,6 +2,7 @@
 //!
 //! A volume whose `claimRef` names the claim wins. Otherwise the one with the fewest access modes does, then the smallest.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
@@ -18,8 +19,24 @@ pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The deprecated form of `storageClassName`.
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
+/// Either annotation marks a StorageClass as the default, with the value `true`.
+pub const DEFAULT_CLASS_MARKS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
+
+/// Of the classes that are marked as the default, that with the least rank applies: the newest, then the first by name.
+pub fn default_class_rank<Time: Ord>(created: Time, name: &str) -> (Reverse<Time>, &str) {
+    (Reverse(created), name)
+}
+
 /// The class a claim asks for; empty for none.
 pub fn claim_class(claim: &PersistentVolumeClaim) -> &str {
+    stated_class(claim).unwrap_or_default()
+}
+
+/// The class in a claim. An empty name asks for no class, while a claim without a name takes the default one.
+pub fn stated_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     let beta = claim
         .metadata
         .annotations
@@ -27,7 +44,7 @@ pub fn claim_class(claim: &PersistentVolumeClaim) -> &str {
         .and_then(|a| a.get(BETA_CLASS));
     let spec = claim.spec.as_ref();
     beta.or_else(|| spec?.storage_class_name.as_ref())
-        .map_or("", String::as_str)
+        .map(String::as_str)
 }
 
 /// The class of a volume; empty for none.

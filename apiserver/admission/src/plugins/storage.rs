@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
+use keelson_rules::volumes::{DEFAULT_CLASS_MARKS, default_class_rank};
 use serde_json::Value;
 
 use crate::value::{items, push, str_of};
@@ -13,27 +14,21 @@ use crate::{Admission, AdmissionAttributes, Operation};
 const STORAGE_CLASSES: GroupResource = GroupResource::new("storage.k8s.io", "storageclasses");
 const INGRESS_CLASSES: GroupResource = GroupResource::new("networking.k8s.io", "ingressclasses");
 
-/// The newest class marked as default; of those equally new, the first by name.
 fn default_class(classes: Vec<Arc<Value>>, annotations: &[&str]) -> Option<Arc<Value>> {
-    let is_default = |class: &Arc<Value>| {
+    let is_default = |class: &&Arc<Value>| {
         annotations
             .iter()
             .any(|key| meta::annotation(class, key) == Some("true"))
     };
-    let newest_first = |a: &Arc<Value>, b: &Arc<Value>| {
-        let by_age = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
-        by_age.then_with(|| meta::name(a).cmp(meta::name(b)))
-    };
-    classes.into_iter().filter(is_default).min_by(newest_first)
+    let marked = classes.iter().filter(is_default);
+    marked
+        .min_by_key(|&class| default_class_rank(meta::creation_timestamp(class), meta::name(class)))
+        .cloned()
 }
 
 /// The StorageClass that a claim gets if it names none.
 pub fn default_storage_class(classes: Vec<Arc<Value>>) -> Option<Arc<Value>> {
-    let marks = [
-        "storageclass.kubernetes.io/is-default-class",
-        "storageclass.beta.kubernetes.io/is-default-class",
-    ];
-    default_class(classes, &marks)
+    default_class(classes, &DEFAULT_CLASS_MARKS)
 }
 
 /// A claim that names no class gets the default one.

@@ -4,15 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
+use keelson_rules::volumes::DEFAULT_CLASS_MARKS;
 
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, set, strategy, warnings};
 
-/// Of the class claims get that name none; the beta form is still honoured.
-const DEFAULT: &[&str] = &[
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-];
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 const PARAMETERS_MAX: usize = 512;
 
@@ -92,7 +88,7 @@ impl Kind for StorageClass {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let is_default = DEFAULT
+        let is_default = DEFAULT_CLASS_MARKS
             .iter()
             .any(|key| meta::annotation(obj, key) == Some("true"));
         vec![
