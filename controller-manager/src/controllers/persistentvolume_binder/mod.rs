@@ -5,6 +5,7 @@
 //! chooses for `WaitForFirstConsumer` claims. Recycling is not implemented.
 
 mod available;
+mod default_class;
 #[cfg(test)]
 mod tests;
 
@@ -147,12 +148,17 @@ fn add_triggers(
         }
     });
     triggers::on_change(classes, queue, |event| {
-        event
-            .object()
-            .metadata
-            .name
-            .as_ref()
-            .map(|name| Key::new(CLASS, name))
+        let class = event.object();
+        let classless = default_class::is_marked(class).then_some("");
+        Vec::from_iter(
+            class
+                .metadata
+                .name
+                .as_deref()
+                .into_iter()
+                .chain(classless)
+                .map(|name| Key::new(CLASS, name)),
+        )
     });
 }
 
@@ -195,7 +201,14 @@ impl Controller for Binder {
         };
         let class = self.classes.get("", matching::claim_class(&claim));
         let consumers = self.pods.by_index(claims::INDEX, &key.to_string());
-        reconcile_claim(&claim, &volumes, class.as_deref(), &consumers)
+        let classes = self.classes.list();
+        reconcile_claim(
+            &claim,
+            &volumes,
+            class.as_deref(),
+            default_class::among(&classes),
+            &consumers,
+        )
     }
 }
 
@@ -204,6 +217,7 @@ fn reconcile_claim(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],
     class: Option<&StorageClass>,
+    default: Option<&str>,
     consumers: &[Arc<CachedPod>],
 ) -> Plan {
     let completed = has(&claim.metadata.annotations, BIND_COMPLETED);
@@ -232,7 +246,9 @@ fn reconcile_claim(
             let waits = class.is_some_and(waits_for_consumer);
             match matching::best(claim, volumes, waits) {
                 Some(volume) => bind(volume, claim),
-                None => unmatched(claim, class, consumers),
+                None => default
+                    .and_then(|name| default_class::assign(claim, name))
+                    .unwrap_or_else(|| unmatched(claim, class, consumers)),
             }
         }
     }

@@ -99,7 +99,7 @@ fn binding_takes_one_write_per_plan() {
     let (mut one, mut other) = (claim(json!({})), volume("v", "5Gi", json!({})));
     let mut steps = Vec::new();
     for _ in 0..5 {
-        let plan = reconcile_claim(&one, std::slice::from_ref(&other), None, &[]);
+        let plan = reconcile_claim(&one, std::slice::from_ref(&other), None, None, &[]);
         steps.push(writes(&plan));
         for action in plan.actions.iter().chain(&plan.status) {
             match action.target.kind.as_str() {
@@ -119,7 +119,10 @@ fn binding_takes_one_write_per_plan() {
     let mut grown = other.as_ref().clone();
     let capacity = [("storage".to_owned(), Quantity("9Gi".to_owned()))].into();
     grown.spec.as_mut().unwrap().capacity = Some(capacity);
-    assert_eq!(writes(&reconcile_claim(&one, &[Arc::new(grown)], None, &[])), "");
+    assert_eq!(
+        writes(&reconcile_claim(&one, &[Arc::new(grown)], None, None, &[])),
+        ""
+    );
 }
 
 #[test]
@@ -146,7 +149,13 @@ fn unbound_claim_gets_an_event() {
     ];
     for (rest, class, expected) in table {
         assert_eq!(
-            writes(&reconcile_claim(&claim(rest.clone()), &[], class.as_ref(), &[])),
+            writes(&reconcile_claim(
+                &claim(rest.clone()),
+                &[],
+                class.as_ref(),
+                None,
+                &[]
+            )),
             expected,
             "{rest}"
         );
@@ -154,19 +163,19 @@ fn unbound_claim_gets_an_event() {
     let waits = class("example.com/disks", "WaitForFirstConsumer");
     let mut asked = claim(json!({"spec": {"storageClassName": "c"}}));
     assert_eq!(
-        writes(&reconcile_claim(&asked, &[], Some(&waits), &[])),
+        writes(&reconcile_claim(&asked, &[], Some(&waits), None, &[])),
         "WaitForFirstConsumer"
     );
     annotate(&mut asked.metadata.annotations, SELECTED_NODE, "n");
     assert_eq!(
-        writes(&reconcile_claim(&asked, &[], Some(&waits), &[])),
+        writes(&reconcile_claim(&asked, &[], Some(&waits), None, &[])),
         "Update data"
     );
     for name in PROVISIONERS {
         annotate(&mut asked.metadata.annotations, name, "example.com/disks");
     }
     assert_eq!(
-        writes(&reconcile_claim(&asked, &[], Some(&external), &[])),
+        writes(&reconcile_claim(&asked, &[], Some(&external), None, &[])),
         "ExternalProvisioning"
     );
 }
@@ -181,7 +190,10 @@ fn requested_volume_must_match_and_be_available() {
         (volume("v", "5Gi", reference("other", "u")), "FailedBinding"),
     ];
     for (volume, expected) in table {
-        assert_eq!(writes(&reconcile_claim(&asked, &[volume], None, &[])), expected);
+        assert_eq!(
+            writes(&reconcile_claim(&asked, &[volume], None, None, &[])),
+            expected
+        );
     }
 }
 
@@ -190,16 +202,16 @@ fn lost_claim_gets_one_event() {
     let bound = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "v"}});
     let mut one = claim(bound);
     assert_eq!(
-        writes(&reconcile_claim(&one, &[], None, &[])),
+        writes(&reconcile_claim(&one, &[], None, None, &[])),
         "data is Lost, ClaimLost"
     );
     let stolen = volume("v", "5Gi", reference("data", "another"));
     assert_eq!(
-        writes(&reconcile_claim(&one, &[stolen], None, &[])),
+        writes(&reconcile_claim(&one, &[stolen], None, None, &[])),
         "data is Lost, ClaimMisbound"
     );
     one.status.as_mut().unwrap().phase = Some("Lost".to_owned());
-    assert_eq!(writes(&reconcile_claim(&one, &[], None, &[])), "");
+    assert_eq!(writes(&reconcile_claim(&one, &[], None, None, &[])), "");
 }
 
 #[test]
@@ -254,7 +266,7 @@ fn waiting_claim_names_its_unscheduled_pods() {
         ))
     };
     let pods = [pod("b", ""), pod("a", ""), pod("c", "node")];
-    let note = reconcile_claim(&claim(json!({})), &[], Some(&waits), &pods)
+    let note = reconcile_claim(&claim(json!({})), &[], Some(&waits), None, &pods)
         .report
         .notes
         .remove(0);
@@ -262,4 +274,42 @@ fn waiting_claim_names_its_unscheduled_pods() {
         (note.reason, note.message.as_str()),
         ("WaitForPodScheduled", "waiting for pods a,b to be scheduled")
     );
+}
+
+#[test]
+fn assigns_the_default_class_to_a_classless_claim_that_no_volume_matches() {
+    let assigned = |claim: Value, volumes: &[_]| {
+        let plan = reconcile_claim(&self::claim(claim), volumes, None, Some("standard"), &[]);
+        let mut classes = plan
+            .actions
+            .iter()
+            .map(|action| &action.body["spec"]["storageClassName"]);
+        classes.any(|class| class == "standard")
+    };
+    assert!(assigned(json!({}), &[]));
+    assert!(!assigned(json!({}), &[volume("v", "5Gi", json!({}))]));
+    for chosen in [
+        json!({"spec": {"storageClassName": ""}}),
+        json!({"spec": {"volumeName": "v"}}),
+        json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": ""}}}),
+    ] {
+        assert!(!assigned(chosen.clone(), &[]), "{chosen}");
+    }
+}
+
+#[test]
+fn the_newest_marked_class_is_the_default() {
+    let classes = [
+        ("d", 2030, "false"),
+        ("c", 2021, "true"),
+        ("b", 2021, "true"),
+        ("a", 2020, "true"),
+    ];
+    let classes = classes.map(|(name, year, mark)| {
+        let metadata = json!({"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z"),
+            "annotations": {"storageclass.kubernetes.io/is-default-class": mark}});
+        Arc::new(serde_json::from_value(json!({"metadata": metadata, "provisioner": "p"})).unwrap())
+    });
+    assert_eq!(default_class::among(&classes), Some("b"));
+    assert_eq!(default_class::among(&classes[..1]), None);
 }
