@@ -123,11 +123,12 @@ fn item_writer(
     form: Form,
     view: View,
 ) -> impl Fn(&Entry, &mut Rope) + Send + use<> {
-    let (served, rows) = (served.clone(), table::Rows::new(served, entries));
-    move |entry, out| match form.shape {
-        Shape::Whole => write_item(&served, entry, out),
-        Shape::Metadata => metadata::write_item(entry, out),
-        Shape::Table => rows.write(&served, entry, view, out),
+    let rows = (form.shape == Shape::Table).then(|| table::Rows::new(served, entries));
+    let served = served.clone();
+    move |entry, out| match &rows {
+        Some(rows) => rows.write(&served, entry, view, out),
+        None if form.shape == Shape::Metadata => metadata::write_item(entry, out),
+        None => write_item(&served, entry, out),
     }
 }
 

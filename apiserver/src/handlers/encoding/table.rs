@@ -28,6 +28,7 @@ fn head_of(columns: Option<&[Column]>, list_meta: &str) -> String {
 
 /// The end of a table.
 pub const FOOT: &str = "]}";
+const ROW_HEAD: &[u8] = b"{\"cells\":[";
 
 fn definitions(columns: &[Column]) -> String {
     let mut out = String::from("[");
@@ -75,7 +76,7 @@ impl Rows {
         }
         let mut cells = served.kind.cells(&entry.value(), view.now);
         cells[0] = entry.name().into();
-        out.put(b"{\"cells\":[");
+        out.put(ROW_HEAD);
         write_cells(&cells, out);
         close_row(served, entry, view, None, out);
     }
@@ -83,7 +84,7 @@ impl Rows {
 
 /// Appends the row of a cached object; it is made once where it can be kept.
 pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
-    out.put(b"{\"cells\":[");
+    out.put(ROW_HEAD);
     let conditions = match entry.row() {
         Some(row) => {
             row.write(view.now, out);
@@ -180,7 +181,7 @@ fn one(
         String::from_utf8_lossy(&own_metadata[range])
     });
     let mut out = open(columns, &revision);
-    out.put(b"{\"cells\":[");
+    out.put(ROW_HEAD);
     write_cells(cells, &mut out);
     close_cells(conditions, &mut out);
     write_object(
