@@ -224,7 +224,11 @@ impl<'a> Transaction<'a> {
     }
 
     async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
-        let unreadable = || Status::internal("the stored object cannot be read");
+        Current::parse(self.read_json(stored, revision).await?, revision, self.hub).ok_or_else(unreadable)
+    }
+
+    /// A stored value as it is served.
+    async fn read_json(&self, stored: &[u8], revision: i64) -> Result<Bytes, Status> {
         if self.hub.converted.is_some() {
             // Converting the cached entry lets other readers share the result.
             let cached = self.hub.cache.get(&self.key);
@@ -232,14 +236,10 @@ impl<'a> Transaction<'a> {
                 .filter(|entry| entry.revision == revision)
                 .or_else(|| self.hub.entry(&self.key, stored, revision).map(Arc::new))
                 .ok_or_else(unreadable)?;
-            let shown = self.hub.shown(self.backend, entry).await?;
-            return Current::of(&shown, self.hub).ok_or_else(unreadable);
+            return Ok(self.hub.shown(self.backend, entry).await?.json());
         }
-        let served = self
-            .hub
-            .serve(stored, revision)
-            .map_err(|error| Status::internal(error.to_string()))?;
-        Current::parse(served.json, revision, self.hub).ok_or_else(unreadable)
+        let served = self.hub.serve(stored, revision);
+        Ok(served.map_err(|error| Status::internal(error.to_string()))?.json)
     }
 
     /// Carries the decision out. `None`: the object changed meanwhile; decide again. Any other result ends the transaction.
@@ -344,7 +344,7 @@ impl<'a> Transaction<'a> {
                 self.backend.wrote(self.hub, revision).await;
                 let json = match self.hub.def.custom.is_some() {
                     // Read back, as upstream: conversion may drop fields, and defaults apply on read.
-                    true => self.read(&stored, revision).await?.json,
+                    true => self.read_json(&stored, revision).await?,
                     false => served(&bytes, revision)?,
                 };
                 Ok(Some(Done {
@@ -391,6 +391,10 @@ impl<'a> Transaction<'a> {
             Written::Conflict(found) => self.take(found).await.map(|()| None),
         }
     }
+}
+
+fn unreadable() -> Status {
+    Status::internal("the stored object cannot be read")
 }
 
 fn cached(hub: &Hub, key: &str) -> Option<Arc<Entry>> {
