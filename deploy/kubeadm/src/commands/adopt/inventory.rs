@@ -289,9 +289,7 @@ pub(super) async fn check_node(
     })
     .await?;
     for (name, pod) in &pods {
-        if pod["metadata"]["labels"]["k8s-app"] == "calico-node" {
-            findings.change(CALICO_NOTICE);
-        }
+        check_network_agent(pod, findings);
         let mut held = held_resources(pod, pins_guaranteed_pods);
         for volume in items(&pod["spec"]["volumes"]) {
             if volume["iscsi"].is_object()
@@ -308,6 +306,12 @@ pub(super) async fn check_node(
         }
     }
     Ok(())
+}
+
+fn check_network_agent(pod: &Value, findings: &mut Findings) {
+    if pod["metadata"]["labels"]["k8s-app"] == "calico-node" {
+        findings.change(CALICO_NOTICE);
+    }
 }
 
 /// The PersistentVolume behind a pod's volume, or null.
@@ -381,6 +385,23 @@ mod tests {
         let corefile = ".:53 {\n errors\n # log {\n hosts {\n  10.0.0.1 a\n }\n cache 30\n}\n\
             corp:53 {\n forward . 10.0.0.2\n}\n}";
         assert_eq!(corefile_additions(corefile)[..2], ["hosts", "corp:53"]);
+    }
+
+    #[test]
+    fn announces_that_calico_changes_its_data_plane() {
+        for (app, notices) in [("calico-node", 1), ("flannel", 0)] {
+            let mut findings = Findings::default();
+            check_network_agent(&json!({"metadata": {"labels": {"k8s-app": app}}}), &mut findings);
+            assert_eq!(
+                findings
+                    .changes
+                    .iter()
+                    .filter(|text| text.contains("Felix restarts"))
+                    .count(),
+                notices
+            );
+            assert!(findings.blockers.is_empty());
+        }
     }
 
     #[test]

@@ -343,3 +343,24 @@ fn initial_state(found: &Installation, settings: Settings, shared: Shared) -> an
         shared,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_versions_from_1_31_to_its_own() {
+        let blockers = |version| {
+            let mut findings = Findings::default();
+            check_version("API server", version, &mut findings);
+            Vec::from_iter(findings.blockers.into_values().flat_map(|(reasons, _)| reasons))
+        };
+        for version in ["v1.31.0", "v1.36.2", "v1.37.0", "v1.37.3+vendor.1"] {
+            assert_eq!(blockers(version), [""; 0], "{version}");
+        }
+        for version in ["v1.30.14", "v1.38.0", "unknown"] {
+            let expected = format!("the API server is {version}, but only 1.31 to 1.37 can be adopted");
+            assert_eq!(blockers(version), [expected]);
+        }
+    }
+}
