@@ -20,10 +20,12 @@ pub mod gathered {
 
 #[doc(hidden)]
 impl crate::registry::Registry {
+    #[deprecated(since = "0.4.0")]
     pub fn customs(&self) -> Arc<customs::Customs> {
         self.custom_resources()
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn set_customs(&self, resources: customs::Customs) {
         self.set_custom_resources(resources);
     }

@@ -15,6 +15,7 @@ use keelson_client::{EventType, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::selector;
 
+#[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::reconcile;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;

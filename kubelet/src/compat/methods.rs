@@ -13,12 +13,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 impl Probes {
+    #[deprecated(since = "0.4.0")]
     pub fn new(host: Arc<Host>, mailbox: Arc<Mailbox>) -> Self {
         Self::with(host.as_ref().into(), mailbox)
     }
 }
 
 impl Pods {
+    #[deprecated(since = "0.4.0")]
     pub fn new(host: Arc<Host>, found: &HashMap<String, Vec<(String, i32)>>) -> Arc<Self> {
         let numa = host.config.numa().unwrap_or_else(|error| {
             tracing::error!(%error, "the topology and memory managers are off");
@@ -33,6 +35,7 @@ impl Pods {
 }
 
 impl Summary {
+    #[deprecated(since = "0.4.0")]
     pub fn render(
         &mut self,
         host: &Host,
@@ -46,6 +49,7 @@ impl Summary {
 
 /// A stopped pod still holds something.
 #[derive(Debug, thiserror::Error)]
+#[deprecated(since = "0.4.0")]
 pub enum ReleaseError {
     #[error(transparent)]
     Claims(#[from] devices::Error),
@@ -54,6 +58,7 @@ pub enum ReleaseError {
 }
 
 impl Host {
+    #[deprecated(since = "0.4.0")]
     pub async fn release(&self, pod_uid: &str) -> Result<(), ReleaseError> {
         let released = release::release(pod_uid, self.cpus.as_deref(), &self.claims, &self.volumes).await;
         released.map_err(|error| match error {
@@ -64,6 +69,7 @@ impl Host {
 }
 
 impl Held {
+    #[deprecated(since = "0.4.0")]
     pub fn turn(&self, id: &Id) -> VolumeLock {
         self.lock_of(id)
     }
@@ -71,6 +77,7 @@ impl Held {
 
 impl Handshake {
     /// Gives up after `limit`, so that silent clients cannot use up the server's connections.
+    #[deprecated(since = "0.4.0")]
     pub async fn accept_within(
         &self,
         stream: TcpStream,

@@ -1,5 +1,7 @@
 //! Earlier paths and signatures of public items, kept for code outside this crate. The kubelet itself uses none of them.
 
+#![expect(deprecated, reason = "earlier items refer to each other")]
+
 mod methods;
 mod moved;
 mod string_errors;

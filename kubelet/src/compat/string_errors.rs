@@ -33,6 +33,7 @@ pub mod claims {
     pub use crate::resources::volumes::claims::*;
     pub use current::Backend as Place;
 
+    #[deprecated(since = "0.4.0")]
     pub fn bound_to<'a>(
         pod: &Pod,
         volume: &Volume,
@@ -41,6 +42,7 @@ pub mod claims {
         current::bound_to(pod, volume, claim).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn place(
         claim: &PersistentVolumeClaim,
         volume: &PersistentVolume,
@@ -55,6 +57,7 @@ pub mod credential_providers {
     use crate::settings::credential_providers as current;
     pub use crate::settings::credential_providers::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn load(config: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
         current::load(config, programs).map_err(text)
     }
@@ -65,6 +68,7 @@ pub mod driver {
     use crate::resources::volumes::csi::driver as current;
     pub use crate::resources::volumes::csi::driver::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn check_versions(versions: &[String]) -> Result<(), String> {
         current::check_versions(versions).map_err(text)
     }
@@ -75,6 +79,7 @@ pub mod env {
     use crate::rules::runtime::env as current;
     pub use crate::rules::runtime::env::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn of_container(
         pod: &Pod,
         container: &Container,
@@ -83,6 +88,7 @@ pub mod env {
         current::of_container(pod, container, from).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn field_value(
         pod: &Pod,
         path: &str,
@@ -92,6 +98,7 @@ pub mod env {
         current::field_value(pod, path, host_ips, pod_ips).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn resource_value(
         pod: &Pod,
         container: &Container,
@@ -107,6 +114,7 @@ pub mod handlers {
     use crate::worker::handlers as current;
     pub use crate::worker::handlers::*;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn run_hook(
         cri: &Cri,
         id: &str,
@@ -120,14 +128,17 @@ pub mod handlers {
             .map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
         current::port(container, port).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn tcp(host: &str, port: u16) -> Result<(), String> {
         current::tcp(host, port).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn http_get(
         container: &Container,
         get: &HTTPGetAction,
@@ -137,6 +148,7 @@ pub mod handlers {
         current::http_get(container, get, ip, agent).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn grpc(host: &str, port: u16, service: &str) -> Result<(), String> {
         current::grpc(host, port, service).await.map_err(text)
     }
@@ -147,6 +159,7 @@ pub mod name {
     use crate::resources::images::name as current;
     pub use crate::resources::images::name::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn with_default_tag(image: &str) -> Result<String, String> {
         current::with_default_tag(image).map_err(text)
     }
@@ -158,6 +171,7 @@ pub mod ownership {
     pub use crate::resources::volumes::ownership::*;
     pub use current::apply as give;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn give_for(pod: &Pod, root: PathBuf, group: u32) -> Result<(), String> {
         current::apply_for_pod(pod, root, group).await.map_err(text)
     }
@@ -168,14 +182,17 @@ pub mod payload {
     use crate::resources::volumes::payload as current;
     pub use crate::resources::volumes::payload::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, String> {
         current::config_map(map, select).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, String> {
         current::secret(secret, select).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn downward(
         pod: &Pod,
         items: &[DownwardAPIVolumeFile],
@@ -186,6 +203,7 @@ pub mod payload {
         current::downward(pod, items, default_mode, addresses, allocatable).map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn clean(path: &str) -> Result<String, String> {
         current::clean(path).map_err(text)
     }
@@ -196,48 +214,58 @@ pub mod security {
     use crate::rules::runtime::security as current;
     pub use crate::rules::runtime::security::*;
 
+    #[deprecated(since = "0.4.0")]
     pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), String> {
         current::verify_non_root(pod, container, image).map_err(text)
     }
 }
 
 impl Csi {
+    #[deprecated(since = "0.4.0")]
     pub async fn unmount_all(self: &Arc<Self>, pod_uid: &str) -> Result<(), String> {
         self.unpublish_all(pod_uid).await.map_err(text)
     }
 }
 
 impl Driver {
+    #[deprecated(since = "0.4.0")]
     pub async fn connect(endpoint: &Path) -> Result<(Self, pb::NodeGetInfoResponse), String> {
         Self::open("", endpoint).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn stage(&self, request: pb::NodeStageVolumeRequest) -> Result<(), String> {
         self.node_stage(request).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn publish(&self, request: pb::NodePublishVolumeRequest) -> Result<(), String> {
         self.node_publish(request).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn expand(&self, request: pb::NodeExpandVolumeRequest) -> Result<(), String> {
         self.node_expand(request).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn unpublish(&self, request: pb::NodeUnpublishVolumeRequest) -> Result<(), String> {
         self.node_unpublish(request).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn unstage(&self, request: pb::NodeUnstageVolumeRequest) -> Result<(), String> {
         self.node_unstage(request).await.map_err(text)
     }
 }
 
 impl Drivers {
+    #[deprecated(since = "0.4.0")]
     pub async fn initialize(&self) -> Result<(), String> {
         self.ensure_csi_node().await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn register(
         &self,
         registration: Registration,
@@ -250,44 +278,52 @@ impl Drivers {
             .map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn get(&self, name: &str) -> Result<Driver, String> {
         self.wait_for(name).await.map_err(text)
     }
 }
 
 impl NodeInfo {
+    #[deprecated(since = "0.4.0")]
     pub fn new(driver: &str, answer: pb::NodeGetInfoResponse) -> Result<Self, String> {
         Self::from_response(driver, answer).map_err(text)
     }
 }
 
 impl Record {
+    #[deprecated(since = "0.4.0")]
     pub async fn initialize(&self) -> Result<(), String> {
         self.ensure().await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn install(&self, info: &NodeInfo) -> Result<(), String> {
         self.publish(info).await.map_err(text)
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn uninstall(&self, driver: &str) -> Result<(), String> {
         self.unpublish(driver).await.map_err(text)
     }
 }
 
 impl Source {
+    #[deprecated(since = "0.4.0")]
     pub fn check_lifecycle(&self, driver: Option<&CSIDriver>) -> Result<(), String> {
         self.validate_lifecycle(driver).map_err(text)
     }
 }
 
 impl Tokens {
+    #[deprecated(since = "0.4.0")]
     pub async fn get(&self, pod: &Pod, audience: &str, expiration_s: i64) -> Result<Token, String> {
         self.token(pod, audience, expiration_s).await.map_err(text)
     }
 }
 
 impl Volumes {
+    #[deprecated(since = "0.4.0")]
     pub async fn remove(&self, pod_uid: &str) -> Result<(), String> {
         self.tear_down(pod_uid).await.map_err(text)
     }

@@ -10,12 +10,14 @@ use std::{fs, io};
 
 /// The online CPUs, by physical core and by domain: the part of a socket that is in one NUMA node.
 #[derive(Clone, Debug)]
+#[deprecated(since = "0.4.0")]
 pub struct Topology {
     pub cores: BTreeSet<CpuSet>,
     pub domains: Vec<CpuSet>,
 }
 
 impl Topology {
+    #[deprecated(since = "0.4.0")]
     pub fn read(sysfs: &Path) -> io::Result<Self> {
         let online = read_list(&sysfs.join("online"))?;
         let (mut cores, mut domains) = (BTreeSet::new(), BTreeMap::<_, CpuSet>::new());
@@ -33,20 +35,24 @@ impl Topology {
         })
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn all(&self) -> CpuSet {
         self.layout().all_cpus()
     }
 
+    #[deprecated(since = "0.4.0")]
     pub fn threads_per_core(&self) -> usize {
         self.layout().threads_per_core()
     }
 
     /// The CPUs of the cores that are entirely in `free`.
+    #[deprecated(since = "0.4.0")]
     pub fn whole_cores(&self, free: &CpuSet) -> CpuSet {
         self.layout().whole_cores(free)
     }
 
     /// Chooses up to `count` of `free`, in as few domains and cores as possible.
+    #[deprecated(since = "0.4.0")]
     pub fn take(&self, free: &CpuSet, count: usize) -> CpuSet {
         self.layout().pack(free, count, false)
     }
@@ -68,6 +74,7 @@ impl Topology {
 
 impl Policy {
     /// `reserved_milli` is the CPU amount of `systemReserved` and `kubeReserved`.
+    #[deprecated(since = "0.4.0")]
     pub fn new(file: &KubeletConfiguration, reserved_milli: i64, topology: Topology) -> Result<Self, Error> {
         Self::on(file, reserved_milli, topology.layout())
     }

@@ -20,6 +20,7 @@ pub mod csi {
         use super::super::*;
         pub use crate::resources::volumes::csi::growth::*;
 
+        #[deprecated(since = "0.4.0")]
         pub async fn follow(host: Arc<Host>, pods: Arc<Pods>) {
             loops::volume_expansion::run(host.as_ref().into(), pods).await
         }
@@ -32,6 +33,7 @@ pub mod devices {
     pub mod pod_resources {
         use super::super::*;
 
+        #[deprecated(since = "0.4.0")]
         pub fn serve(host: Arc<Host>, pods: Arc<Pods>) -> std::io::Result<()> {
             crate::server::pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods)
         }
@@ -47,6 +49,7 @@ pub mod eviction {
         pub use crate::rules::eviction::pressure::{Shortage as Starved, *};
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
         loops::eviction::run(host.as_ref().into(), pods).await
     }
@@ -55,6 +58,7 @@ pub mod eviction {
         use super::super::*;
         pub use crate::loops::eviction::usage::*;
 
+        #[deprecated(since = "0.4.0")]
         pub async fn measure(
             host: &Arc<Host>,
             pods: Vec<Arc<Pod>>,
@@ -69,6 +73,7 @@ pub mod garbage {
     use super::*;
     pub use crate::worker::removal::remove_pod;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn collect(host: Arc<Host>, pods: Arc<Pods>) {
         loops::garbage::run(host.as_ref().into(), pods).await
     }
@@ -92,10 +97,12 @@ pub mod images {
         pub use crate::loops::image_gc::root;
         pub use crate::settings::values::{Ages, Marks};
 
+        #[deprecated(since = "0.4.0")]
         pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
             loops::image_gc::run(host.as_ref().into(), pods).await
         }
 
+        #[deprecated(since = "0.4.0")]
         pub async fn free(host: &Host, pods: &Pods, wanted: u64) -> Result<u64, Status> {
             loops::image_gc::free(&host.into(), pods, wanted).await
         }
@@ -111,6 +118,7 @@ pub mod images {
 pub mod log_rotation {
     use super::*;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn run(host: Arc<Host>) {
         loops::log_rotation::run(host.as_ref().into()).await
     }
@@ -131,6 +139,7 @@ pub mod node {
         pub use crate::loops::node_status::{Schedule, register};
         pub use crate::rules::node::object::reference;
 
+        #[deprecated(since = "0.4.0")]
         pub async fn keep(host: Arc<Host>, facts: rules::node::object::Facts, schedule: Schedule) {
             loops::node_status::keep(host.as_ref().into(), facts, schedule).await
         }
@@ -144,6 +153,7 @@ pub mod node {
 pub mod plugins {
     use super::*;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn follow(registry: PathBuf, host: Arc<Host>) {
         loops::plugins::follow(registry, host.as_ref().into()).await
     }
@@ -156,6 +166,7 @@ pub(crate) mod server {
         pub use crate::resources::certificates::self_signed::*;
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn start(
         config: &settings::Config,
         host: Arc<Host>,
@@ -177,6 +188,7 @@ pub mod shutdown {
         pub use crate::settings::shutdown_stages::*;
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
         loops::shutdown::run(host.as_ref().into(), pods).await
     }
@@ -186,18 +198,22 @@ pub mod static_pods {
     use super::*;
     use crate::pods::static_pods as current;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn follow(path: PathBuf, host: Arc<Host>, pods: Arc<Pods>) {
         current::follow(path, host.settings.root_dir.clone(), host.as_ref().into(), pods).await
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn publish(host: Arc<Host>, pods: Arc<Pods>, pod: Arc<Pod>) {
         current::publish(host.as_ref().into(), pods, pod).await
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn ensure_mirror(host: &Host, pod: &Pod) -> Option<Pod> {
         current::ensure_mirror(&host.into(), pod).await
     }
 
+    #[deprecated(since = "0.4.0")]
     pub async fn delete_mirror(host: &Host, pod: &Pod) {
         current::delete_mirror(&host.into(), pod).await
     }
@@ -207,6 +223,7 @@ pub mod stats {
     use super::*;
     pub use crate::server::stats::*;
 
+    #[deprecated(since = "0.4.0")]
     pub async fn collect(host: &Arc<Host>, pods: &Pods) -> Result<Vec<PodStats>, Status> {
         crate::server::stats::collect(&host.cri, &host.cgroups, pods).await
     }

@@ -20,6 +20,7 @@ use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
 
+#[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::{address, hostname, on_pods, selects, target_port};
 use crate::context::Context;
 use crate::limits::ENDPOINTS_PER_SLICE_MAX;

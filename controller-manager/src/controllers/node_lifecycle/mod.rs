@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use self::health::Timeouts;
 pub(in crate::controllers) use self::health::ready;
 use self::zones::{Rates, Zones};
+#[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::by_node;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
