@@ -10,6 +10,7 @@ mod requests;
 mod samples;
 mod sides;
 mod watches;
+mod working_set;
 mod workloads;
 
 use std::path::PathBuf;

@@ -12,6 +12,7 @@ use super::plane::{PerProcess, Plane, Programs};
 use super::sides::{Figures, Sides};
 use super::until;
 use super::watches::Watches;
+use super::working_set::Cgroup;
 use crate::api::{Bench, fill, load, objects, watchers};
 
 const CLIENTS: usize = 16;
@@ -43,7 +44,8 @@ pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figures> {
-    let mut plane = Plane::start(programs).await?;
+    let cgroup = Cgroup::create()?;
+    let mut plane = Plane::start_in(programs, &cgroup).await?;
     let (bench, half) = (plane.connect().await?, options.pods / 2);
     let variety = options.variety;
     fill::make_namespaces(&bench).await?;
@@ -79,6 +81,7 @@ async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figur
         ("watchers, CPU ms", watched),
         ("resident memory, MiB", plane.memory_mib()?),
         ("anonymous memory, MiB", plane.anonymous_mib()?),
+        ("working set, MiB", vec![cgroup.working_set_mib()?]),
     ])
 }
 

@@ -7,8 +7,11 @@ use std::process::{Child, Command};
 
 use anyhow::{Context, ensure};
 use keelson_testkit::upstream;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::until;
+use super::working_set::Cgroup;
 use crate::api::connection::JSON;
 use crate::api::{Bench, objects};
 use crate::processes::{cpu_us, memory_mib};
@@ -73,6 +76,21 @@ pub struct Plane {
     dir: tempfile::TempDir,
 }
 
+/// An instrumented program writes its profile only when it ends in order. The store goes last.
+impl Drop for Plane {
+    fn drop(&mut self) {
+        if std::env::var_os("LLVM_PROFILE_FILE").is_none() {
+            return;
+        }
+        for Process { child, .. } in self.processes.iter_mut().rev() {
+            if matches!(child.try_wait(), Ok(None)) {
+                let _ = kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM);
+                let _ = child.wait();
+            }
+        }
+    }
+}
+
 fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
     let [client, peer] = [client, peer].map(|port| format!("https://127.0.0.1:{port}"));
     let unlimited = "--secure-port=0 --kube-api-qps=100000 --kube-api-burst=100000";
@@ -106,14 +124,24 @@ impl Plane {
     }
 
     pub async fn with_controller_flags(programs: &Programs, flags: &str) -> anyhow::Result<Self> {
-        Self::start_first(programs, NAMES.len(), flags).await
+        Self::start_first(programs, NAMES.len(), flags, None).await
+    }
+
+    pub async fn start_in(programs: &Programs, cgroup: &Cgroup) -> anyhow::Result<Self> {
+        Cgroup::evict(&programs.servers)?;
+        Self::start_first(programs, NAMES.len(), "", Some(cgroup)).await
     }
 
     pub async fn without_controllers(programs: &Programs) -> anyhow::Result<Self> {
-        Self::start_first(programs, API_SERVER + 1, "").await
+        Self::start_first(programs, API_SERVER + 1, "", None).await
     }
 
-    async fn start_first(programs: &Programs, count: usize, controllers: &str) -> anyhow::Result<Self> {
+    async fn start_first(
+        programs: &Programs,
+        count: usize,
+        controllers: &str,
+        cgroup: Option<&Cgroup>,
+    ) -> anyhow::Result<Self> {
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
         let [api, client, peer] = listeners.map(|listener| anyhow::Ok(listener?.local_addr()?.port()));
         let (api, client, dir) = (api?, client?, tempfile::tempdir()?);
@@ -150,7 +178,9 @@ impl Plane {
             let child = command
                 .spawn()
                 .with_context(|| format!("cannot start {}", NAMES[index]))?;
+            let pid = child.id();
             plane.processes.push(Process { command, child });
+            cgroup.map(|cgroup| cgroup.add(pid)).transpose()?;
             if index != STORE {
                 plane.wait_ready().await?;
             }
