@@ -19,10 +19,12 @@ build_programs() {
     (cd "$repo" && name_the_build && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
 }
 
-# build_release DIR [CARGO OPTION...]: compiles the programs as they are shipped. LTO needs the bitcode of every library.
-build_release() {
-    RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes" RUSTC_WORKSPACE_WRAPPER=$repo/deploy/lib/rustc-lto.sh \
-        build_programs "$1" --release "${@:2}"
+# build_release DIR [CARGO OPTION...]: compiles the programs as they are shipped.
+build_release() { with_release_flags build_programs "$1" --release "${@:2}"; }
+
+# with_release_flags COMMAND...: LTO needs the bitcode of every library.
+with_release_flags() {
+    RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes" RUSTC_WORKSPACE_WRAPPER=$repo/deploy/lib/rustc-lto.sh "$@"
 }
 
 # link_shared_programs DIR: gives keelson-multicall the names of the programs that it contains. The array `emulator`,
