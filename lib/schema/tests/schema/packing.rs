@@ -25,7 +25,7 @@ fn write() -> impl Strategy<Value = (Verb, &'static str, Value)> {
         5 => any::<bool>().prop_map(|force| Verb::Apply { force }),
     ];
     let names = || subsequence(vec!["a", "b<", "c\"", "\0d"], 0..=3);
-    let object = (names(), names(), 0..3).prop_map(|(labels, containers, number)| {
+    let object = (names(), names(), 0..3_u8).prop_map(|(labels, containers, number)| {
         let labels = Value::from_iter(labels.into_iter().map(|name| (name, number.to_string())));
         let container = |name| json!({"name": name, "image": number.to_string()});
         let containers = Value::from_iter(containers.into_iter().map(container));
