@@ -343,6 +343,10 @@ mod tests {
         }
     }
 
+    #[expect(
+        deprecated,
+        reason = "the earlier function calls `plan_set`, so both are tested"
+    )]
     fn decide(set: &ReplicaSet, pods: &[Arc<Pod>], failure: Option<&Failure>, at_s: i64) -> SetPlan {
         let seen = Observed {
             set,

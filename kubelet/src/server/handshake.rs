@@ -54,6 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[expect(deprecated, reason = "it tests an earlier method")]
     async fn silent_client_is_disconnected() {
         keelson_base::tls::install_provider();
         let tls = ServerConfig::builder()

@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn default_class_is_marked() {
-        let obj = json!({"metadata": {"name": "s", "annotations": {DEFAULT[0]: "true"}}, "provisioner": "p"});
+        let obj = json!({"metadata": {"name": "s", "annotations": {DEFAULT_CLASS_MARKS[0]: "true"}}, "provisioner": "p"});
         assert_eq!(StorageClass.cells(&obj, Timestamp::UNIX_EPOCH)[0], "s (default)");
         let mut new = obj.clone();
         new["provisioner"] = "q".into();

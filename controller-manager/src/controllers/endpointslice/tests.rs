@@ -144,6 +144,10 @@ fn lists_only_addresses_that_an_endpoint_may_have() {
     ] {
         let mut pod = pod(1, true).to_pod();
         pod.status.as_mut().unwrap().pod_ips = Some(vec![PodIP { ip: reported.into() }]);
-        assert_eq!(address(&pod, family).as_deref(), expected, "{reported}");
+        assert_eq!(
+            backend::address(&pod.into(), family).as_deref(),
+            expected,
+            "{reported}"
+        );
     }
 }

@@ -1,10 +1,23 @@
 //! Eviction by NoExecute taints, and the taints that follow from a node's conditions.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Script;
 use super::objects::{case_taint, finish_deletions, node, node_name, one_pod, pod, push};
 use crate::case::{Operation, PodAction, PodState};
+
+fn tolerations() -> Value {
+    json!([
+        null,
+        [{"operator": "Exists"}],
+        [{"key": "repair", "operator": "Exists"},
+            {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
+        [{"key": "repair", "operator": "Exists"}],
+        [{"key": "repair", "value": "disk", "effect": "NoExecute"}],
+        [{"key": "repair", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 2_000_000_000}],
+        [{"key": "repair", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
+    ])
+}
 
 pub fn generate(script: &mut Script) {
     let case = script.case.name.clone();
@@ -15,16 +28,7 @@ pub fn generate(script: &mut Script) {
     for index in 0..5 {
         let mut pod = pod(&format!("pod-{index}"));
         pod["spec"]["nodeName"] = node_name(&case, index % 2).into();
-        pod["spec"]["tolerations"] = script.random.one_of(json!([
-            null,
-            [{"operator": "Exists"}],
-            [{"key": "repair", "operator": "Exists"},
-                {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
-            [{"key": "repair", "operator": "Exists"}],
-            [{"key": "repair", "value": "disk", "effect": "NoExecute"}],
-            [{"key": "repair", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 2_000_000_000}],
-            [{"key": "repair", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}],
-        ]));
+        pod["spec"]["tolerations"] = script.random.one_of(tolerations());
         pods.push(Operation::create("Pod", pod));
     }
     script.step(pods);
