@@ -110,7 +110,17 @@ fn normalize(body: &mut Value) {
                 .map(|key| entry[key].as_str().unwrap_or(""))
                 .join(",")
         };
-        *entries = list.drain(..).map(|entry| (key(&entry), entry)).collect();
+        // A manager that has updated two versions has an entry for each.
+        list.sort_by(|one, other| one["apiVersion"].as_str().cmp(&other["apiVersion"].as_str()));
+        let mut keyed = serde_json::Map::new();
+        for entry in list.drain(..) {
+            let mut key = key(&entry);
+            while keyed.contains_key(&key) {
+                key.push('+');
+            }
+            keyed.insert(key, entry);
+        }
+        *entries = keyed.into();
     }
     // Upstream lists the rules of a SelfSubjectRulesReview in map order.
     for pointer in ["/status/resourceRules", "/status/nonResourceRules"] {
