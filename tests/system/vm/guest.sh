@@ -80,8 +80,8 @@ guest_boot() {
         amd64) qemu=(qemu-system-x86_64 -cpu 'Westmere,+rdrand') console=ttyS0 ;;
         arm64) qemu=(qemu-system-aarch64 -cpu cortex-a72 -machine virt) console=ttyAMA0 ;;
     esac
-    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize -pidfile "$work/$guest_name.qemu" \
-        -serial "file:$work/$guest_name.console" -device virtio-rng-pci \
+    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize \
+        -pidfile "$work/$guest_name.qemu" -serial "file:$work/$guest_name.console" -device virtio-rng-pci \
         -netdev "tap,id=lan,ifname=tap-$guest_name,script=no,downscript=no" \
         -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:$(printf %02x "${guest_address##*.}")" \
         -drive "file=$work/$guest_name.disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 \
@@ -94,7 +94,8 @@ guest_boot() {
 # guest COMMAND...: runs it in a login session of root.
 guest() {
     outside ssh -F none -i "$work/$guest_name.key" -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o LogLevel=error \
-        -o "UserKnownHostsFile=$work/$guest_name.known" -o KexAlgorithms=curve25519-sha256 -o ConnectTimeout=60 -o ServerAliveInterval=60 \
+        -o "UserKnownHostsFile=$work/$guest_name.known" -o KexAlgorithms=curve25519-sha256 \
+        -o ConnectTimeout=60 -o ServerAliveInterval=60 \
         -o ControlMaster=auto -o "ControlPath=$work/$guest_name.ssh" -o ControlPersist=yes "root@$guest_address" "${*@Q}"
 }
 

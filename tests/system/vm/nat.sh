@@ -3,7 +3,7 @@
 # metrics must work, also after the router has forgotten its connections and after a reboot.
 #   nat.sh [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
-# shellcheck disable=SC2317
+# shellcheck disable=SC2317,SC2119
 set -euo pipefail
 vm=$(dirname "$(realpath "$0")")
 here=$vm/../machines
