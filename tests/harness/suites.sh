@@ -74,6 +74,7 @@ run_suite() {
         release-site) deploy/release/test.sh ;;
         served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
+        kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
         kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
         gateway-long) $edge/gateway.sh differential --long ;;

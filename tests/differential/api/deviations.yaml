@@ -18,9 +18,11 @@ wording:
      at: '', upstream: 'Code: 4, Key: /', ignore: 'Code: 4, Key: (/registry)?'}
   - {reason: wording, why: 'The random suffix after an invalid generateName.',
      at: '', upstream: 'Not Valid%[a-z0-9]{5}', ignore: 'Not Valid%[a-z0-9]{5}'}
-  - {reason: upstream-bug, why: 'The error names 262144 bytes, although the limit is 1024.',
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: 'The error names 262144 bytes, although the limit is 1024.',
      at: '', upstream: 'tachError.message: Too long: may not be more than 262144', ignore: '262144|1024'}
-  - {reason: upstream-bug, why: 'A status cannot hold a 32-bit UID. Fixed after 1.36.',
+  - {reason: upstream-bug, shownBy: 'Pod/status JsonPatch /status/containerStatuses/0/user={"linux":{"gid":0,"uid":-1}}',
+     why: 'A status cannot hold a 32-bit UID. Fixed after 1.36.',
      at: '', upstream: 'user\.linux\.uid: .* between 0 and 2147483647', ignore: 'between 0 and \d+'}
 
 differences:
@@ -46,54 +48,72 @@ differences:
   - {reason: released-feature, why: *why3, case: '^StatefulSet.*maxUnavailable', at: '^(code|error)$', keelson: 'rollingUpdate\.maxUnavailable: '}
 
   - reason: upstream-bug
+    shownBy: 'LimitRange Create /spec/limits=[]'
     why: &why4 'Upstream tells an empty list, map or byte string from an absent one only until it stores the object, and only in JSON. A write that changes nothing can therefore move ownership, raise the generation or be refused. The ownership of one field differs: alone, or as all that a manager owns.'
     case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""'
     at: ^/metadata/managedFields
     either: '(^|"fieldsV1":)(\{("\.":\{\},)?"([^"\\]|\\.)+":)*\{\}+($|,"manager":)'
-  - {reason: upstream-bug, why: *why4, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
+  - {reason: upstream-bug, shownBy: 'NetworkPolicy JsonPatch /spec/podSelector/matchExpressions=[]',
+     why: *why4, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
   - reason: upstream-bug
+    shownBy: 'ConfigMap/immutable JsonPatch /binaryData={}'
     why: *why4
     case: *empty
     at: ^(code|error)$
     upstream: 'Forbidden: cannot be set|claims may not be set|Overhead set without|binaryData: Forbidden|at least one Policy'
-  - {reason: upstream-bug, why: *why4, case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
-  - {reason: upstream-bug, why: *why4, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
-  - {reason: upstream-bug, why: &why5 'It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.',
+  - {reason: upstream-bug, shownBy: 'PersistentVolumeClaim/bound JsonPatch /spec/resources/requests={}',
+     why: *why4, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: &why5 'It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.',
      at: ^code$, upstream: ^500 no elements in any of the given slices, keelson: '^[24]'}
-  - {reason: upstream-bug, why: *why5, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
-  - {reason: upstream-bug, why: *why5, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
-  - {reason: upstream-bug, why: *why5, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: *why5, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: *why5, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
+  - {reason: upstream-bug, shownBy: 'Job/indexed JsonPatch /spec/completions=null',
+     why: *why5, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
   - reason: upstream-bug
+    shownBy: 'Service/node-port Create /spec/ports/0/nodePort=101'
     why: &why6 'Its dry run differs from the real request: it does not check the node port range, and echoes selfLink.'
     case: '^Service.*[nN]odePort"?[=:](-?1|101|65536|2147483647)\b'
     at: ^(code|error)$
     alongside: 'port is not in the valid range'
     either: 'port is not in the valid range|^FieldValue'
-  - {reason: upstream-bug, why: *why6, case: '^Service.*healthCheckNodePort=(-1|65536|2147483647)\b', at: ^(code|error)$, either: 'healthCheckNodePort: .* must be between'}
-  - {reason: upstream-bug, why: *why6, body: selfLink, at: ^/metadata/selfLink$, keelson: ^$}
-  - {reason: upstream-bug, why: &why7 'It lets a client choose a new pod''s QoS class, and empty pod-level resources hide the containers''.',
+  - {reason: upstream-bug, shownBy: 'ConfigMap JsonPatch /metadata/selfLink="a"',
+     why: *why6, body: selfLink, at: ^/metadata/selfLink$, keelson: ^$}
+  - {reason: upstream-bug, shownBy: 'Pod/status Create /status/qosClass="Guaranteed"',
+     why: &why7 'It lets a client choose a new pod''s QoS class, and empty pod-level resources hide the containers''.',
      case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
-  - {reason: upstream-bug, why: *why7, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: ^"BestEffort"$, keelson: Burstable|Guaranteed}
-  - {reason: upstream-bug, why: 'A status cannot hold a 32-bit UID.',
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: *why7, case: '^Pod.*/spec/resources|^listed/upstream-bugs', at: ^/status/qosClass$, upstream: ^"BestEffort"$, keelson: Burstable|Guaranteed}
+  - {reason: upstream-bug, shownBy: 'Pod/status JsonPatch /status/containerStatuses/0/user={"linux":{"gid":0,"uid":4000000000}}',
+     why: 'A status cannot hold a 32-bit UID.',
      at: ^(code|error)$, upstream: 'user\.linux\.uid: Invalid value: [2-4]\d{9}: must be between'}
-  - {reason: upstream-bug, why: 'It drops all of managedFields if a list item lacks its key.',
+  - {reason: upstream-bug, shownBy: 'ServiceAccount Create /secrets/0/name=null',
+     why: 'It drops all of managedFields if a list item lacks its key.',
      case: '^(ServiceAccount.*/secrets|(FlowSchema|PriorityLevel).*conditions)', at: ^/metadata/managedFields$, upstream: ^$}
-  - {reason: upstream-bug, why: 'An update of a ReplicationController gets the warnings of the old template instead of the new one.',
+  - {reason: upstream-bug, shownBy: 'ReplicationController JsonPatch /spec/template/spec/nodeSelector={"beta.kubernetes.io/os":"linux"}',
+     why: 'An update of a ReplicationController gets the warnings of the old template instead of the new one.',
      case: '^ReplicationController [^C]', at: ^warning$, upstream: ^$, keelson: '"spec\.template\.'}
-  - reason: upstream-bug
-    why: 'Merging into a list of strings that has duplicates reorders it. Only a JSON patch creates duplicates here.'
+  - reason: timing
+    why: 'Merging into a list of strings that has duplicates sometimes reorders it. Only a JSON patch creates duplicates here.'
     case: ^patches
     after: '"op":"(add|copy|replace)","path":"/metadata/finalizers/'
     body: 'finalizers":\["'
     at: '^/metadata/finalizers/\d$'
     upstream: '^".+"$'
     keelson: '^".+"$'
-  - {reason: upstream-bug, why: 'It accepts an array as the default of an object that has a format.',
-     case: ^custom schemas, body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
-  - {reason: upstream-bug, why: 'It does not count flexVolume as a second source.',
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: 'It accepts an array as the default of an object that has a format.',
+     case: ^(custom schemas|listed), body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
+  - {reason: upstream-bug, shownBy: 'PersistentVolume/iscsi Create /spec/flexVolume={"driver":"a"}',
+     why: 'It does not count flexVolume as a second source.',
      at: ^(code|error)$, alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
-  - {reason: upstream-bug, why: 'It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.',
+  - {reason: upstream-bug, shownBy: 'PersistentVolume/local JsonPatch /spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/key=""',
+     why: 'It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.',
      case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
-  - {reason: upstream-bug, why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
+  - {reason: upstream-bug, shownBy: 'ResourceClaim Table /status/reservedFor=null',
+     why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
      case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|422)}
-  - {reason: upstream-bug, why: *why8, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}
+  - {reason: upstream-bug, shownBy: 'IPAddress Table /metadata/labels={"a":"b"}',
+     why: *why8, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}

@@ -356,3 +356,33 @@ control-characters:
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3DForged', '']
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da', '']
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da%00type%5C%3DForged', '']
+# Directed cases of deviations.yaml.
+upstream-bugs:
+  - - POST /apis/storage.k8s.io/v1/volumeattachments
+    - {metadata: {name: bugs}, spec: {attacher: a, nodeName: a, source: {persistentVolumeName: a}}}
+  - - MERGE /apis/storage.k8s.io/v1/volumeattachments/bugs/status?dryRun=All
+    - {status: {attachError: {message: "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
+        xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"}}}
+  - - POST /api/v1/~/configmaps
+    - {metadata: {name: bugs}}
+  - - STRATEGIC /api/v1/~/configmaps/bugs?dryRun=All
+    - {metadata: {$setElementOrder/finalizers: [example.com/a], finalizers: []}}
+  - - POST /api/v1/~/pods
+    - {metadata: {name: bugs}, spec: {automountServiceAccountToken: false, containers: [{name: a, image: a}]}}
+  - - POST /api/v1/~/pods/bugs/binding?dryRun=All
+    - {metadata: {name: bugs}, target: {kind: Pod}}
+  - - POST /api/v1/~/pods?dryRun=All
+    - {metadata: {name: qos}, spec: {resources: {}, containers: [{name: a, image: a, resources: {requests: {cpu: 1}}}]}}
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    - {metadata: {name: as.b.example}, spec: {group: b.example, scope: Cluster, names: {plural: as, kind: A},
+       versions: [{name: v1, served: true, storage: true, selectableFields: [{jsonPath: .a}], schema: {}}]}}
+    - {metadata: {name: as.b.example}, spec: {group: b.example, scope: Cluster, names: {plural: as, kind: A},
+       versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, default: [1], format: date}}}}}]}}

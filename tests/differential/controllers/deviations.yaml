@@ -28,6 +28,7 @@
   ignore: ' preemption: found a potential placement for pod on node \S+, preempting \d+ victims$'
 
 - reason: upstream-bug
+  shownBy: bugs-2
   why: >
     If a claim is missing, upstream's message ends with the text of an internal error, which it also logs as
     "Status after running PostFilter plugins".
@@ -37,12 +38,14 @@
   ignore: '(not found|no new claims to deallocate, preemption: 0/\d+ nodes are available: \d+ Preemption is not helpful for scheduling\.)$'
 
 - reason: upstream-bug
+  shownBy: bugs-2
   why: Upstream erases generateName when it updates a mirrored EndpointSlice.
   case: ^EndpointSlice/
   at: ^/metadata/generateName$
   upstream: ^$
 
 - reason: upstream-bug
+  shownBy: bugs-2
   why: >
     Upstream takes the stored null of a slice without ports for other ports than its own empty list. It therefore rewrites
     such a slice in every sync, with that sync's trigger time (NewPortMapKey in k8s.io/endpointslice/util).
@@ -51,7 +54,7 @@
   upstream: ^(TIME)?$
   keelson: ^(TIME)?$
 
-- reason: upstream-bug
+- reason: timing
   why: >
     At a history limit of 0, upstream deletes a finished Job before its cache has the CronJob's new status. It then sometimes
     reports that Job as missing.
@@ -60,7 +63,7 @@
   upstream: '^Normal MissingJob cronjob-controller: Active job went missing: \S+$'
   keelson: ^$
 
-- reason: upstream-bug
+- reason: timing
   why: >
     Upstream's API server, which both sides use, can check a new Service before its cache has the Service's IPAddress. It then
     announces a repair.

@@ -1,6 +1,6 @@
 # Differences from the reference binary (1.34) that are understood. ../README.md describes the format.
 
-# Changes between 1.34 and 1.36
+# Changes between 1.34 and 1.37
 - {reason: version, why: "The user agents name the version.", at: ^handlers/, ignore: '(kube-probe|kube-lifecycle)/1\.3[47]'}
 - reason: version
   why: "1.36 does not repeat the container's name in Created and Started events."
@@ -31,318 +31,162 @@
 
 # Bugs
 - reason: upstream-bug
+  shownBy: sidecar-port
   why: "Upstream maps no ports of sidecars, although the scheduler reserves their host ports."
   at: '^calls/.*/port_mappings/\d+/container_port$'
   upstream: ^<absent>$
   keelson: ^(90|8020)$
   case: '(sidecar-port|http-readiness) sidecar'
+- {reason: upstream-bug, shownBy: query-space, why: "Upstream sends a space in a query as it is, which breaks the request line.", at: ^handlers/, upstream: '\?q=a b', ignore: 'q=a( |%20)b'}
 - reason: upstream-bug
-  why: "Upstream asks for an OOM score that cannot be set without CAP_SYS_RESOURCE; Keelson asks for its own."
-  at: '^calls/.*/oom_score_adj$'
-  upstream: ^-997$
-  keelson: ^<absent>$
-- reason: upstream-bug
-  why: "Upstream reports objects as unreadable until their watches have started, and retries."
-  at: '^events/Warning Failed(Mount)?( |$)'
-  ignore: '(^| \| )([^|]*(failed to sync \w+ cache: timed out waiting for the condition|object "[^|]*" not registered)\]?( \| )?)+|\s\|\s'
-- {reason: upstream-bug, why: "Upstream sends a space in a query as it is, which breaks the request line.", at: ^handlers/, upstream: '\?q=a b', ignore: 'q=a( |%20)b'}
-- reason: upstream-bug
+  shownBy: ended-pod
   why: "After its restart upstream removes the address from the status of a pod that has ended."
   at: '^status/podIP(s/0/ip)?$'
   upstream: ^<absent>$
   case: '; restart.*; (Succeeded|Failed)$'
 - reason: upstream-bug
+  shownBy: rejected-pod
   why: "After an edit or its restart upstream reports the containers of a rejected pod as killed."
   at: '^status/(condition|(initC|ephemeralC|c)ontainerStatuses|hostIP|podIP)'
   keelson: ^(<absent>|example.test/gate)$
   case: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 - reason: upstream-bug
+  shownBy: deleted-before-start
   why: "Upstream leaves the old reason in the conditions of a pod that is deleted before it starts."
   at: '^status/conditions/(Containers)?Ready/(reason|message)$'
   upstream: '^(ContainersNotReady|containers with unready status: .*)$'
   keelson: '^(PodFailed|<absent>)$'
   case: '; deletion; Failed$'
-- {reason: upstream-bug, why: "Upstream's pod directory is open to others if a volume is set up before it.", at: '^host/pod/(\.|volumes|plugins)$', upstream: '^40755 0:0$', keelson: '^40750 0:0$'}
-- {reason: upstream-bug, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$, keelson: 'retry with HTTP succeeded$'}
-- {reason: upstream-bug, why: "Upstream sends a quotation mark in a query as it is, which no URI may contain.", at: ^handlers/, ignore: 'a=(\\+"b\\+"|%22b%22)'}
+- {reason: upstream-bug, shownBy: hook-fallback, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$, keelson: 'retry with HTTP succeeded$'}
+- {reason: upstream-bug, shownBy: query-quote, why: "Upstream sends a quotation mark in a query as it is, which no URI may contain.", at: ^handlers/, ignore: 'a=(\\+"b\\+"|%22b%22)'}
 - reason: upstream-bug
+  shownBy: probe-grace
   why: "Upstream ignores a probe's own grace period when it kills the last container of a pod that does not restart."
   at: '^calls/StopContainer (app|second)/\d+/timeout$'
   upstream: ^(20|30|60)$
   keelson: ^2$
   case: '(policy Never|restart-rules).*"probe":"Liveness"'
 - reason: upstream-bug
+  shownBy: sysctl-name
   why: "Upstream normalizes the name of a sysctl only in the sync that creates the sandbox."
   at: '^calls/.*/sandbox_config/linux/sysctls/net[./]ipv4[./]tcp_syncookies$'
   ignore: ^0$
 - reason: upstream-bug
+  shownBy: pod-limit
   why: "Upstream reports an inherited pod-level limit as the container's own, but only if that has another limit."
   at: '^status/\w+Statuses/\w+/resources/limits/(cpu|memory)$'
   upstream: ^(2|256Mi)$
   keelson: ^<absent>$
   case: pod-resources
 - reason: upstream-bug
+  shownBy: rounded-limit
+  endsLife: true
   why: "Upstream takes a memory limit that the kernel has rounded for a changed one, and announces it."
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   case: '"memory":"24Mi"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
   keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
 - reason: upstream-bug
-  why: "The same announcement follows a sandbox whose creation was retried."
-  at: ^order/sandbox/0$
-  case: 'failing-call.*"memory":"24Mi"'
-  keelson: '^RunPodSandbox, RunPodSandbox'
-  ignore: ', UpdatePodSandboxResources'
-- reason: upstream-bug
-  why: "It does so too when a container's new CPU limit leaves the pod unlimited, so that nothing has changed."
-  after: {at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1$, keelson: ^<absent>$}
-  at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
-  case: '"cpu":"700m"'
-  upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
-- reason: upstream-bug
+  shownBy: resize-while-waiting
   why: "Upstream never updates the pod's cgroup for a container that is resized while it does not run."
   at: '^host/cgroup/cpu\.shares$'
   case: 'cannot-start app.*"cpu":"7m".*"do":"exit"'
   upstream: '^burstable \d+$'
   keelson: '^burstable \d+$'
-- {reason: upstream-bug, why: "Upstream sends spaces around an HTTP/2 header value, which the protocol forbids.", at: ^handlers/, case: http2-readiness, ignore: ' ?padded ?'}
-- {reason: upstream-bug, why: "Upstream skips a broken log record, unless it is the first that it reads.", at: ^logs/, upstream: '^200 failed to get parse function', keelson: '^200 '}
+- {reason: upstream-bug, shownBy: header-spaces, why: "Upstream sends spaces around an HTTP/2 header value, which the protocol forbids.", at: ^handlers/, case: http2-readiness, ignore: ' ?padded ?'}
+- {reason: upstream-bug, shownBy: broken-log, why: "Upstream skips a broken log record, unless it is the first that it reads.", at: ^logs/, upstream: '^200 failed to get parse function', keelson: '^200 '}
 - reason: upstream-bug
+  shownBy: image-sub-path
   why: "In a pod with an image volume, upstream gives the subPaths of other volumes as image subPaths too."
   at: '^calls/.*/mounts//(etc/one|part|expr|data|disk)/image_sub_path$'
   keelson: ^<absent>$
   case: image-volume
 - reason: upstream-bug
+  shownBy: limited-sidecar
+  endsLife: true
   why: "Upstream takes an init container without limits for limited if a limited sidecar precedes it, and so limits the pod."
   at: '^(host/cgroup/|calls/UpdatePodSandboxResources .*/)(cpu.cfs_quota_us|memory.limit_in_bytes|cpu_quota)$'
   keelson: '(-1|9223372036854771712)$'
-  case: &after-limited-sidecar 'sidecar, (proxy|setup).*resources (sidecar|proxy)'
+  case: 'sidecar, (proxy|setup).*resources (sidecar|proxy)'
 - reason: upstream-bug
-  why: "A container's resize changes that limit, which upstream announces."
-  after: {at: '^host/cgroup/(cpu.cfs_quota_us|memory.limit_in_bytes)$', upstream: ' \d{1,12}$', keelson: '(-1|9223372036854771712)$'}
-  case: 'sidecar, (proxy|setup).*resources (sidecar|proxy).*"subresource":"/resize"'
-  at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
-  upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
-- {reason: upstream-bug, why: "That limit also bounds the pod's tmpfs volumes.", at: '^(host|inside/\w+)/mounts/', case: *after-limited-sidecar, ignore: 'size=\d+k'}
-- reason: upstream-bug
+  shownBy: rejected-pod
   why: "Having taken up a rejected pod again, upstream answers as if its containers had existed."
   at: '^(logs/|status/observedGeneration$)'
   keelson: '^(400 container .* is not available|1)$'
   case: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
-- {reason: upstream-bug, why: "Upstream subtracts the overhead from the -1 that means no quota.", at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1001$, keelson: ^-1$}
+- {reason: upstream-bug, shownBy: overhead-quota, why: "Upstream subtracts the overhead from the -1 that means no quota.", at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1001$, keelson: ^-1$}
 - reason: upstream-bug
-  why: "After its restart a kubelet on a busy machine reports mounted volumes as failed until their CSI driver has registered again."
-  at: ^events/Warning FailedMount$
-  case: '; restart'
-  ignore: '(^| \| )[^|]*driver name \S+ not found in the list of registered CSI drivers( \| )?'
-- reason: upstream-bug
+  shownBy: edit-while-mounting
+  endsLife: true
   why: "While it waits for a volume, upstream ignores edits of the pod for up to two minutes."
   at: '^status/((conditions/\w+/)?observedGeneration$|ephemeralContainerStatuses|initContainerStatuses/sidecar/image$)'
   upstream: '^(<absent>|\d|keelson.local/web:1)$'
   case: 'cannot-mount.*"do":"patch"'
 - reason: upstream-bug
+  shownBy: refresh-while-mounting
   why: "Meanwhile it does not refresh the pod's other volumes."
   at: '^host/pod/volumes/kubernetes.io~(configmap|secret|projected|downward-api)/\w+/.'
   keelson: '(?s) (rotated|changed|key|\d+|-> \.\.data/new)$|app="changed"|added="1"|nudge="second"'
   case: 'cannot-mount.*"do":"(edit|patch)"'
 - reason: upstream-bug
-  why: "Nor does it resize the pod."
-  at: '^(events/Normal ResizeCompleted|host/cgroup/cpu\.(shares|cfs_quota_us))$'
-  keelson: '^(Pod resize completed: .*|burstable \d+)$'
-  case: 'cannot-mount.*"subresource":"/resize"'
-- reason: upstream-bug
-  why: "It also misses a shortened deadline."
-  after: &missed-deadline {at: ^status/reason$, upstream: ^<absent>$, keelson: ^DeadlineExceeded$}
-  case: &waits-for-volume '^stuck, .*cannot-mount.*"activeDeadlineSeconds":1.*; (Failed|gone)$'
-  at: '^(stuck|phases|status/(phase|reason|message|conditions/(Containers)?Ready/(reason|message)|\w+Statuses/\w+/state/.*)|events/Normal DeadlineExceeded)$'
-  upstream: '^(true|Pending( Failed)?|<absent>|ContainersNotReady|containers with unready status: .*|ContainerCreating|PodInitializing)$'
-- {reason: upstream-bug, why: "The pod then keeps its files and volumes.", after: *missed-deadline, case: *waits-for-volume, at: ^host/, keelson: ^<absent>$}
-- reason: upstream-bug
+  shownBy: left-running
+  endsLife: true
   why: "A pod that never restarts gets no new sandbox. If a container's own policy restarts it, upstream leaves the pod Running forever."
-  after: &left-running {at: ^status/phase$, upstream: ^Running$, keelson: ^(Succeeded|Failed)$}
-  case: &lost-sandbox '^stuck, .*(restarts-always|restart-rules).*policy Never.*killSandbox.*; (Succeeded|Failed|gone)$'
-  at: '^(stuck|phases|status/(phase|conditions/((Containers)?Ready|Initialized)/(reason|message)))$'
-  upstream: '^(true|(Pending )?Running|<absent>|ContainersNotReady|containers with unready status: .*)$'
-- {reason: upstream-bug, why: "That pod keeps its files and mounts.", after: *left-running, case: *lost-sandbox, at: ^host/, keelson: ^<absent>$}
+  at: '^status/phase$'
+  upstream: '^Running$'
+  keelson: '^(Succeeded|Failed)$'
+  case: '^stuck, .*(restarts-always|restart-rules).*policy Never.*(killSandbox|"probe":"Liveness")'
 - reason: upstream-bug
-  why: "It still observes the generation of its deletion, unlike a pod that has ended."
-  after: *left-running
-  case: 'policy Never.*killSandbox.*; deletion'
-  at: '^status/(conditions/\w+/)?observedGeneration$'
-  upstream: ^2$
-  keelson: ^1$
-- reason: upstream-bug
-  why: "Its CSI volumes stay published."
-  after: *left-running
-  case: *lost-sandbox
-  at: '^(calls/NodeUn(publish|stage)Volume |order/(claim|inline)$)'
-  upstream: '^(<absent>|(NodeStageVolume, )?NodePublishVolume)$'
-- reason: upstream-bug
-  why: "They are unpublished when it is deleted."
-  after: *left-running
-  case: 'policy Never.*killSandbox.*; deletion'
-  at: '^calls/NodeUn(publish|stage)Volume '
-  keelson: '^<absent>$'
-- reason: upstream-bug
+  shownBy: left-pending
+  endsLife: true
   why: "If such a pod has a container that could not be created, upstream leaves it Pending forever."
-  after: &left-pending {at: ^status/phase$, upstream: ^Pending$, keelson: ^Failed$}
-  case: &never-created 'cannot-start app.*policy Never.*killSandbox'
-  at: '^(stuck|phases|status/(phase|podIP(s/0/ip)?|conditions/(Containers)?Ready/(reason|message)|containerStatuses/app/state/terminated/\w+))$'
-  upstream: '^(true|Pending|<absent>|ContainersNotReady|containers with unready status: .*)$'
+  at: '^status/phase$'
+  upstream: '^Pending$'
+  keelson: '^Failed$'
+  case: 'cannot-start app.*policy Never.*killSandbox'
 - reason: upstream-bug
-  why: "That container keeps waiting, and the pod keeps its files."
-  after: *left-pending
-  case: *never-created
-  at: ^(host/|status/containerStatuses/app/state/waiting/)
-  keelson: ^<absent>$
-- reason: upstream-bug
-  why: "The pending pod's CSI volume stays published, and a log request says that the container waits."
-  after: *left-pending
-  case: *never-created
-  at: '^(calls/NodeUnpublishVolume (claim|inline)/|order/(claim|inline)$|logs/app/)'
-  upstream: '^(<absent>|NodePublishVolume|400 .* is waiting to start: \w+)$'
-- reason: upstream-bug
-  why: "Upstream unpublishes that volume when the pod is deleted."
-  after: *left-pending
-  case: 'cannot-start app.*policy Never.*killSandbox.*; deletion'
-  at: '^calls/NodeUnpublishVolume (claim|inline)/'
-  keelson: ^<absent>$
-- reason: upstream-bug
+  shownBy: started-again
+  endsLife: true
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
-  after: &started-again {at: '^order/(app|second)/[1-9]$', upstream: ^CreateContainer, keelson: ^<absent>$}
-  case: &ended-before-sandbox 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
-  at: '^((calls/\w+ |order/|host/logs/)(app|second)/[1-9]|host/logLinks/.*-<(app|second)/[1-9]>|events/Normal Killing spec.containers)'
-  keelson: ^<absent>$
-- reason: upstream-bug
-  why: "That container runs, so its status and log are those of a later run."
-  after: *started-again
-  case: *ended-before-sandbox
-  at: '^(status/containerStatuses/(app|second)/(containerID$|restartCount$|ready$|started$|(state|lastState)(/|$))|(logs|host/logs)/(app|second)/|host/logLinks/.*-<(app|second)/)'
-  upstream: '^(<absent>|<time>|true|\d+|Completed|Error)$|<(app|second)/\d>$|attempt \d'
-- reason: upstream-bug
-  why: "It changes the pod's readiness and result."
-  after: *started-again
-  case: *ended-before-sandbox
-  at: '^(phases$|status/(phase$|conditions/(Containers)?Ready/))'
-  upstream: '^(<absent>|True|PodCompleted|((Pending|Running) ?)*(Succeeded)?)$'
-- reason: upstream-bug
-  why: "That container is probed at the new sandbox's address."
-  after: *started-again
-  case: *ended-before-sandbox
-  at: '^handlers/(app|second) '
-  ignore: ',"GET [^"]*Host: 10\.81\.[^"]*"|kube-probe/1\.3\d'
-- reason: upstream-bug
-  why: "In a pod that always restarts, the API server refuses that container's status, so the pod's status stays outdated."
-  after: *started-again
-  case: '^stuck, .*restart-rules.*policy Always.*"do":"(exit|toggle)".*killSandbox'
-  at: '^(stuck|status/(podIP|podIPs/0/ip|conditions/(PodReadyToStartContainers/status|Initialized/reason)))$'
-  upstream: '^(true|10\.80\.[\d.]+|False|<absent>)$'
-- reason: upstream-bug
-  why: "If a sandbox dies again during an init container's back-off, upstream skips that container in the next sandbox."
-  after: &backed-off {at: '^events/Warning BackOff spec.initContainers', upstream: ^Back-off, keelson: ^<absent>$}
-  case: &two-deaths 'killSandbox.*killSandbox'
-  at: '^((calls/(Create|Start)Container |order/|host/logs/)(init|setup)/[1-9]|host/logLinks/.*-<(init|setup)/[1-9])'
-  upstream: '^<absent>$'
-- reason: upstream-bug
-  why: "Upstream reports that back-off, and keeps the log of the earlier run."
-  after: *backed-off
-  case: *two-deaths
-  at: '^(events/Warning BackOff spec.initContainers|host/logs/(init|setup)/|host/logLinks/.*-<(init|setup)/)'
+  at: '^order/(app|second)/[1-9]$'
+  upstream: '^CreateContainer'
   keelson: '^<absent>$'
+  case: 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
 - reason: upstream-bug
-  why: "The status and the log that it serves are those of that run."
-  after: *backed-off
-  case: *two-deaths
-  at: '^(logs/(init|setup)/|status/initContainerStatuses/(init|setup)/(restartCount|(state/terminated/)?containerID)$)'
-  ignore: '^\d$|/\d>$|attempt \d'
-- reason: upstream-bug
+  shownBy: skipped-init
+  endsLife: true
   why: "In a new sandbox upstream runs only the first init container, because it takes the last one's exit in the old sandbox for the end."
-  after: &skipped-setup {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
-  case: &two-inits ', init, (\w+, )*setup, .*policy (Always|OnFailure).*killSandbox'
-  at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/1\b|host/logLinks/.*-<setup/1>)'
-  upstream: ^<absent>$
-- reason: upstream-bug
-  why: "The skipped init container keeps the log of its first run."
-  after: *skipped-setup
-  case: *two-inits
-  at: '^(host/logs/setup/0\b|host/logLinks/.*-<setup/0>)'
-  keelson: ^<absent>$
-- reason: upstream-bug
-  why: "It also keeps the status of that run."
-  after: *skipped-setup
-  case: *two-inits
-  at: '^status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$'
-  upstream: '^0$|<setup/0>$'
-  keelson: '^1$|<setup/1>$'
-- reason: upstream-bug
-  why: "It is skipped in a third sandbox too."
-  after: *skipped-setup
-  case: *two-deaths
-  at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/2\b|host/logLinks/.*-<setup/2>)'
+  at: '^order/setup/1$'
   upstream: '^<absent>$'
-- reason: upstream-bug
-  why: "Its status is then two runs behind."
-  after: *skipped-setup
-  case: *two-deaths
-  at: '^status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$'
-  upstream: '^0$|<setup/0>$'
-  keelson: '^2$|<setup/2>$'
-- reason: upstream-bug
-  why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
-  after: &killed-the-pod {at: '^events/Normal Killing spec.containers', upstream: '^Stopping container \w+$', keelson: '^Container \w+ failed (liveness|startup) probe$'}
-  case: &restart-rule 'restart-rules.*policy (Always|OnFailure)'
-  at: '^(calls/(Run|Stop)PodSandbox |calls/CreateContainer \w+/[1-9]/sandbox_config/metadata/attempt$|order/sandbox/[1-9]$|events/(Normal SandboxChanged|Warning BackOff spec.containers))'
-  keelson: ^<absent>$
-- {reason: upstream-bug, why: "The first sandbox is then stopped early.", after: *killed-the-pod, case: *restart-rule, at: ^order/sandbox/0$, ignore: ', StopPodSandbox$'}
-- {reason: upstream-bug, why: "It is not stopped again at the deletion.", after: *killed-the-pod, case: *restart-rule, at: ^calls/StopPodSandbox sandbox/0/, upstream: ^<absent>$}
-- reason: upstream-bug
-  why: "The new sandbox has another id and address."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^(calls/CreateContainer |status/podIP|host/pod/etc-hosts$|handlers/|events/Warning Unhealthy)'
-  ignore: '<sandbox/\d>|10\.8\d\.'
-- reason: upstream-bug
-  why: "Init containers and sidecars run again in the new sandbox."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^((calls/(Create|Start)Container |order/|host/logs/)(init|setup|sidecar|proxy)/1\b|host/logLinks/.*-<(init|setup|sidecar|proxy)/1>|calls/StopContainer (sidecar|proxy)/)'
-  keelson: '^<absent>$'
-- reason: upstream-bug
-  why: "Sidecars stop with the first sandbox."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^order/(sidecar|proxy)/0$'
-  upstream: '^CreateContainer, StartContainer, StopContainer$'
   keelson: '^CreateContainer, StartContainer$'
+  case: ', init, (\w+, )*setup, .*policy (Always|OnFailure).*killSandbox'
 - reason: upstream-bug
-  why: "The log of an init container's first run is removed."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^(host/logs/(init|setup)/0\b|host/logLinks/.*-<(init|setup)/0>)'
-  upstream: '^<absent>$'
-- reason: upstream-bug
-  why: "Its status and log are those of the second run."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^(status/initContainerStatuses/\w+/(restartCount|(state/terminated/)?containerID)$|logs/(init|setup)/)'
-  upstream: '^1$|/1>$|attempt 1\n$'
-  keelson: '^0$|/0>$|attempt 0\n$'
-- reason: upstream-bug
-  why: "They find their images present."
-  after: *killed-the-pod
-  case: *restart-rule
-  at: '^events/Normal Pulled spec.initContainers'
-  ignore: '^Container image \S+ already present on machine \| '
-- {reason: upstream-bug, why: "The pod is Pending meanwhile.", after: *killed-the-pod, case: *restart-rule, at: ^phases$, ignore: ' Pending Running'}
-- reason: upstream-bug
-  why: "Upstream's events do not name the probes that killed the container."
-  after: *killed-the-pod
-  case: *restart-rule
+  shownBy: replaced-sandbox
+  endsLife: true
+  why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
   at: '^events/Normal Killing spec.containers'
   upstream: '^Stopping container \w+$'
-  keelson: '^(Container \w+ failed (liveness|startup) probe( \| )?)+(Stopping container \w+)?$'
+  keelson: '^Container \w+ failed (liveness|startup) probe$'
+  case: 'restart-rules.*policy (Always|OnFailure)'
+
+# Races
+- reason: timing
+  endsLife: true
+  why: "If a sandbox dies again during an init container's back-off, upstream skips that container in the next sandbox."
+  at: '^events/Warning BackOff spec.initContainers'
+  upstream: '^Back-off'
+  keelson: '^<absent>$'
+  case: 'killSandbox.*killSandbox'
+- reason: timing
+  why: "Upstream reports objects as unreadable until their watches have started, and retries."
+  at: '^events/Warning Failed(Mount)?( |$)'
+  ignore: '(^| \| )([^|]*(failed to sync \w+ cache: timed out waiting for the condition|object "[^|]*" not registered)\]?( \| )?)+|\s\|\s'
+- {reason: timing, why: "Upstream's pod directory is open to others if a volume is set up before it.", at: '^host/pod/(\.|volumes|plugins)$', upstream: '^40755 0:0$', keelson: '^40750 0:0$'}
+- reason: timing
+  why: "After its restart a kubelet on a busy machine reports mounted volumes as failed until their CSI driver has registered again."
+  at: ^events/Warning FailedMount$
+  case: '; restart'
+  ignore: '(^| \| )[^|]*driver name \S+ not found in the list of registered CSI drivers( \| )?'
 
 # Wording
 - {reason: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}
@@ -405,3 +249,8 @@
   why: "As in earlier releases, Keelson measures a claim's file system if its driver reports no usage, and does so on request instead of on a timer."
   at: '^metrics/kubelet_volume_stats_((available|capacity|used)_bytes|inodes(_free|_used)?)$'
   upstream: ^<absent>$
+- reason: decision
+  why: "Upstream asks for an OOM score that cannot be set without CAP_SYS_RESOURCE; Keelson asks for its own."
+  at: '^calls/.*/oom_score_adj$'
+  upstream: ^-997$
+  keelson: ^<absent>$

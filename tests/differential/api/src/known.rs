@@ -1,6 +1,6 @@
 //! The lists of explained differences: `known-differences.yaml` and `deviations.yaml`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -35,6 +35,9 @@ struct Conditions {
     alongside: Option<Pattern>,
     #[serde(skip)]
     requests: Cell<usize>,
+    /// A case that needed the entry: its directed one, if that did.
+    #[serde(skip)]
+    example: RefCell<String>,
 }
 
 impl Known {
@@ -80,16 +83,30 @@ impl Known {
         self.wording.iter().chain(&self.differences)
     }
 
-    /// For each entry, the number of requests that needed it, its reason and its explanation.
+    /// For each entry, the number of requests that needed it, its reason, and its explanation with an example.
     pub fn usage(&self) -> Vec<(usize, Reason, String)> {
         let usage = |one: &Entry| {
             (
                 one.conditions.requests.get(),
                 one.reason,
-                format!("{} {}", one.why, one.at.0),
+                format!(
+                    "{} {}\n         {:.300}",
+                    one.why,
+                    one.at.0,
+                    one.conditions.example.borrow()
+                ),
             )
         };
         self.entries().map(usage).collect()
+    }
+
+    pub fn directed_cases(&self) -> impl Iterator<Item = &str> {
+        self.entries().filter_map(|entry| entry.shown_by.as_deref())
+    }
+
+    pub fn check_shown(&self) -> Result<()> {
+        let examples = Vec::from_iter(self.entries().map(|entry| entry.conditions.example.borrow()));
+        keelson_deviations::check_shown(self.entries(), |index, case| examples[index].starts_with(case))
     }
 
     /// Removes the explained differences of the last of a case's requests so far. Returns the least harmless reason.
@@ -114,6 +131,12 @@ impl Known {
             used.extend(found);
             found.is_none()
         });
+        for entry in &used {
+            let mut example = entry.conditions.example.borrow_mut();
+            if example.is_empty() || entry.shown_by.as_ref().is_some_and(|name| case.starts_with(name)) {
+                case.clone_into(&mut example);
+            }
+        }
         let mut used = Vec::from_iter(
             used.iter()
                 .map(|entry| (entry.reason, &entry.conditions.requests)),

@@ -51,7 +51,7 @@ async fn run(options: &Options) -> Result<()> {
     let servers = servers::Servers::start(options.bin.as_deref(), &known.upstream_flags).await?;
     let suites = match &options.replay {
         Some(report) => serde_json::from_slice(&std::fs::read(report)?)?,
-        None => generators::suites(options, &servers.upstream).await?,
+        None => generators::suites(options, &known, &servers.upstream).await?,
     };
     let runner = runner::Runner::new(&servers, &known);
     let mut failed = Vec::new();
@@ -82,6 +82,9 @@ async fn run(options: &Options) -> Result<()> {
     }
     ensure!(totals.requests > 0, "no suite matches --only");
     ensure!(failed.is_empty(), "the API servers differ");
+    if options.only.as_str().is_empty() && options.replay.is_none() {
+        known.check_shown()?;
+    }
     Ok(())
 }
 

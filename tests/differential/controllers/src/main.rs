@@ -133,6 +133,13 @@ async fn run_seeds(options: &Options) -> Result<()> {
             )
             .await?;
             failed += report(seed, &cases, &outcomes, &deviations);
+            if let Implementation::Keelson = options.against {
+                keelson_deviations::check_shown(&deviations, |entry, name| {
+                    let mut directed = cases.iter().zip(&outcomes).filter(|(case, _)| case.name == name);
+                    let is_left_out = !options.only.is_match(name);
+                    is_left_out || directed.any(|(_, outcome)| outcome.deviations.contains(&entry))
+                })?;
+            }
         }
     }
     ensure!(failed == 0, "{failed} cases differ");

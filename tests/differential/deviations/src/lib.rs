@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 pub enum Reason {
     Version,
     Wording,
+    Timing,
     UpstreamBug,
     ReleasedFeature,
     Decision,
@@ -37,10 +38,12 @@ pub fn allows(pattern: &Option<Pattern>, text: &str) -> bool {
 
 /// One entry. `C` holds the conditions that only its suite has.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Deviation<C> {
     pub reason: Reason,
     pub why: String,
+    /// The directed case in which an `upstream-bug` must show.
+    pub shown_by: Option<String>,
     case: Option<Pattern>,
     pub at: Pattern,
     upstream: Option<Pattern>,
@@ -65,6 +68,11 @@ impl<C> Deviation<C> {
         ensure!(
             values.into_iter().any(Option::is_some),
             "entry {:?} accepts any text",
+            self.why
+        );
+        ensure!(
+            self.shown_by.is_some() == (self.reason == Reason::UpstreamBug),
+            "entry {:?}: the reason upstream-bug and shownBy go together",
             self.why
         );
         Ok(())
@@ -93,6 +101,23 @@ pub fn parse<C: DeserializeOwned>(text: &str) -> Result<Vec<Deviation<C>>> {
     Ok(entries)
 }
 
+/// Fails unless each bug has shown in its directed case. `applied` gets an entry's position and that case's name.
+pub fn check_shown<'a, C: 'a>(
+    entries: impl IntoIterator<Item = &'a Deviation<C>>,
+    applied: impl Fn(usize, &str) -> bool,
+) -> Result<()> {
+    let missing = entries.into_iter().enumerate().filter_map(|(index, entry)| {
+        let case = entry.shown_by.as_deref().filter(|case| !applied(index, case))?;
+        Some(format!("\n  {case}: {}", entry.why.trim()))
+    });
+    let missing = String::from_iter(missing);
+    ensure!(
+        missing.is_empty(),
+        "these bugs did not show in their cases:{missing}"
+    );
+    Ok(())
+}
+
 pub fn load<C: DeserializeOwned>(path: &Path) -> Result<Vec<Deviation<C>>> {
     let read = || parse(&std::fs::read_to_string(path)?);
     read().with_context(|| format!("read {}", path.display()))
@@ -109,6 +134,7 @@ mod tests {
             ("reason: other, why: w, at: a, keelson: b", "unknown variant"),
             ("reason: wording, why: '', at: a, keelson: b", "does not say why"),
             ("reason: wording, why: w, at: a", "accepts any text"),
+            ("reason: upstream-bug, why: w, at: a, keelson: b", "go together"),
             (
                 "reason: wording, why: w, at: a, keelson: b, upstraem: c",
                 "unknown field",
@@ -129,6 +155,20 @@ mod tests {
         for sides in [["1", "ke1"], ["u1", "e1"], ["u1", "k1"], ["u1", "ke2"]] {
             assert!(!entry.explains("c", "a", sides), "{sides:?}");
         }
+    }
+
+    #[test]
+    fn reports_a_bug_that_did_not_show() {
+        let entries = "[{reason: wording, why: v, at: a, keelson: k}, \
+            {reason: upstream-bug, why: w, shownBy: c, at: a, keelson: k}]";
+        let entries = parse::<NoConditions>(entries).unwrap();
+        check_shown(&entries, |index, case| (index, case) == (1, "c")).unwrap();
+        assert!(
+            check_shown(&entries, |_, _| false)
+                .unwrap_err()
+                .to_string()
+                .ends_with("c: w")
+        );
     }
 
     #[test]

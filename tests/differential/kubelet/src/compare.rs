@@ -5,7 +5,6 @@ use std::fmt::Write;
 use std::rc::Rc;
 
 use anyhow::{Context, Result};
-use keelson_deviations::Pattern;
 use serde::Deserialize;
 
 use crate::life::{CONTAINERS, Life};
@@ -17,43 +16,19 @@ const ABSENT: &str = "<absent>";
 type Deviation = keelson_deviations::Deviation<Conditions>;
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Conditions {
-    /// The entry applies only once the life has shown this difference.
-    after: Option<Cause>,
-}
-
-/// A difference that has further ones as its effects.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Cause {
-    at: Pattern,
-    upstream: Pattern,
-    keelson: Pattern,
-}
-
-impl Cause {
-    fn is_in(&self, sides: [&Snapshot; 2]) -> bool {
-        let paths = sides.iter().flat_map(|side| side.keys());
-        paths.filter(|path| self.at.0.is_match(path)).any(|path| {
-            let [upstream, keelson] = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
-            upstream != keelson && self.upstream.0.is_match(upstream) && self.keelson.0.is_match(keelson)
-        })
-    }
-}
-
-/// What is known about a life in one round.
-#[derive(Default)]
-struct History {
-    description: String,
-    /// The entries whose cause has been seen.
-    caused: BTreeSet<usize>,
+    /// The two lives diverge once this difference shows, so that round and the later ones are not compared.
+    #[serde(default)]
+    ends_life: bool,
 }
 
 struct Difference<'a> {
     path: &'a str,
     upstream: &'a str,
     keelson: &'a str,
-    life: &'a History,
+    /// The life's features and rounds so far.
+    life: &'a str,
 }
 
 pub struct Report {
@@ -66,6 +41,8 @@ pub struct Report {
     /// Lives that matched only a later recording of upstream.
     varying: BTreeSet<u16>,
     lives: usize,
+    /// Lives whose comparison ended at a known cause.
+    ended: usize,
     values: usize,
 }
 
@@ -83,6 +60,7 @@ impl Report {
             differing: BTreeSet::new(),
             varying: BTreeSet::new(),
             lives: 0,
+            ended: 0,
             values: 0,
         }
     }
@@ -94,7 +72,7 @@ impl Report {
         self.compare(
             None,
             "end",
-            &History::default(),
+            "",
             [&first.node, &keelson.node],
             &mut BTreeSet::new(),
         );
@@ -130,7 +108,7 @@ impl Report {
         {
             history += &format!(", reply {reply:?}");
         }
-        let (mut reported, mut known) = (BTreeSet::new(), History::default());
+        let mut reported = BTreeSet::new();
         for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
             match round.starts_with("step").then(|| steps.next()).flatten() {
                 Some(step) => history += &format!("; {}", serde_json::json!(step)),
@@ -139,26 +117,50 @@ impl Report {
             let sides = [&theirs[&life.number], &ours[&life.number]];
             let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
             let is_stuck = sides[0].get("stuck").is_some_and(|stuck| stuck == "true");
-            known.description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
-            for (index, entry) in self.deviations.iter().enumerate() {
-                if entry
-                    .conditions
-                    .after
-                    .as_ref()
-                    .is_some_and(|cause| cause.is_in(sides))
-                {
-                    known.caused.insert(index);
-                }
+            let description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
+            let causes = self.causes(&description, sides);
+            for cause in &causes {
+                self.explained
+                    .entry(*cause)
+                    .or_default()
+                    .insert(Some(life.number));
             }
-            self.compare(Some(life.number), round, &known, sides, &mut reported);
+            if !causes.is_empty() {
+                self.ended += 1;
+                return;
+            }
+            self.compare(Some(life.number), round, &description, sides, &mut reported);
         }
+    }
+
+    /// The entries that end a life and apply in this round.
+    fn causes(&self, life: &str, sides: [&Snapshot; 2]) -> Vec<usize> {
+        let applies = |entry: &Deviation| {
+            sides.iter().flat_map(|side| side.keys()).any(|path| {
+                let values = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
+                values[0] != values[1] && entry.explains(life, path, values)
+            })
+        };
+        let entries = self.deviations.iter().enumerate();
+        Vec::from_iter(
+            entries
+                .filter_map(|(index, entry)| (entry.conditions.ends_life && applies(entry)).then_some(index)),
+        )
+    }
+
+    /// `names` are those of the directed lives, by number.
+    pub fn check_shown(&self, names: &[String]) -> Result<()> {
+        keelson_deviations::check_shown(&*self.deviations, |entry, name| {
+            let mut lives = self.explained.get(&entry).into_iter().flatten().flatten();
+            lives.any(|number| names[usize::from(*number)] == name)
+        })
     }
 
     fn compare(
         &mut self,
         number: Option<u16>,
         round: &str,
-        life: &History,
+        life: &str,
         sides: [&Snapshot; 2],
         reported: &mut BTreeSet<String>,
     ) {
@@ -223,8 +225,10 @@ impl Report {
         let differing: Vec<_> = self.differing.iter().flatten().collect();
         let _ = writeln!(
             out,
-            "{} lives, {} values compared, {} kinds of unexplained differences in {} lives {differing:?}",
+            "{} lives, {} of them compared only up to a known cause; {} values compared, {} kinds of unexplained \
+             differences in {} lives {differing:?}",
             self.lives,
+            self.ended,
             self.values,
             self.unexplained.len(),
             differing.len(),
@@ -241,7 +245,7 @@ fn is_same_json(upstream: &str, keelson: &str) -> bool {
 }
 
 /// Whether one side lacks some of the other's events after it has reached the limit on their number.
-fn is_dropped_event(deviations: &[Deviation], life: &History, path: &str, sides: [&Snapshot; 2]) -> bool {
+fn is_dropped_event(deviations: &[Deviation], life: &str, path: &str, sides: [&Snapshot; 2]) -> bool {
     let Some((kind, reason)) = path
         .strip_prefix("events/")
         .and_then(|event| event.split_once(' '))
@@ -277,9 +281,7 @@ fn explain(deviations: &[Deviation], difference: &Difference) -> Option<Vec<usiz
     let mut values = sides.map(str::to_owned);
     let mut used = Vec::new();
     for (index, entry) in deviations.iter().enumerate() {
-        if !entry.selects(&difference.life.description, difference.path, sides)
-            || (entry.conditions.after.is_some() && !difference.life.caused.contains(&index))
-        {
+        if !entry.selects(difference.life, difference.path, sides) {
             continue;
         }
         let Some(ignore) = &entry.ignore else {
@@ -327,7 +329,7 @@ mod tests {
                 path,
                 upstream: "GET / probe/1.34",
                 keelson,
-                life: &History::default(),
+                life: "",
             };
             explain(&entries, &difference).is_some()
         };
@@ -337,8 +339,8 @@ mod tests {
     }
 
     #[test]
-    fn an_effect_is_explained_only_after_its_cause() {
-        let entry = "[{reason: upstream-bug, why: '', at: '', after: {at: ^order/, upstream: Start, keelson: absent}}]";
+    fn comparison_ends_only_at_a_known_cause() {
+        let entry = "[{reason: upstream-bug, why: '', at: ^order/, upstream: Start, keelson: absent, endsLife: true}]";
         let entries: Vec<Deviation> = serde_yaml::from_str(entry).unwrap();
         let life = Life::default();
         let recording = |paths: &[&str], value: &str| {
@@ -355,7 +357,9 @@ mod tests {
     }
 
     #[test]
-    fn the_committed_deviations_are_valid() {
-        assert!(!Report::new().unwrap().deviations.is_empty());
+    fn bugs_and_directed_lives_name_each_other() {
+        let (report, lives) = (Report::new().unwrap(), crate::directed::all().unwrap());
+        let named = BTreeSet::from_iter(report.deviations.iter().flat_map(|entry| &entry.shown_by));
+        assert_eq!(named, lives.keys().collect());
     }
 }

@@ -1,10 +1,11 @@
 //! Generates lives by combining the features of `features.yaml`.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rand::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::directed::{Directed, first_choices};
 use crate::life::{self, Action, CONTAINERS, HANDLERS, Life, Runtime, items, text};
 
 #[derive(Deserialize)]
@@ -24,6 +25,23 @@ struct Feature {
     runtime: Option<Runtime>,
     /// Merged into the life after `$any` and `$some` are resolved.
     add: Value,
+}
+
+impl Feature {
+    /// Each container that may have the feature, with the label of the two. The pod's container is empty.
+    fn targets(&self) -> impl Iterator<Item = (&str, String)> {
+        let containers = self
+            .each
+            .iter()
+            .map(String::as_str)
+            .chain(self.each.is_empty().then_some(""));
+        containers.map(|container| {
+            (
+                container,
+                format!("{} {container}", self.name).trim_end().to_owned(),
+            )
+        })
+    }
 }
 
 pub struct Generator {
@@ -51,19 +69,16 @@ impl Generator {
             StdRng::from_seed(sha2::Sha256::digest(format!("{seed} {number} {purpose}")).into())
         };
         for feature in &self.features {
-            let whole_pod = [String::new()];
-            let targets = Some(&feature.each[..]).filter(|each| !each.is_empty());
-            for container in targets.unwrap_or(&whole_pod) {
-                let label = format!("{} {container}", feature.name).trim_end().to_owned();
-                let has = |name: &String| {
-                    present.contains(name) || present.contains(&format!("{name} {container}"))
+            for (container, label) in feature.targets() {
+                let has = |name: &str| {
+                    present.iter().any(|one| one == name) || present.contains(&format!("{name} {container}"))
                 };
                 let mut rng = rng(&label);
                 if rng.random_ratio(feature.chance, 100)
                     && feature.runtime.is_none_or(|runtime| runtime == self.runtime)
                     && (container.is_empty() || has(container))
-                    && feature.with.iter().all(has)
-                    && !feature.without.iter().any(has)
+                    && feature.with.iter().all(|name| has(name))
+                    && !feature.without.iter().any(|name| has(name))
                 {
                     let addition = resolve(&feature.add, &self.variables(number, container), &mut rng);
                     add(&mut draft, addition, container);
@@ -81,6 +96,38 @@ impl Generator {
             *first = Action::CreateLate;
         }
         (life.steps, life.features) = (steps, present);
+        Ok(life)
+    }
+
+    /// A life with the listed features, and with those that every pod and container has.
+    pub fn directed(&self, directed: &Directed, number: u16) -> Result<Life> {
+        let (mut draft, mut present) = (json!({"number": number}), Vec::<String>::new());
+        let mut apply = |template: &Value, container: &str| {
+            let (variables, mut unused) = (self.variables(number, container), StdRng::seed_from_u64(0));
+            add(
+                &mut draft,
+                resolve(&first_choices(template), &variables, &mut unused),
+                container,
+            );
+        };
+        for feature in &self.features {
+            let is_universal = feature.chance == 100 && feature.with.is_empty();
+            for (container, label) in feature.targets() {
+                let exists = container.is_empty() || present.iter().any(|one| one == container);
+                if directed.features.contains(&label) || is_universal && exists {
+                    apply(&feature.add, container);
+                    present.push(label);
+                }
+            }
+        }
+        for (target, addition) in &directed.add {
+            apply(addition, if target == "pod" { "" } else { target });
+        }
+        let unknown = directed.features.iter().find(|label| !present.contains(label));
+        ensure!(unknown.is_none(), "unknown feature {unknown:?}");
+        let mut life: Life = serde_json::from_value(draft)?;
+        (life.steps, life.features) = (directed.steps.clone(), present);
+        life.steps.resize(self.steps, Action::Nothing);
         Ok(life)
     }
 

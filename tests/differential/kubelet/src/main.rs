@@ -2,6 +2,7 @@
 
 mod api;
 mod compare;
+mod directed;
 mod driver;
 mod generate;
 mod host;
@@ -56,6 +57,9 @@ struct Lives {
     first: u16,
     #[arg(long, default_value_t = 24)]
     lives: u16,
+    /// Takes the lives of directed.yaml instead of generated ones. Each must show its bug of upstream
+    #[arg(long)]
+    directed: bool,
     /// Leaves out the lives that do not have one of these numbers
     #[arg(long, value_delimiter = ',')]
     only: Vec<u16>,
@@ -115,8 +119,17 @@ impl Lives {
 
     fn generate(&self) -> Result<Vec<Life>> {
         let generator = generate::Generator::new(self.runtime, self.steps)?;
+        let is_selected = |number: &u16| self.only.is_empty() || self.only.contains(number);
+        if self.directed {
+            let lives = (0..)
+                .zip(directed::all()?.into_values())
+                .filter(|(number, _)| is_selected(number));
+            return lives
+                .map(|(number, life)| generator.directed(&life, number))
+                .collect();
+        }
         (self.first..self.end())
-            .filter(|number| self.only.is_empty() || self.only.contains(number))
+            .filter(is_selected)
             .map(|number| generator.life(self.seed, number))
             .collect()
     }
@@ -178,6 +191,9 @@ fn run(options: &Run) -> Result<ExitCode> {
         report.add(lives, &upstream, &keelson)?;
     }
     print!("{}", report.render(options.examples));
+    if options.lives.directed && options.lives.only.is_empty() && !options.upstream_only {
+        report.check_shown(&Vec::from_iter(directed::all()?.into_keys()))?;
+    }
     let needs_inside = options.lives.runtime == Runtime::Containerd && !options.upstream_only;
     ensure!(
         saw_inside || !needs_inside,
@@ -201,6 +217,7 @@ fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> 
         format!("--out={}", out.display()),
     ]);
     command.args(lives.only.iter().map(|number| format!("--only={number}")));
+    command.args(lives.directed.then_some("--directed"));
     command.args(upstream.then_some("--upstream"));
     Ok(Some(command.spawn().context("start tests/harness/isolated.sh")?))
 }

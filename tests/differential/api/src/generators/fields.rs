@@ -14,6 +14,7 @@ use super::edits::{Edit, Walker};
 use super::samples::{self, Sample};
 use crate::Options;
 use crate::case::{self, Case, Request, Suite};
+use crate::known::Known;
 use crate::servers::{EARLIER_VERSIONS, Server};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,6 +42,7 @@ pub async fn suites(
     random: &mut StdRng,
     requests: usize,
     options: &Options,
+    known: &Known,
     upstream: &Server,
 ) -> Result<Vec<Suite>> {
     let mut samples = samples::load(&options.data.join("samples"))?;
@@ -72,7 +74,18 @@ pub async fn suites(
     samples.retain(selected);
     let edits: Vec<Vec<Edit>> = samples.iter().map(|sample| walker.edits(sample)).collect();
     let mut suites: Vec<[Suite; 2]> = samples.iter().map(empty_suites).collect();
-    for (index, form, edits) in plan(random, requests, &edits) {
+    let directed = Vec::from_iter(
+        known
+            .directed_cases()
+            .filter_map(|name| parse_case(name, &samples)),
+    );
+    let mut plan = plan(random, requests, &edits);
+    plan.extend(
+        directed
+            .iter()
+            .map(|(index, form, edit)| (*index, *form, vec![edit])),
+    );
+    for (index, form, edits) in plan {
         let sample = &samples[index];
         let form = if sample.stored { form } else { Form::Create };
         let name = edits
@@ -83,6 +96,20 @@ pub async fn suites(
             .push(Case::new(name, vec![request(sample, form, &edits)]));
     }
     Ok(suites.into_iter().flatten().collect())
+}
+
+/// The sample's index, the form and the edit in a name such as `Pod Create /spec/priority=1`. Other names give `None`.
+fn parse_case(name: &str, samples: &[Sample]) -> Option<(usize, Form, Edit)> {
+    let (sample, rest) = name.split_once(' ')?;
+    let (form, edit) = rest.split_once(' ')?;
+    let (pointer, value) = edit.split_once('=')?;
+    let edit = Edit {
+        pointer: pointer.to_owned(),
+        value: serde_json::from_str(value).ok()?,
+        low_priority: false,
+    };
+    let index = samples.iter().position(|one| one.name == sample)?;
+    Some((index, *FORMS.iter().find(|one| format!("{one:?}") == form)?, edit))
 }
 
 /// The sample's index, the form and the edits of each request.

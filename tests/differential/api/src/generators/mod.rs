@@ -14,9 +14,10 @@ use rand::rngs::StdRng;
 
 use crate::Options;
 use crate::case::Suite;
+use crate::known::Known;
 use crate::servers::Server;
 
-pub async fn suites(options: &Options, upstream: &Server) -> Result<Vec<Suite>> {
+pub async fn suites(options: &Options, known: &Known, upstream: &Server) -> Result<Vec<Suite>> {
     let random = || StdRng::seed_from_u64(options.seed);
     let percent = |share: usize| options.requests * share / 100;
     let mut suites = listed::suites(&options.data.join("requests.yaml"))?;
@@ -26,6 +27,6 @@ pub async fn suites(options: &Options, upstream: &Server) -> Result<Vec<Suite>> 
         percent(10),
         &options.data.join("grammars"),
     )?);
-    suites.extend(fields::suites(&mut random(), percent(80), options, upstream).await?);
+    suites.extend(fields::suites(&mut random(), percent(80), options, known, upstream).await?);
     Ok(suites)
 }

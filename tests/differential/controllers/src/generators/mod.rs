@@ -4,6 +4,7 @@
 //! order of arrival does not matter, and no outcome depends on a timer or on a random choice.
 
 mod autoscaler;
+mod bugs;
 mod daemonset;
 mod disruption;
 mod garbage;
@@ -54,7 +55,11 @@ const FAMILIES: &[(&str, Generator)] = &[
 ];
 
 /// Every run has one of these cases in addition. They hardly vary.
-const FIXED: &[(&str, Generator)] = &[("backlog", volumes::backlog), ("zero", autoscaler::to_zero)];
+const FIXED: &[(&str, Generator)] = &[
+    ("backlog", volumes::backlog),
+    ("zero", autoscaler::to_zero),
+    ("bugs", bugs::generate),
+];
 
 /// A case under construction.
 struct Script {
