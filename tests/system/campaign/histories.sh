@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs histories of kubeadm's simulation on real machines; see docs/internals/run-the-fault-campaign.md.
+# Runs histories of kubeadm's simulation on real machines; see tests/system/campaign/README.md.
 #   histories.sh BIN_DIR FIRST_SEED [LAST_SEED]      JOBS of them at a time (default 2)
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")

@@ -1,4 +1,4 @@
-//! A seeded fault campaign on three control nodes and two workers; see docs/internals/run-the-fault-campaign.md.
+//! A seeded fault campaign on three control nodes and two workers; see tests/system/campaign/README.md.
 //!
 //! `schedule` turns a seed into rounds, `campaign` runs them while `clients` record a `history`, and `check` judges it.
 
