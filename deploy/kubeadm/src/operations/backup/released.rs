@@ -1,13 +1,15 @@
-//! Opens what released versions stored. `released/record.sh` made the files; their keys are throwaway ones.
+//! Opens what released versions stored. The scripts in `released` made the files; their keys are throwaway ones.
 
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::{encrypted, unpack};
+use crate::host::orders;
 use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
 use crate::model::layout::Layout;
+use crate::model::orders::Action;
 use crate::model::settings::Settings;
 use crate::operations::addons::placement;
 use crate::operations::{encryption, shared_keys};
@@ -53,6 +55,21 @@ fn reads_the_node_record_and_addon_state() {
         settings.node.control_plane = false;
         let addons: ConfigMap = parse(release, "keelson-addons.json");
         assert_eq!(placement::enabled_here(Some(addons), &settings), [INGRESS]);
+    }
+}
+
+#[test]
+fn accepts_an_order_of_0_3_and_resumes_its_job() {
+    let read = |name| files::read(&recorded("0.3.0", name)).unwrap();
+    let mut state: orders::State = parse("0.3.0", "order-state-before.json");
+    let running: orders::State = parse("0.3.0", "order-state-during.json");
+    state.consider(Some(&read("order.json")), "one", &read("order-ca.crt"), 0);
+    assert_eq!(state.history, running.history);
+    for job in [state.job, running.job] {
+        let Action::Maintain(maintenance) = job.unwrap().action else {
+            panic!("the order is for maintenance");
+        };
+        assert!(maintenance.hook.unwrap().ends_with("sleep 10\n"));
     }
 }
 

@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Records a release's signed order, the node's state before and during it, and the throwaway CA's certificate.
+#   record-order.sh VERSION RELEASE_BINARIES
+# shellcheck disable=SC2317
+set -euo pipefail
+out=$(dirname "$(realpath "$0")")/${1:?usage: record-order.sh VERSION RELEASE_BINARIES}
+here=$out/../../../../tests/system/machines suite=record-order bin=${2:?name the programs}
+mkdir -p "$out"
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+orders=$work/one/var/lib/kubelet/keelson-orders
+
+init() {
+    prepare_machines
+    mkdir -p "$programs"
+    cp -a "$bin/." "$programs/"
+    new_machine one 1
+    quietly machine one kubeadm init --addons none
+    use_admin_of one
+    healthy one
+}
+
+record() {
+    cat "$work/one/etc/kubernetes/pki/ca.crt" > "$out/order-ca.crt"
+    cat "$orders/state.json" > "$out/order-state-before.json"
+    printf '#!/bin/sh\ntouch /root/started\nsleep 10\n' > "$work/one/root/hook"
+    machine one kubeadm maintain --node one --hook /root/hook --allow-api-outage --yes &
+    until_true 120 "the hook runs" test -e "$work/one/root/started"
+    k get node one -o 'jsonpath={.metadata.annotations.keelson\.io/order}' > "$out/order.json"
+    cat "$orders/state.json" > "$out/order-state-during.json"
+    wait $!
+}
+
+run_steps init record
