@@ -40,7 +40,7 @@ build_optimized() {
     rm -rf "$work" "$1" && mkdir -p "$work" "$1" && cp -a --reflink=auto "$target/release" "$work/" &&
         find "$target/release" -maxdepth 1 -type f -executable -exec ln -t "$1" {} + || return
     build_servers "-Cprofile-generate=$work/profiles" && ln -f "${pgo_programs[@]/#/$work/release/}" "$1/" &&
-        LLVM_PROFILE_FILE=$work/profiles/%p.profraw train "$1" > "$work/training.log" &&
+        LLVM_PROFILE_FILE=$work/profiles/%m.profraw train "$1" > "$work/training.log" &&
         "$profdata" merge --output "$work/merged.profdata" "$work/profiles" &&
         build_servers "-Cprofile-use=$work/merged.profdata" && ln -f "${pgo_programs[@]/#/$work/release/}" "$1/"
 }
