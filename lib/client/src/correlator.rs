@@ -6,8 +6,9 @@
 //!
 //! Example: `Scheduled` for pod a is created; `BackOff` with the same message again becomes a patch of count 2.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::Hash;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
@@ -20,6 +21,9 @@ const AGGREGATE_AFTER: usize = 10;
 const AGGREGATE_WITHIN_S: i64 = 600;
 const SPAM_BURST: f64 = 25.0;
 const SPAM_REFILL_PER_S: f64 = 1.0 / 300.0;
+
+/// A keyed hash of an event's fields, whose text would take kilobytes for each event.
+type Key = u64;
 
 /// What to do with an event.
 #[derive(Debug, PartialEq)]
@@ -42,14 +46,14 @@ pub enum Verdict {
 /// Memory of events lately seen; bounded, the longest unused forgotten first.
 #[derive(Default)]
 pub struct Correlator {
-    alike: Recent<String, Alike>,
-    equal: Recent<String, Counted>,
-    told: Recent<String, Bucket>,
+    alike: Recent<Alike>,
+    equal: Recent<Counted>,
+    told: Recent<Bucket>,
 }
 
 #[derive(Default)]
 struct Alike {
-    messages: HashSet<String>,
+    messages: Vec<Key>,
     last: Timestamp,
 }
 
@@ -68,15 +72,19 @@ struct Bucket {
 impl Correlator {
     /// Decides on an event, and remembers it.
     pub fn decide(&mut self, mut event: Event, now: Timestamp) -> Verdict {
+        // Those that are forgotten would behave like new ones.
+        self.alike.forget_oldest_while(|alike| alike.has_expired(now));
+        self.told
+            .forget_oldest_while(|bucket| bucket.tokens_at(now) >= SPAM_BURST);
         let alike_key = key_without_message(&event);
-        if self.aggregate(&alike_key, &event, now) {
+        if self.aggregate(alike_key, &event, now) {
             event.message = Some(format!(
                 "(combined from similar events): {}",
                 event.message.unwrap_or_default()
             ));
         } else {
             let message = event.message.as_deref().unwrap_or_default();
-            return self.count(key_of(&[&alike_key, message]), event, now);
+            return self.count(key_of((alike_key, message)), event, now);
         }
         self.count(alike_key, event, now)
     }
@@ -85,8 +93,8 @@ impl Correlator {
     pub fn written(&mut self, event: &Event, name: &str) {
         let alike = key_without_message(event);
         let message = event.message.as_deref().unwrap_or_default();
-        for key in [key_of(&[&alike, message]), alike] {
-            if let Some(counted) = self.equal.get(&key)
+        for key in [key_of((alike, message)), alike] {
+            if let Some(counted) = self.equal.get(key)
                 && counted.name == event.metadata.name.as_deref().unwrap_or_default()
             {
                 counted.name = name.to_owned();
@@ -95,24 +103,25 @@ impl Correlator {
         }
     }
 
-    fn aggregate(&mut self, key: &str, event: &Event, now: Timestamp) -> bool {
-        let alike = self.alike.entry(key.to_owned());
-        if now.as_second() - alike.last.as_second() > AGGREGATE_WITHIN_S {
+    fn aggregate(&mut self, key: Key, event: &Event, now: Timestamp) -> bool {
+        let alike = self.alike.entry(key);
+        if alike.has_expired(now) {
             alike.messages.clear();
         }
         alike.last = now;
-        alike.messages.insert(event.message.clone().unwrap_or_default());
+        let message = key_of(event.message.as_deref().unwrap_or_default());
+        if !alike.messages.contains(&message) {
+            alike.messages.push(message);
+        }
         if alike.messages.len() < AGGREGATE_AFTER {
             return false;
         }
-        // Keep the set at its bound: one of them makes room, as upstream pops any.
-        if let Some(any) = alike.messages.iter().next().cloned() {
-            alike.messages.remove(&any);
-        }
+        // The oldest makes room, as upstream.
+        alike.messages.remove(0);
         true
     }
 
-    fn count(&mut self, key: String, mut event: Event, now: Timestamp) -> Verdict {
+    fn count(&mut self, key: Key, mut event: Event, now: Timestamp) -> Verdict {
         let counted = self.equal.entry(key);
         counted.count += 1;
         event.count = Some(counted.count);
@@ -142,14 +151,26 @@ impl Correlator {
 
     fn may_tell(&mut self, event: &Event, now: Timestamp) -> bool {
         let bucket = self.told.entry(spam_key(event));
-        let passed = (now.as_millisecond() - bucket.last.as_millisecond()).max(0) as f64 / 1000.0;
-        bucket.tokens = (bucket.tokens + passed * SPAM_REFILL_PER_S).min(SPAM_BURST);
+        bucket.tokens = bucket.tokens_at(now);
         bucket.last = now;
         let may = bucket.tokens >= 1.0;
         if may {
             bucket.tokens -= 1.0;
         }
         may
+    }
+}
+
+impl Alike {
+    fn has_expired(&self, now: Timestamp) -> bool {
+        now.as_second() - self.last.as_second() > AGGREGATE_WITHIN_S
+    }
+}
+
+impl Bucket {
+    fn tokens_at(&self, now: Timestamp) -> f64 {
+        let passed = (now.as_millisecond() - self.last.as_millisecond()).max(0) as f64 / 1000.0;
+        (self.tokens + passed * SPAM_REFILL_PER_S).min(SPAM_BURST)
     }
 }
 
@@ -162,14 +183,12 @@ impl Default for Bucket {
     }
 }
 
-/// Each part follows its length, so different parts never give the same key.
-fn key_of(parts: &[&str]) -> String {
-    parts.iter().fold(String::new(), |key, part| {
-        key + &part.len().to_string() + ":" + part
-    })
+fn key_of(parts: impl Hash) -> Key {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(parts)
 }
 
-fn spam_key(event: &Event) -> String {
+fn spam_key(event: &Event) -> Key {
     let (source, object) = (event.source.as_ref(), &event.involved_object);
     let parts = [
         source.and_then(|s| s.component.as_deref()),
@@ -181,44 +200,34 @@ fn spam_key(event: &Event) -> String {
         object.api_version.as_deref(),
         event.type_.as_deref(),
     ];
-    key_of(&parts.map(Option::unwrap_or_default))
+    key_of(parts.map(Option::unwrap_or_default))
 }
 
-fn key_without_message(event: &Event) -> String {
-    key_of(&[
-        spam_key(event).as_str(),
+fn key_without_message(event: &Event) -> Key {
+    key_of((
+        spam_key(event),
         event.involved_object.field_path.as_deref().unwrap_or_default(),
         event.reason.as_deref().unwrap_or_default(),
         event.reporting_component.as_deref().unwrap_or_default(),
         event.reporting_instance.as_deref().unwrap_or_default(),
-    ])
+    ))
 }
 
 /// A map that forgets the least recently used beyond its bound.
-struct Recent<K, V> {
-    values: HashMap<K, (u64, V)>,
-    used: BTreeMap<u64, K>,
+#[derive(Default)]
+struct Recent<V> {
+    values: BTreeMap<Key, (u64, V)>,
+    used: BTreeMap<u64, Key>,
     clock: u64,
 }
 
-impl<K, V> Default for Recent<K, V> {
-    fn default() -> Self {
-        Self {
-            values: HashMap::new(),
-            used: BTreeMap::new(),
-            clock: 0,
-        }
-    }
-}
-
-impl<K: Clone + Eq + Hash, V: Default> Recent<K, V> {
-    fn entry(&mut self, key: K) -> &mut V {
+impl<V: Default> Recent<V> {
+    fn entry(&mut self, key: Key) -> &mut V {
         self.clock += 1;
-        let clock = self.clock;
-        let slot = self.values.entry(key.clone()).or_default();
+        let slot = self.values.entry(key).or_default();
         self.used.remove(&slot.0);
-        slot.0 = clock;
-        self.used.insert(clock, key.clone());
+        slot.0 = self.clock;
+        self.used.insert(self.clock, key);
         if self.values.len() > EVENT_KEYS_MAX
             && let Some((_, oldest)) = self.used.pop_first()
         {
@@ -227,8 +236,16 @@ impl<K: Clone + Eq + Hash, V: Default> Recent<K, V> {
         &mut self.values.entry(key).or_default().1
     }
 
-    fn get(&mut self, key: &K) -> Option<&mut V> {
-        self.values.get_mut(key).map(|(_, value)| value)
+    fn get(&mut self, key: Key) -> Option<&mut V> {
+        self.values.get_mut(&key).map(|(_, value)| value)
+    }
+
+    fn forget_oldest_while(&mut self, is_obsolete: impl Fn(&V) -> bool) {
+        while let Some(oldest) = self.used.first_entry()
+            && is_obsolete(&self.values[oldest.get()].1)
+        {
+            self.values.remove(&oldest.remove());
+        }
     }
 }
 
@@ -313,10 +330,26 @@ mod tests {
     }
 
     #[test]
+    fn keeps_only_the_counts_of_objects_that_have_gone_quiet() {
+        let mut correlator = Correlator::default();
+        for number in 0..100 {
+            let mut event = event("m", number);
+            event.involved_object.name = Some(number.to_string());
+            correlator.decide(event, at(1));
+        }
+        correlator.decide(event("m", 100), at(2 + AGGREGATE_WITHIN_S));
+        let Correlator { alike, equal, told } = correlator;
+        assert_eq!(
+            [alike.values.len(), told.values.len(), equal.values.len()],
+            [1, 1, 101]
+        );
+    }
+
+    #[test]
     fn memory_is_bounded() {
-        let mut recent = Recent::<usize, usize>::default();
-        (0..EVENT_KEYS_MAX + 10).for_each(|n| *recent.entry(n) = n);
+        let mut recent = Recent::default();
+        (0..EVENT_KEYS_MAX as Key + 10).for_each(|n| *recent.entry(n) = n);
         assert_eq!(recent.values.len(), EVENT_KEYS_MAX);
-        assert!(recent.get(&0).is_none() && recent.get(&20).is_some());
+        assert!(recent.get(0).is_none() && recent.get(20).is_some());
     }
 }
