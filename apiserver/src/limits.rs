@@ -35,6 +35,8 @@ pub const WINDOW_DURATION: Duration = Duration::from_secs(75);
 /// Older changes are dropped once a resource's window exceeds this many events or bytes.
 pub const WINDOW_EVENTS_IDLE: usize = 4_096;
 pub const WINDOW_BYTES_IDLE: usize = 4 * 1024 * 1024;
+/// After this time only `WINDOW_EVENTS_MIN` changes stay. By then the store has usually compacted them too.
+pub(crate) const WINDOW_AGE_MAX: Duration = Duration::from_secs(600);
 /// Events in one resource's window, however recent, as upstream.
 pub const WINDOW_EVENTS_MAX: usize = 100 * 1_024;
 /// Bytes of objects one resource's window may keep alive; at least `WINDOW_EVENTS_MIN` events stay.

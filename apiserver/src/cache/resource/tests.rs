@@ -3,7 +3,8 @@
 use super::*;
 use crate::cache::text::Interner;
 use crate::limits::{
-    WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE, WINDOW_EVENTS_MAX, WINDOW_EVENTS_MIN,
+    WINDOW_AGE_MAX, WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE, WINDOW_EVENTS_MAX,
+    WINDOW_EVENTS_MIN,
 };
 use crate::storage::Etcd;
 use crate::storage::codec;
@@ -227,6 +228,12 @@ async fn keeps_a_burst_of_changes_until_it_ages_out() {
     assert!(cache.watch(Some(0), &Selection::all(None)).is_ok());
     cache.trim(Instant::now() + WINDOW_DURATION);
     assert_eq!(cache.watch(Some(0), &Selection::all(None)).unwrap_err().floor, 5);
+    cache.trim(Instant::now() + WINDOW_AGE_MAX);
+    let floor = cache.watch(Some(0), &Selection::all(None)).unwrap_err().floor;
+    assert_eq!(
+        usize::try_from(floor),
+        Ok(WINDOW_EVENTS_IDLE + 5 - WINDOW_EVENTS_MIN)
+    );
 }
 
 #[tokio::test]

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use crate::cache::entry::Event;
 use crate::limits::{
-    WINDOW_BYTES_IDLE, WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE, WINDOW_EVENTS_MAX,
-    WINDOW_EVENTS_MIN,
+    WINDOW_AGE_MAX, WINDOW_BYTES_IDLE, WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE,
+    WINDOW_EVENTS_MAX, WINDOW_EVENTS_MIN,
 };
 
 #[derive(Debug, Default)]
@@ -62,9 +62,10 @@ impl Window {
         while self.events.len() > WINDOW_EVENTS_MIN
             && let Some(oldest) = self.events.front()
         {
-            let (events_max, bytes_max) = match now.duration_since(oldest.arrived) < WINDOW_DURATION {
-                true => (WINDOW_EVENTS_MAX, WINDOW_BYTES_MAX),
-                false => (WINDOW_EVENTS_IDLE, WINDOW_BYTES_IDLE),
+            let (events_max, bytes_max) = match now.duration_since(oldest.arrived) {
+                age if age < WINDOW_DURATION => (WINDOW_EVENTS_MAX, WINDOW_BYTES_MAX),
+                age if age < WINDOW_AGE_MAX => (WINDOW_EVENTS_IDLE, WINDOW_BYTES_IDLE),
+                _ => (0, 0),
             };
             if self.events.len() <= events_max && self.bytes <= bytes_max {
                 return;
