@@ -119,6 +119,7 @@ work=$(mktemp -d "$target/release.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 chmod 755 "$work"
 shipped=$work/programs
+[ ${#bin[@]} != 0 ] || bin=(--pgo)
 deploy/package/build.sh --portable --out "$out" "${bin[@]}"
 [ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross"
 list_dependencies > "$out/dependencies.tsv"

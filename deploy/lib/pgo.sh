@@ -16,6 +16,12 @@ find_profdata() {
     return 1
 }
 
+find_route_crd() {
+    find "${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit | grep . && return
+    echo "error: the CRD of HTTPRoute is missing: see tests/differential/edge/README.md" >&2
+    return 1
+}
+
 # build_servers FLAG: compiles them in $target/pgo. Cargo does not see the flag, so it would reuse what it has built.
 build_servers() (
     cd "$repo" && name_the_build
@@ -24,23 +30,22 @@ build_servers() (
         "${shipped_packages[@]/#/--package=}" --package keelson-bench "${pgo_programs[@]/#/--bin=}"
 )
 
-# train DIR: runs the benchmarks at a small size on these programs.
+# train DIR CRD: runs the benchmarks at a small size on these programs.
 train() {
-    local bench=("$repo/tests/harness/isolated.sh" "$1/bench" scale) sides=(--baseline "$1" --rounds 1) crd
-    "${bench[@]}" compare "${sides[@]}" --nodes 100 --pods 2000 --distinct || return
-    crd=$(find "${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit) &&
-        "${bench[@]}" requests "${sides[@]}" --apps 100 --requests 1000 --route-crd "$crd"
+    local bench=("$repo/tests/harness/isolated.sh" "$1/bench" scale) sides=(--baseline "$1" --rounds 1)
+    "${bench[@]}" compare "${sides[@]}" --nodes 100 --pods 2000 --distinct &&
+        "${bench[@]}" requests "${sides[@]}" --apps 100 --requests 1000 --route-crd "$2"
 }
 
 # build_optimized DIR: a release build with `bench` in $target/release, and in DIR the same with optimized servers.
 # Needs root, and the Gateway API's CRDs.
 build_optimized() {
-    local profdata work=$target/pgo
-    profdata=$(find_profdata) && build_release "$target/release" --package keelson-bench || return
+    local profdata crd work=$target/pgo
+    profdata=$(find_profdata) && crd=$(find_route_crd) && build_release "$target/release" --package keelson-bench || return
     rm -rf "$work" "$1" && mkdir -p "$work" "$1" && cp -a --reflink=auto "$target/release" "$work/" &&
         find "$target/release" -maxdepth 1 -type f -executable -exec ln -t "$1" {} + || return
     build_servers "-Cprofile-generate=$work/profiles" && ln -f "${pgo_programs[@]/#/$work/release/}" "$1/" &&
-        LLVM_PROFILE_FILE=$work/profiles/%m.profraw train "$1" > "$work/training.log" &&
+        LLVM_PROFILE_FILE=$work/profiles/%m.profraw train "$1" "$crd" > "$work/training.log" &&
         "$profdata" merge --output "$work/merged.profdata" "$work/profiles" &&
         build_servers "-Cprofile-use=$work/merged.profdata" && ln -f "${pgo_programs[@]/#/$work/release/}" "$1/"
 }

@@ -6,6 +6,7 @@
 #     --out DIR              output directory (default: target/packages)
 #     --format FORMAT        deb, rpm, tar or all (default: all, which has the RPM only if rpmbuild is installed)
 #     --portable             fail, instead of warning, if the programs need a glibc newer than RHEL 9's
+#     --pgo                  optimize the API server and the store with a profile; needs root (see docs/internals/release.md)
 #     --no-compress          faster, for tests
 #     --no-kubectl           leave out kubectl, which is otherwise downloaded once
 # The packages include the crates' licence texts and an SBOM if cargo and jq are installed.
@@ -17,10 +18,12 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 export CARGO_TARGET_DIR=$target
 # shellcheck source=deploy/lib/build.sh
 . "$repo/deploy/lib/build.sh"
+# shellcheck source=deploy/lib/pgo.sh
+. "$repo/deploy/lib/pgo.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
-arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no pgo=no
 glibc_floor=2.34
 while [ $# -gt 0 ]; do
     case $1 in
@@ -31,13 +34,15 @@ while [ $# -gt 0 ]; do
         --format) format=${2:?--format needs a value}; shift ;;
         --no-compress) compression=none tar_suffix='' ;;
         --portable) portable=yes ;;
+        --pgo) pgo=yes ;;
         --no-kubectl) kubectl=no ;;
-        -h | --help) sed -n '2,11s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,12s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
 done
 case $format in deb | rpm | tar | all) ;; *) fail "unknown format $format" ;; esac
+[ $pgo = no ] || [ "$bin$arch" = "$host" ] || fail "--pgo compiles and runs the programs, so it excludes --bin-dir and another --arch"
 case $arch in
     amd64) cpu=x86_64 elf=62 ;;
     arm64) cpu=aarch64 elf=183 ;;
@@ -69,6 +74,11 @@ compile() {
     need protoc protobuf-compiler
     [ -e "$(dirname "$(command -v protoc)")/../include/google/protobuf/descriptor.proto" ] ||
         [ -e /usr/include/google/protobuf/descriptor.proto ] || fail "descriptor.proto is missing: install libprotobuf-dev"
+    if [ $pgo = yes ]; then
+        bin=$target/optimized
+        build_optimized "$bin"
+        return
+    fi
     bin=$target/release
     if [ "$arch" != "$host" ]; then
         [ -d "$(rustc --print target-libdir --target "$triple")" ] || fail "run 'rustup target add $triple' first"

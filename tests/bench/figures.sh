@@ -6,13 +6,15 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$target/release}
+export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$target/optimized}
 # shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
+# shellcheck source=deploy/lib/pgo.sh
+. deploy/lib/pgo.sh
 parts=(requests selectors store compare capacity growth footprint fairness pod-start proxy kubelet ingress)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
-requests() { bench scale requests --route-crd "$(find "${KEELSON_SPEC:-../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit)" "$@"; }
+requests() { bench scale requests --route-crd "$(find_route_crd)" "$@"; }
 
 measure() {
     case $1 in
@@ -34,7 +36,7 @@ for part; do
     [[ " ${parts[*]} " = *" $part "* ]] || { echo "unknown part $part; choose from: ${parts[*]}" >&2; exit 2; }
 done
 [ $# -gt 0 ] || set -- "${parts[@]}"
-[ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || build_release "$KEELSON_BIN" --package keelson-bench
+[ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || build_optimized "$KEELSON_BIN"
 etcd=$(tests/harness/reference/fetch.sh etcd)
 PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
 mkdir -p "$target/figures"
