@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn default_class_is_marked() {
-        let obj = json!({"metadata": {"name": "s", "annotations": {DEFAULT_CLASS_MARKS[0]: "true"}}, "provisioner": "p"});
+        let annotations = json!({DEFAULT_CLASS_MARKS[0]: "true"});
+        let obj = json!({"metadata": {"name": "s", "annotations": annotations}, "provisioner": "p"});
         assert_eq!(StorageClass.cells(&obj, Timestamp::UNIX_EPOCH)[0], "s (default)");
         let mut new = obj.clone();
         new["provisioner"] = "q".into();

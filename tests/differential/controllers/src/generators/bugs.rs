@@ -15,7 +15,10 @@ pub fn generate(script: &mut Script) {
 
     let mirrored = json!({"metadata": {"name": "mirrored"}, "spec": {"ports": [{"port": 80}]}});
     script.prepare(Operation::create("Service", mirrored));
-    let endpoints = |ip| json!({"metadata": {"name": "mirrored"}, "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 80}]}]});
+    let endpoints = |ip| {
+        let subset = json!({"addresses": [{"ip": ip}], "ports": [{"port": 80}]});
+        json!({"metadata": {"name": "mirrored"}, "subsets": [subset]})
+    };
     script.step(vec![Operation::create("Endpoints", endpoints("10.2.0.1"))]);
     script.step(vec![Operation::patch(
         "Endpoints",
