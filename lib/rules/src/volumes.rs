@@ -19,11 +19,14 @@ pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The deprecated form of `storageClassName`.
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// Either annotation marks a StorageClass as the default, with the value `true`.
-pub const DEFAULT_CLASS_MARKS: [&str; 2] = [
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-];
+/// Whether a StorageClass is marked as the default. `annotation` looks one up by its key.
+pub fn is_default_class<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> bool {
+    let marks = [
+        "storageclass.kubernetes.io/is-default-class",
+        "storageclass.beta.kubernetes.io/is-default-class",
+    ];
+    marks.into_iter().any(|key| annotation(key) == Some("true"))
+}
 
 /// Of the classes that are marked as the default, that with the least rank applies: the newest, then the first by name.
 pub fn default_class_rank<Time: Ord>(created: Time, name: &str) -> (Reverse<Time>, &str) {

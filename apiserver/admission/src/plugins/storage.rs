@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
-use keelson_rules::volumes::{DEFAULT_CLASS_MARKS, default_class_rank};
+use keelson_rules::volumes::{default_class_rank, is_default_class};
 use serde_json::Value;
 
 use crate::value::{items, push, str_of};
@@ -14,13 +14,8 @@ use crate::{Admission, AdmissionAttributes, Operation};
 const STORAGE_CLASSES: GroupResource = GroupResource::new("storage.k8s.io", "storageclasses");
 const INGRESS_CLASSES: GroupResource = GroupResource::new("networking.k8s.io", "ingressclasses");
 
-fn default_class(classes: Vec<Arc<Value>>, annotations: &[&str]) -> Option<Arc<Value>> {
-    let is_default = |class: &&Arc<Value>| {
-        annotations
-            .iter()
-            .any(|key| meta::annotation(class, key) == Some("true"))
-    };
-    let marked = classes.iter().filter(is_default);
+fn default_class(classes: Vec<Arc<Value>>, is_marked: fn(&Value) -> bool) -> Option<Arc<Value>> {
+    let marked = classes.iter().filter(|class| is_marked(class));
     marked
         .min_by_key(|&class| default_class_rank(meta::creation_timestamp(class), meta::name(class)))
         .cloned()
@@ -28,7 +23,9 @@ fn default_class(classes: Vec<Arc<Value>>, annotations: &[&str]) -> Option<Arc<V
 
 /// The StorageClass that a claim gets if it names none.
 pub fn default_storage_class(classes: Vec<Arc<Value>>) -> Option<Arc<Value>> {
-    default_class(classes, &DEFAULT_CLASS_MARKS)
+    default_class(classes, |class| {
+        is_default_class(|key| meta::annotation(class, key))
+    })
 }
 
 /// A claim that names no class gets the default one.
@@ -83,8 +80,10 @@ impl Admission for DefaultIngressClass {
         if old_style.is_some() || ingress["spec"]["ingressClassName"].is_string() {
             return Ok(());
         }
-        let marks = ["ingressclass.kubernetes.io/is-default-class"];
-        if let Some(class) = default_class(reader.list(&INGRESS_CLASSES, None), &marks) {
+        let is_marked = |class: &Value| {
+            meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true")
+        };
+        if let Some(class) = default_class(reader.list(&INGRESS_CLASSES, None), is_marked) {
             ingress["spec"]["ingressClassName"] = meta::name(&class).into();
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
-use keelson_rules::volumes::DEFAULT_CLASS_MARKS;
+use keelson_rules::volumes::is_default_class;
 
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, set, strategy, warnings};
@@ -88,9 +88,7 @@ impl Kind for StorageClass {
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        let is_default = DEFAULT_CLASS_MARKS
-            .iter()
-            .any(|key| meta::annotation(obj, key) == Some("true"));
+        let is_default = is_default_class(|key| meta::annotation(obj, key));
         vec![
             name_with_default(obj, is_default).into(),
             obj["provisioner"].as_str().unwrap_or("").into(),
@@ -176,7 +174,7 @@ mod tests {
 
     #[test]
     fn default_class_is_marked() {
-        let annotations = json!({DEFAULT_CLASS_MARKS[0]: "true"});
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
         let obj = json!({"metadata": {"name": "s", "annotations": annotations}, "provisioner": "p"});
         assert_eq!(StorageClass.cells(&obj, Timestamp::UNIX_EPOCH)[0], "s (default)");
         let mut new = obj.clone();

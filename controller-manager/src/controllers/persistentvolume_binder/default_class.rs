@@ -5,17 +5,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use keelson_controller::{Action, Plan};
-use keelson_rules::volumes::{DEFAULT_CLASS_MARKS, default_class_rank, stated_class};
+use keelson_rules::volumes::{default_class_rank, is_default_class, stated_class};
 use kube::ResourceExt;
 
 pub(super) fn is_marked(class: &StorageClass) -> bool {
-    let is_set = |mark: &&str| {
-        class
-            .annotations()
-            .get(*mark)
-            .is_some_and(|value| value == "true")
-    };
-    DEFAULT_CLASS_MARKS.iter().any(is_set)
+    is_default_class(|key| class.annotations().get(key).map(String::as_str))
 }
 
 /// The name of the class that applies.

@@ -201,7 +201,10 @@ impl Controller for Binder {
         };
         let class = self.classes.get("", matching::claim_class(&claim));
         let consumers = self.pods.by_index(claims::INDEX, &key.to_string());
-        let classes = self.classes.list();
+        let classes = match (volume_of(&claim), matching::stated_class(&claim)) {
+            (None, None) => self.classes.list(),
+            _ => Vec::new(),
+        };
         reconcile_claim(
             &claim,
             &volumes,
