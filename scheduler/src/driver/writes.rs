@@ -157,6 +157,28 @@ mod tests {
     use super::*;
     use crate::testing::pod;
 
+    #[tokio::test]
+    async fn retries_binding_on_transient_errors_only() {
+        for (codes, is_bound) in [
+            (vec![500, 504, 201], true),
+            (vec![503, 429, 500, 500], false),
+            (vec![500, 409], false),
+            (vec![404], false),
+        ] {
+            let answers = std::sync::Arc::new(parking_lot::Mutex::new(codes.clone().into_iter()));
+            let remaining = answers.clone();
+            let server = tower::service_fn(move |_| {
+                let code: u16 = answers.lock().next().unwrap_or(201);
+                let status = json!({"kind": "Status", "code": code}).to_string();
+                let body = kube::client::Body::from(status.into_bytes());
+                std::future::ready(http::Response::builder().status(code).body(body))
+            });
+            let bound = bind(&Client::new(server, "default"), &pod("a", "{}"), "n").await;
+            assert_eq!(bound.is_ok(), is_bound, "{codes:?}: {bound:?}");
+            assert_eq!(remaining.lock().len(), 0, "{codes:?}");
+        }
+    }
+
     #[test]
     fn a_refusal_is_written_once() {
         let now = Timestamp::from_second(0).unwrap();
