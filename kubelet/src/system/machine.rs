@@ -177,6 +177,22 @@ pub(crate) fn has_apparmor() -> bool {
 
 /// Whether the kubelet runs in another user namespace than the host's, which maps all ids to themselves.
 pub(crate) fn is_in_user_namespace() -> bool {
-    fs::read_to_string("/proc/self/uid_map")
-        .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
+    fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !is_identity(&map))
+}
+
+fn is_identity(uid_map: &str) -> bool {
+    uid_map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tells_the_host_user_namespace_from_others() {
+        assert!(is_identity("         0          0 4294967295\n"));
+        for map in ["", "0 0 1\n", "0 1000 1\n1 100000 65536\n"] {
+            assert!(!is_identity(map), "{map}");
+        }
+    }
 }
