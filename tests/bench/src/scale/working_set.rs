@@ -1,6 +1,7 @@
 //! A control plane's working set, as a kubelet counts it: its cgroup's memory, without file pages that are inactive.
 //!
-//! Beside anonymous memory, that has the kernel's memory for sockets, and the pages of programs and of the store's files.
+//! Beside anonymous memory, that has the kernel's memory for sockets, and the active pages of programs and of the
+//! store's files. Pages that were read once stay inactive until memory is short.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
