@@ -14,7 +14,7 @@ mod versions;
 mod watches;
 
 use jiff::Timestamp;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
@@ -115,7 +115,7 @@ impl Default for Metrics {
             controllers: controllers::Controllers::new(&registry),
             versions: versions::Versions::new(&registry),
             caches: Caches::new(&registry),
-            certificate_expirations: Histogram::new(EXPIRATIONS),
+            certificate_expirations: histogram(EXPIRATIONS),
             in_flight: Family::default(),
             objects: Family::default(),
             resource_objects: Family::default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family as Series;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -28,7 +28,7 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub fn new(registry: &Registry, started: Timestamp) -> Self {
         let metrics = Self {
-            syncs: Durations::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.0, 15))),
+            syncs: Durations::new_with_constructor(|| histogram(exponential_buckets(0.001, 2.0, 15))),
             programming: Durations::new_with_constructor(programming_buckets),
             failures: Counter::default(),
             started,
@@ -86,7 +86,7 @@ fn label(family: Family) -> [(&'static str, &'static str); 1] {
 
 fn programming_buckets() -> Histogram {
     let seconds = (1..60).chain((60..120).step_by(5)).chain((120..=300).step_by(30));
-    Histogram::new([0.25, 0.5].into_iter().chain(seconds.map(f64::from)))
+    histogram([0.25, 0.5].into_iter().chain(seconds.map(f64::from)))
 }
 
 #[cfg(test)]

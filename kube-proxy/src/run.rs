@@ -85,7 +85,7 @@ async fn serve(flags: &Flags, health: &Health, registry: &Registry, shutdown: &S
         server::serve(address, handler, shutdown.clone()).await?;
     }
     if let Some(address) = listen_address(&flags.metrics_bind_address, 10249)? {
-        let registry = registry.clone();
+        let (registry, metrics) = (registry.clone(), registry.clone());
         let handler: Handler = Arc::new(move |path| match path {
             "/metrics" => Answer {
                 content_type: keelson_base::metrics::CONTENT_TYPE,
@@ -97,8 +97,9 @@ async fn serve(flags: &Flags, health: &Health, registry: &Registry, shutdown: &S
         });
         let given = flag_values::<Flags>(std::env::args_os());
         let pages = Pages::new("kube-proxy", given, &["/healthz", "/metrics", "/proxyMode"]);
-        let pages = Arc::new(pages.gated(flags.unused.gates()));
-        server::serve_with_pages(address, handler, Some(pages), shutdown.clone()).await?;
+        let pages = pages.gated(flags.unused.gates());
+        let negotiated = Arc::new(server::Negotiated { pages, metrics });
+        server::serve_negotiated(address, handler, Some(negotiated), shutdown.clone()).await?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use keelson_base::Shutdown;
 use keelson_base::listener::{self, Connection, Policy};
+use keelson_base::metrics::Registry;
 use keelson_base::zpages::Pages;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -58,27 +59,49 @@ impl Answer {
 /// Answers a path.
 pub type Handler = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
 
+/// Answers the requests whose answer depends on `Accept`.
+pub(crate) struct Negotiated {
+    pub pages: Pages,
+    pub metrics: Registry,
+}
+
+impl Negotiated {
+    fn respond(&self, request: &Request<Incoming>) -> Option<Response<Full<Bytes>>> {
+        let (path, headers) = (request.uri().path(), request.headers());
+        if path == "/metrics" {
+            return self.metrics.respond_in_protobuf(headers, &[]);
+        }
+        Some(response(match self.pages.respond(path, headers)? {
+            Ok(page) => Answer {
+                content_type: page.content_type,
+                ..Answer::text(page.body)
+            },
+            Err(status) => Answer::json(StatusCode::NOT_ACCEPTABLE, &status.to_value()),
+        }))
+    }
+}
+
 /// Listens, and serves until shutdown or until the returned task is aborted.
 pub async fn serve(
     address: SocketAddr,
     handler: Handler,
     shutdown: Shutdown,
 ) -> Result<tokio::task::JoinHandle<()>> {
-    serve_with_pages(address, handler, None, shutdown).await
+    serve_negotiated(address, handler, None, shutdown).await
 }
 
-/// Like [`serve`], with `/statusz` and `/flagz`.
-pub(crate) async fn serve_with_pages(
+/// Like [`serve`], with `/statusz`, `/flagz` and metrics as protobuf.
+pub(crate) async fn serve_negotiated(
     address: SocketAddr,
     handler: Handler,
-    pages: Option<Arc<Pages>>,
+    negotiated: Option<Arc<Negotiated>>,
     shutdown: Shutdown,
 ) -> Result<tokio::task::JoinHandle<()>> {
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
     let serve =
-        move |stream, connection| serve_connection(stream, connection, handler.clone(), pages.clone());
+        move |stream, connection| serve_connection(stream, connection, handler.clone(), negotiated.clone());
     let policy = Policy::new(CONNECTIONS_MAX);
     Ok(tokio::spawn(listener::accept(listener, policy, shutdown, serve)))
 }
@@ -87,22 +110,13 @@ async fn serve_connection(
     stream: TcpStream,
     connection: Connection,
     handler: Handler,
-    pages: Option<Arc<Pages>>,
+    negotiated: Option<Arc<Negotiated>>,
 ) {
     let respond = |request: Request<Incoming>| {
-        let path = request.uri().path();
-        let answer = match pages
+        let answer = negotiated
             .as_ref()
-            .and_then(|pages| pages.respond(path, request.headers()))
-        {
-            Some(Ok(page)) => Answer {
-                content_type: page.content_type,
-                ..Answer::text(page.body)
-            },
-            Some(Err(status)) => Answer::json(StatusCode::NOT_ACCEPTABLE, &status.to_value()),
-            None => handler(path),
-        };
-        std::future::ready(response(answer))
+            .and_then(|negotiated| negotiated.respond(&request));
+        std::future::ready(answer.unwrap_or_else(|| response(handler(request.uri().path()))))
     };
     connection.serve_http(stream, respond).await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -52,7 +52,7 @@ impl Metrics {
     pub fn new(registry: &Registry) -> Self {
         let counter = |name, help| register(registry, name, help, Family::default());
         let gauge = |name, help| register(registry, name, help, Gauges::default());
-        let buckets: fn() -> Histogram = || Histogram::new(BUCKETS_S);
+        let buckets: fn() -> Histogram = || histogram(BUCKETS_S);
         let histogram = |name, help| register(registry, name, help, Family::new_with_constructor(buckets));
         Self {
             dispatched: counter("dispatched_requests", "Requests that were given seats"),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use keelson_admission::{Admission as Plugin, AdmissionAttributes, Effect, Operation};
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::{ObjectReader, Status, Value};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -38,8 +38,8 @@ pub struct Admission {
     plugins: Histograms<PluginLabels>,
 }
 
-fn histogram() -> Histogram {
-    Histogram::new([0.005, 0.025, 0.1, 0.5, 1.0, 2.5])
+fn durations() -> Histogram {
+    histogram([0.005, 0.025, 0.1, 0.5, 1.0, 2.5])
 }
 
 fn labels(operation: Operation, step: Step, rejected: bool) -> Labels {
@@ -56,8 +56,8 @@ fn labels(operation: Operation, step: Step, rejected: bool) -> Labels {
 impl Admission {
     pub fn new(registry: &Registry) -> Self {
         let admission = Self {
-            steps: Family::new_with_constructor(histogram),
-            plugins: Family::new_with_constructor(histogram),
+            steps: Family::new_with_constructor(durations),
+            plugins: Family::new_with_constructor(durations),
         };
         registry.register(
             "apiserver_admission_step_admission_duration_seconds",

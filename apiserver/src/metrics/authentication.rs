@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::gauge::Gauge;
@@ -24,7 +24,7 @@ impl Authentication {
     pub fn new(registry: &Registry) -> Self {
         let authentication = Self {
             attempts: Family::default(),
-            durations: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.0, 15))),
+            durations: Family::new_with_constructor(|| histogram(exponential_buckets(0.001, 2.0, 15))),
         };
         registry.register(
             "authentication_attempts",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -20,8 +20,7 @@ pub(crate) struct Controllers {
 
 impl Controllers {
     pub fn new(registry: &Registry) -> Self {
-        let durations =
-            || Durations::new_with_constructor(|| Histogram::new(exponential_buckets(1e-8, 10.0, 10)));
+        let durations = || Durations::new_with_constructor(|| histogram(exponential_buckets(1e-8, 10.0, 10)));
         let metrics = Self {
             adds: Family::default(),
             depth: Family::default(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -48,8 +48,8 @@ const BUCKETS: [f64; 15] = [
 impl Conversions {
     pub fn new(registry: &Registry) -> Self {
         let conversions = Self {
-            by_version: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.0, 15))),
-            durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+            by_version: Family::new_with_constructor(|| histogram(exponential_buckets(0.001, 2.0, 15))),
+            durations: Family::new_with_constructor(|| histogram(BUCKETS)),
             requests: Family::default(),
         };
         registry.register(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use keelson_admission::Operation;
 use keelson_admission::dynamic::policy::Check;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -80,7 +80,7 @@ const NO_ANSWER: u16 = 400;
 
 impl Hooks {
     pub fn new(registry: &Registry) -> Self {
-        let buckets = || Histogram::new([0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0]);
+        let buckets = || histogram([0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0]);
         let hooks = Self {
             durations: Family::new_with_constructor(buckets),
             requests: Family::default(),

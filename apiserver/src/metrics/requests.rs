@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode, header};
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -112,12 +112,12 @@ impl Abort {
 
 impl Requests {
     pub fn new(registry: &Registry) -> Self {
-        let durations = || Histogram::new(DURATIONS);
+        let durations = || histogram(DURATIONS);
         let requests = Self {
             requests: Family::default(),
             durations: Histograms::new_with_constructor(durations),
             sli_durations: Histograms::new_with_constructor(durations),
-            sizes: Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(1_000.0, 10.0, 7))),
+            sizes: Histograms::new_with_constructor(|| histogram(exponential_buckets(1_000.0, 10.0, 7))),
             running: Family::default(),
             terminations: Family::default(),
             aborts: Family::default(),
@@ -411,7 +411,7 @@ mod tests {
     #[tokio::test]
     async fn a_list_counts_once_with_all_its_pieces() {
         let registry = Registry::default();
-        let sizes = Histogram::new([5_000.0]);
+        let sizes = histogram([5_000.0]);
         registry.register("sizes", "Sizes.", sizes.clone());
         let mut left = 3;
         let pieces = Body::pieces(move |out: &mut Rope| {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
@@ -42,7 +42,7 @@ pub struct StoreCalls {
 impl StoreCalls {
     pub fn new(registry: &Registry) -> Self {
         let calls = Self {
-            durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+            durations: Family::new_with_constructor(|| histogram(BUCKETS)),
             requests: Family::default(),
             errors: Family::default(),
             size: Family::default(),

@@ -1,6 +1,6 @@
 //! Counts and sizes of watch events.
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
@@ -34,7 +34,7 @@ impl Watches {
     pub fn new(registry: &Registry) -> Self {
         let watches = Self {
             events: Family::default(),
-            sizes: Family::new_with_constructor(|| Histogram::new(exponential_buckets(1024.0, 2.0, 8))),
+            sizes: Family::new_with_constructor(|| histogram(exponential_buckets(1024.0, 2.0, 8))),
         };
         registry.register(
             "apiserver_watch_events",

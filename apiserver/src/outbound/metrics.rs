@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use http::{Method, StatusCode, Uri};
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -27,7 +27,7 @@ struct Metrics {
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     hosts: Mutex::default(),
     requests: Family::default(),
-    durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+    durations: Family::new_with_constructor(|| histogram(BUCKETS)),
 });
 
 pub(crate) fn register(registry: &Registry) {

@@ -25,6 +25,10 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
     let path = context.info.path.trim_end_matches('/');
     if path == "/metrics" {
         refresh_gauges(server).await;
+        let registry = server.api.metrics.registry();
+        if let Some(response) = registry.respond_in_protobuf(&context.parts.headers, &[]) {
+            return Some(response.map(Body::wrap));
+        }
     }
     if path == "/version" {
         let text = serde_json::to_string_pretty(&build_info::version()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Counters and durations that are recorded all over the kubelet, under upstream's names. There is one set per process.
 
 use super::metrics::POD_START_BUCKETS;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -48,6 +48,10 @@ macro_rules! metrics {
 }
 
 metrics! {
+    memory_min: Gauge = Gauge::default(), "kubelet_memory_qos_node_memory_min_bytes",
+        "Memory of Guaranteed pods that is never reclaimed";
+    memory_low: Gauge = Gauge::default(), "kubelet_memory_qos_node_memory_low_bytes",
+        "Memory of Burstable pods that is reclaimed last";
     started_pods: Counter = Counter::default(), "kubelet_started_pods",
         "Sandboxes that were started";
     started_pod_errors: Counter = Counter::default(), "kubelet_started_pods_errors",
@@ -56,7 +60,7 @@ metrics! {
         "Sandboxes with a user namespace that were started";
     started_user_namespace_errors: Counter = Counter::default(), "kubelet_started_user_namespaced_pods_errors",
         "Sandboxes with a user namespace that failed to start";
-    sandbox_seconds: Timings = timings(|| Histogram::new(FAST)), "kubelet_run_podsandbox_duration_seconds",
+    sandbox_seconds: Timings = timings(|| histogram(FAST)), "kubelet_run_podsandbox_duration_seconds",
         "Duration of RunPodSandbox by runtime handler";
     sandbox_errors: Counters = Counters::default(), "kubelet_run_podsandbox_errors",
         "Failures of RunPodSandbox by runtime handler";
@@ -70,7 +74,7 @@ metrics! {
         "Image volumes of containers that started";
     image_volume_errors: Counter = Counter::default(), "kubelet_image_volume_mounted_errors",
         "Image volumes of containers that failed to start";
-    image_pulls: Timings = timings(|| Histogram::new(SLOW)), "kubelet_image_pull_duration_seconds",
+    image_pulls: Timings = timings(|| histogram(SLOW)), "kubelet_image_pull_duration_seconds",
         "Duration of image pulls by image size";
     http_fallbacks: Counter = Counter::default(), "kubelet_lifecycle_handler_http_fallbacks",
         "HTTPS hooks that were repeated over HTTP";
@@ -86,21 +90,21 @@ metrics! {
         "Orphaned pod directories in the last collection";
     orphaned_directory_errors: Level = Level::default(), "kubelet_orphan_pod_cleaned_volumes_errors",
         "Orphaned pod directories that the last collection failed to remove";
-    containers_per_pod: Histogram = Histogram::new(COUNTS), "kubelet_containers_per_pod_count",
+    containers_per_pod: Histogram = histogram(COUNTS), "kubelet_containers_per_pod_count",
         "Containers of each new pod";
-    worker_start: Histogram = Histogram::new(FAST), "kubelet_pod_worker_start_duration_seconds",
+    worker_start: Histogram = histogram(FAST), "kubelet_pod_worker_start_duration_seconds",
         "Seconds from seeing a pod until its worker runs";
-    pod_start_total: Histogram = Histogram::new(POD_START_BUCKETS), "kubelet_pod_start_total_duration_seconds",
+    pod_start_total: Histogram = histogram(POD_START_BUCKETS), "kubelet_pod_start_total_duration_seconds",
         "Seconds from a pod's creation until all its containers run";
-    pod_start_sli: Histogram = Histogram::new(POD_START_BUCKETS), "kubelet_pod_start_sli_duration_seconds",
+    pod_start_sli: Histogram = histogram(POD_START_BUCKETS), "kubelet_pod_start_sli_duration_seconds",
         "Seconds from a pod's creation until all its containers run, without image pulls";
     first_network_pod: Level = Level::default(), "kubelet_first_network_pod_start_sli_duration_seconds",
         "Start latency of the first pod on the pod network";
-    status_updates: Histogram = Histogram::new(FAST), "kubelet_pod_status_sync_duration_seconds",
+    status_updates: Histogram = histogram(FAST), "kubelet_pod_status_sync_duration_seconds",
         "Duration of pod status updates, with the wait for a turn";
     requested_resizes: Counters = Counters::default(), "kubelet_container_requested_resizes",
         "Requested changes of containers' resources";
-    resizes: Timings = timings(|| Histogram::new(MILLISECONDS)), "kubelet_pod_resize_duration_milliseconds",
+    resizes: Timings = timings(|| histogram(MILLISECONDS)), "kubelet_pod_resize_duration_milliseconds",
         "Duration of resizes by result";
     pinning_requests: Counter = Counter::default(), "kubelet_cpu_manager_pinning_requests",
         "Assignments of exclusive CPUs";
@@ -114,7 +118,7 @@ metrics! {
         "Pods whose CPUs, memory and devices were to be placed";
     alignment_errors: Counter = Counter::default(), "kubelet_topology_manager_admission_errors",
         "Pods whose CPUs, memory and devices could not be placed";
-    alignment_ms: Histogram = Histogram::new(COUNTS), "kubelet_topology_manager_admission_duration_ms",
+    alignment_ms: Histogram = histogram(COUNTS), "kubelet_topology_manager_admission_duration_ms",
         "Milliseconds that placing a pod took";
     exclusive_cpus: Level = Level::default(), "kubelet_cpu_manager_exclusive_cpu_allocation_count",
         "CPUs that are assigned exclusively";
@@ -140,7 +144,7 @@ metrics! {
         "Seconds from boot until the node was ready";
     requests: Counters = Counters::default(), "kubelet_http_requests",
         "Requests to the kubelet's server";
-    request_seconds: Timings = timings(|| Histogram::new(FAST)), "kubelet_http_requests_duration_seconds",
+    request_seconds: Timings = timings(|| histogram(FAST)), "kubelet_http_requests_duration_seconds",
         "Seconds until the kubelet's server began its response";
     requests_in_flight: Levels = Levels::default(), "kubelet_http_inflight_requests",
         "Requests whose response has not begun";
@@ -148,13 +152,13 @@ metrics! {
         "Plugin sockets that exist and that are registered";
     pod_certificates: Levels = Levels::default(), "kubelet_podcertificate_states",
         "podCertificate sources by signer and state";
-    csi_calls: Timings = timings(|| Histogram::new(SLOW)), "csi_operations_seconds",
+    csi_calls: Timings = timings(|| histogram(SLOW)), "csi_operations_seconds",
         "Duration of calls to CSI drivers";
-    claim_operations: Timings = timings(|| Histogram::new(FAST)), "dra_operations_duration_seconds",
+    claim_operations: Timings = timings(|| histogram(FAST)), "dra_operations_duration_seconds",
         "Duration of preparing and unpreparing a pod's ResourceClaims";
-    volume_operations: Timings = timings(|| Histogram::new(SLOW)), "volume_operation_total_seconds",
+    volume_operations: Timings = timings(|| histogram(SLOW)), "volume_operation_total_seconds",
         "Seconds from the first attempt to mount a volume until it is mounted";
-    volume_measurements: Timings = timings(|| Histogram::new(FAST)),
+    volume_measurements: Timings = timings(|| histogram(FAST)),
     "kubelet_volume_metric_collection_duration_seconds",
         "Duration of measuring a volume's usage";
 }

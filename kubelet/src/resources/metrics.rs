@@ -2,7 +2,7 @@
 
 use super::activity::ACTIVITY;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -60,7 +60,7 @@ struct Loops {
 impl Loops {
     fn new(registry: &Registry) -> Self {
         let loops = Loops {
-            pod_start: Histogram::new(POD_START_BUCKETS),
+            pod_start: histogram(POD_START_BUCKETS),
             pod_worker: Timings::new_with_constructor(loop_buckets),
             cgroups: Timings::new_with_constructor(loop_buckets),
             relist: loop_buckets(),
@@ -297,13 +297,13 @@ impl Metrics {
 
 /// Upstream's, and four more: alerts compare a quantile with 60 seconds.
 fn loop_buckets() -> Histogram {
-    Histogram::new([
+    histogram([
         0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0,
     ])
 }
 
 fn call_buckets() -> Histogram {
-    Histogram::new([
+    histogram([
         0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0,
     ])
 }

@@ -7,14 +7,15 @@ use crate::resources::cri;
 use crate::rules::pod;
 use crate::server::stats::exposition::{self, CONTENT_TYPE, Exposition};
 use crate::server::stats::{self, PodStats, contention, details, gauges, procfs};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
+use http_body_util::BodyExt;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The kubelet's own metrics, with the gauges that are computed on request.
-pub(super) async fn own(server: &Server) -> Answer {
+pub(super) async fn own(server: &Server, headers: HeaderMap) -> Answer {
     let (settings, pods) = (&server.inputs.settings, server.pods.list());
-    let mut gauges = Exposition::default();
+    let mut gauges = Exposition::with_samples();
     gauges.volumes(&server.volumes.get(&settings.root_dir, &pods).await);
     gauges.add("kubelet_node_name", &[("node", &settings.node_name)], 1.0, None);
     let version = if server.inputs.cgroups.is_v2() { 2.0 } else { 1.0 };
@@ -32,6 +33,9 @@ pub(super) async fn own(server: &Server) -> Answer {
         gauges::add_logs(&mut gauges, &managed, &settings.pod_logs_dir);
         gauges::add_process(&mut gauges);
         gauges::add_claims(&mut gauges, &settings.root_dir);
+        if let Some(answer) = metrics.registry().respond_in_protobuf(&headers, gauges.samples()) {
+            return answer.map(|body| body.map_err(|never| match never {}).boxed());
+        }
         with_type(
             StatusCode::OK,
             keelson_base::metrics::CONTENT_TYPE,

@@ -96,7 +96,7 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
             Some(Err(status)) => text(StatusCode::NOT_ACCEPTABLE, status.to_string()),
             None => text(StatusCode::NOT_FOUND, NOT_FOUND),
         },
-        ["metrics"] if reads => metrics::own(&server).await,
+        ["metrics"] if reads => metrics::own(&server, request.headers().clone()).await,
         ["metrics", "resource"] if reads => metrics::resource(&server).await,
         ["metrics", "cadvisor"] if reads => metrics::cadvisor(&server).await,
         ["metrics", "probes"] if reads => metrics::probes(&server),

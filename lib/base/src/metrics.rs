@@ -1,15 +1,52 @@
-//! The process's metrics, exposed as Prometheus text.
+//! The process's metrics, exposed as Prometheus text or protobuf.
 //!
 //! A thin face on `prometheus-client`: what it adds is the content type, the process's own figures, and one place
 //! to change the exposition.
 
+mod process;
+mod protobuf;
+
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, header};
+use http_body_util::Full;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::histogram::{Histogram, NativeHistogramConfig};
 use prometheus_client::registry::{Metric, Registry as Inner};
 
 /// Content type of what `render` gives.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A native histogram that would have more buckets halves its resolution.
+const NATIVE_BUCKETS_MAX: usize = 160;
+
+/// A histogram with these classic buckets, and native ones that are at most 10% wide, as upstream's.
+pub fn histogram(buckets: impl IntoIterator<Item = f64>) -> Histogram {
+    let native = NativeHistogramConfig::new(1.1).max_buckets(NATIVE_BUCKETS_MAX);
+    Histogram::new_classic_and_native(buckets, native)
+}
+
+/// A value that is computed for one scrape. It is a counter if its name ends in `_total`, and otherwise a gauge.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    name: String,
+    help: &'static str,
+    labels: Vec<(String, String)>,
+    value: f64,
+}
+
+impl Sample {
+    pub fn new(name: &str, labels: &[(&str, &str)], value: f64) -> Self {
+        let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        Self {
+            name: name.to_owned(),
+            help: "",
+            labels: labels.iter().map(owned).collect(),
+            value,
+        }
+    }
+}
 
 /// Metrics of one process; clones share them.
 #[derive(Clone, Default)]
@@ -42,11 +79,32 @@ impl Registry {
     /// The same with the process's own figures.
     pub fn render(&self) -> String {
         let text = self.render_registered();
-        let own = process_figures() + &file_figures() + &task_figures();
+        let own = process::render();
         match text.strip_suffix("# EOF\n") {
             Some(body) => format!("{body}{own}# EOF\n"),
             None => text + &own,
         }
+    }
+
+    /// The series of [`Self::render`] and `extra`, if the request prefers protobuf. Only that format has native histograms.
+    pub fn respond_in_protobuf(
+        &self,
+        request: &HeaderMap,
+        extra: &[Sample],
+    ) -> Option<Response<Full<Bytes>>> {
+        let accept = request.get(header::ACCEPT)?.to_str().ok()?;
+        if !protobuf::is_preferred(accept) {
+            return None;
+        }
+        let samples = process::samples();
+        let encoded = protobuf::encode(&self.lock(), samples.iter().chain(extra));
+        let body = encoded
+            .inspect_err(|_| tracing::error!("cannot encode metrics as protobuf; sending text"))
+            .ok()?;
+        let mut response = Response::new(Full::from(body));
+        let content_type = HeaderValue::from_static(protobuf::CONTENT_TYPE);
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+        Some(response)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
@@ -54,78 +112,6 @@ impl Registry {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
-}
-
-/// `process_*` as the Go client exposes them, read when asked for.
-fn process_figures() -> String {
-    let Ok(stat) = std::fs::read_to_string("/proc/self/stat") else {
-        return String::new();
-    };
-    let Some((_, fields)) = stat.rsplit_once(')') else {
-        return String::new();
-    };
-    let fields: Vec<f64> = fields
-        .split_whitespace()
-        .map(|field| field.parse().unwrap_or(0.0))
-        .collect();
-    // Fields count from the state, the third of proc(5): utime 11, stime 12, starttime 19, rss 21 (pages of 4 KiB, ticks of 10 ms).
-    let (Some(user), Some(system), Some(pages)) = (fields.get(11), fields.get(12), fields.get(21)) else {
-        return String::new();
-    };
-    format!(
-        "# HELP process_cpu_seconds Total user and system CPU time spent in seconds.\n\
-         # TYPE process_cpu_seconds counter\nprocess_cpu_seconds_total {}\n\
-         # HELP process_resident_memory_bytes Resident memory size in bytes.\n\
-         # TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {}\n",
-        (user + system) / 100.0,
-        pages * 4096.0
-    ) + &fields
-        .get(19)
-        .and_then(|ticks| start_time(*ticks))
-        .unwrap_or_default()
-}
-
-/// `process_start_time_seconds`, from the clock ticks between boot and the start of the process.
-fn start_time(ticks: f64) -> Option<String> {
-    let stat = std::fs::read_to_string("/proc/stat").ok()?;
-    let boot: f64 = stat
-        .lines()
-        .find_map(|line| line.strip_prefix("btime "))?
-        .parse()
-        .ok()?;
-    Some(format!(
-        "# HELP process_start_time_seconds Start time of the process since unix epoch in seconds.\n\
-         # TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {}\n",
-        boot + ticks / 100.0
-    ))
-}
-
-/// Open files and sockets, and how many there may be.
-fn file_figures() -> String {
-    let Ok(open) = std::fs::read_dir("/proc/self/fd") else {
-        return String::new();
-    };
-    format!(
-        "# HELP process_open_fds Number of open file descriptors.\n\
-         # TYPE process_open_fds gauge\nprocess_open_fds {}\n\
-         # HELP process_max_fds Maximum number of open file descriptors.\n\
-         # TYPE process_max_fds gauge\nprocess_max_fds {}\n",
-        // One of them is the directory that is read here.
-        open.count().saturating_sub(1),
-        crate::files::limit()
-    )
-}
-
-/// The counterpart of `go_goroutines`, for the runtime that serves the metrics.
-fn task_figures() -> String {
-    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-        return String::new();
-    };
-    format!(
-        "# HELP keelson_tasks Number of asynchronous tasks that have not finished.\n\
-         # TYPE keelson_tasks gauge\nkeelson_tasks {}\n",
-        runtime.metrics().num_alive_tasks()
-    )
 }
 
 #[cfg(test)]

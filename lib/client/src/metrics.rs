@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use http::Method;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use keelson_base::version;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -42,7 +42,7 @@ struct Metrics {
 
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     requests: Family::default(),
-    durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+    durations: Family::new_with_constructor(|| histogram(BUCKETS)),
     leads: Family::default(),
 });
 

@@ -239,7 +239,10 @@ async fn answer(
     match server.routes.respond(&request) {
         Some(reply) => reply.await.unwrap_or_else(|status| refusal(&status)),
         None if is_resource => refusal(&Status::no_such_path()),
-        None => health::answer(uri.path(), uri.query(), &server.checks, &server.metrics),
+        None => (uri.path() == "/metrics")
+            .then(|| server.metrics.respond_in_protobuf(&request.headers, &[]))
+            .flatten()
+            .unwrap_or_else(|| health::answer(uri.path(), uri.query(), &server.checks, &server.metrics)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -54,16 +54,12 @@ impl Metrics {
     pub fn new(registry: &Registry) -> Self {
         let metrics = Self {
             attempts: Family::default(),
-            attempt_duration: Family::new_with_constructor(|| {
-                Histogram::new(exponential_buckets(0.001, 2.0, 15))
-            }),
-            attempts_per_pod: Histogram::new(exponential_buckets(1.0, 2.0, 5)),
-            algorithm: Histogram::new(exponential_buckets(0.00001, 2.0, 15)),
-            sli: Histogram::new(exponential_buckets(0.01, 2.0, 20)),
-            sli_by_attempts: Family::new_with_constructor(|| {
-                Histogram::new(exponential_buckets(0.01, 2.0, 20))
-            }),
-            preemption_victims: Histogram::new(exponential_buckets(1.0, 2.0, 7)),
+            attempt_duration: Family::new_with_constructor(|| histogram(exponential_buckets(0.001, 2.0, 15))),
+            attempts_per_pod: histogram(exponential_buckets(1.0, 2.0, 5)),
+            algorithm: histogram(exponential_buckets(0.00001, 2.0, 15)),
+            sli: histogram(exponential_buckets(0.01, 2.0, 20)),
+            sli_by_attempts: Family::new_with_constructor(|| histogram(exponential_buckets(0.01, 2.0, 20))),
+            preemption_victims: histogram(exponential_buckets(1.0, 2.0, 7)),
             preemption_attempts: Counter::default(),
             pending: Family::default(),
         };

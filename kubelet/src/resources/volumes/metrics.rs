@@ -1,7 +1,7 @@
 //! The number of volumes and the duration of mounts and unmounts, under upstream's names.
 
 use crate::resources::activity::{self, ACTIVITY};
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,7 +31,7 @@ pub(super) struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         let buckets = || {
-            Histogram::new([
+            histogram([
                 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0,
             ])
         };

@@ -7,21 +7,37 @@ use super::volumes::VolumeStats;
 use crate::resources::cgroups::usage::Usage;
 use crate::rules::pod;
 use jiff::Timestamp;
+use keelson_base::metrics::Sample;
 use std::collections::BTreeMap;
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Samples by metric name and label set. A repeated series is kept once.
 #[derive(Default)]
-pub struct Exposition(BTreeMap<String, BTreeMap<String, String>>);
+pub struct Exposition {
+    text: BTreeMap<String, BTreeMap<String, String>>,
+    samples: Option<Vec<Sample>>,
+}
 
 impl Exposition {
+    /// One that also keeps the samples as values, for other formats than text.
+    pub(crate) fn with_samples() -> Self {
+        Self {
+            samples: Some(Vec::new()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn samples(&self) -> &[Sample] {
+        self.samples.as_deref().unwrap_or_default()
+    }
+
     pub fn add(&mut self, name: &str, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
         let pairs: Vec<String> = labels
             .iter()
             .map(|(name, text)| format!("{name}=\"{}\"", escape(text)))
             .collect();
-        let labels = if pairs.is_empty() {
+        let series = if pairs.is_empty() {
             String::new()
         } else {
             format!("{{{}}}", pairs.join(","))
@@ -29,7 +45,10 @@ impl Exposition {
         let sample = time.map_or(value.to_string(), |time| {
             format!("{value} {}", time.as_millisecond())
         });
-        self.0.entry(name.into()).or_default().insert(labels, sample);
+        let previous = self.text.entry(name.into()).or_default().insert(series, sample);
+        if let (None, Some(samples)) = (previous, &mut self.samples) {
+            samples.push(Sample::new(name, labels, value));
+        }
     }
 
     pub fn render(&self) -> String {
@@ -43,7 +62,7 @@ impl Exposition {
 
     fn render_with(&self, counter_suffix: &str) -> String {
         let mut text = String::new();
-        for (name, series) in &self.0 {
+        for (name, series) in &self.text {
             text += &match name.strip_suffix("_total") {
                 Some(family) => format!("# TYPE {family}{counter_suffix} counter\n"),
                 None => format!("# TYPE {name} gauge\n"),

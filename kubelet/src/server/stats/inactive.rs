@@ -3,9 +3,8 @@
 //! Dashboards and `absent()` alerts that were written for upstream expect them.
 
 use super::exposition::Exposition;
-use keelson_base::metrics::Registry;
+use keelson_base::metrics::{Registry, histogram};
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::histogram::Histogram;
 
 const HELP: &str = "Always zero: this kubelet lacks the feature";
 const COUNTERS: [&str; 4] = [
@@ -31,7 +30,7 @@ pub(crate) fn register(registry: &Registry) {
         registry.register(name, HELP, crate::resources::metrics::BareCounter::default());
     }
     for name in HISTOGRAMS {
-        registry.register(name, HELP, Histogram::new([1.0]));
+        registry.register(name, HELP, histogram([1.0]));
     }
 }
 
