@@ -22,6 +22,7 @@ make_machines() {
     # shellcheck disable=SC2046
     layers=$(release=$(trait release) guest_layers $(trait packages))
     guest_create 2 "$layers" "$packages"/*.deb
+    [ "$kind" != selinux ] || strip -o "$work/vm/usr/bin/csi-driver" "${CARGO_TARGET_DIR:-$repo/target}/debug/csi-driver"
     guest_make_disk "$(trait files)"
     mkdir -p "$programs"
     machine_create c1 1
@@ -112,6 +113,47 @@ selinux_separates_volumes() {
     fails_with 'Permission denied' k exec other -- cat /data/file
     equals written k exec on-vm -- cat /data/file
     quietly k delete pod other
+}
+
+# start_sharing NAME CONTEXT: a pod with this securityContext and the claim of selinux-mount.yaml.
+start_sharing() {
+    mounts='{name: data, mountPath: /data}' start_pod "$1" vm "terminationGracePeriodSeconds: 0, securityContext: {$2},
+        volumes: [{name: data, persistentVolumeClaim: {claimName: labelled}}]"
+}
+
+mount_of() { k exec "$1" -- grep ' /data ' /proc/mounts; }
+has_event() { k get events --field-selector "involvedObject.name=$1" | grep -F "$2"; }
+
+# A CSI volume is mounted with its first pod's label. A pod with another label waits, also after a restart of the kubelet.
+selinux_mounts_with_label() {
+    local waiting
+    guest sh -c 'cat > /root/admin.conf' < "$work/c1/etc/kubernetes/admin.conf"
+    quietly guest systemd-run -E KUBECONFIG=/root/admin.conf csi-driver --name labels.test --kubelet /var/lib/kubelet --data /var/lib/csi
+    quietly k apply -f - < "$vm/selinux-mount.yaml"
+    start_sharing first 'seLinuxOptions: {level: "s0:c1,c2"}'
+    shows 'context="system_u:object_r:container_file_t:s0:c1,c2"' mount_of first
+    k exec first -- sh -c 'echo shared > /data/file'
+    guest systemctl restart kubelet
+    start_sharing same 'seLinuxOptions: {level: "s0:c1,c2"}'
+    equals shared k exec same -- cat /data/file
+    start_sharing another 'seLinuxOptions: {level: "s0:c3,c4"}' &
+    waiting=$!
+    until_true 300 "the other pod is told why it waits" has_event another 'conflicting SELinux labels'
+    quietly k delete pod first same
+    wait $waiting
+    shows 'context="system_u:object_r:container_file_t:s0:c3,c4"' mount_of another
+    quietly k delete pod another
+    start_sharing recursive 'seLinuxOptions: {level: "s0:c5,c6"}, seLinuxChangePolicy: Recursive'
+    k exec recursive -- touch /data/file
+    mount_of recursive | grep -v ,context=
+    shows container_file_t:s0:c5,c6 guest sh -c 'stat -c %C /var/lib/kubelet/pods/*/volumes/*csi/labelled/mount/file'
+    quietly k delete pod recursive
+    until_true 300 "the volume is unstaged" shows unstage guest tail -n 1 /var/lib/csi/calls
+}
+
+selinux_volumes() {
+    selinux_separates_volumes
+    selinux_mounts_with_label
 }
 
 claim_is_kept() { equals $'written\nwritten' k exec on-vm -- cat /data/file; }

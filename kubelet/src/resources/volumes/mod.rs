@@ -16,6 +16,7 @@ mod layout;
 mod local_device;
 mod metrics;
 pub mod mount;
+mod mount_label;
 mod mount_points;
 pub mod nfs;
 pub mod ownership;

@@ -6,7 +6,7 @@ use super::csi::names;
 use super::local_device::LocalDevice;
 use super::setup::{check_host_path_off_thread, group};
 use super::users::Request;
-use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
+use super::{Error, MountError, Volumes, iscsi, mount, mount_label, nfs, ownership, selinux};
 use crate::rules::pod;
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -30,6 +30,8 @@ struct Claim<'a> {
     volume: PersistentVolume,
     backend: Backend,
     read_only: bool,
+    /// The SELinux label that the pod wants it mounted with; empty for none.
+    label: String,
 }
 
 impl Claim<'_> {
@@ -44,6 +46,20 @@ impl Claim<'_> {
             id,
             aliases,
             is_exclusive: claims::is_exclusive(&self.volume),
+            label: (!has_own_label(&self.volume)).then(|| self.label.clone()),
+        }
+    }
+
+    /// Has the volume mounted with this SELinux label.
+    fn mount_with(&mut self, label: &str) {
+        match &mut self.backend {
+            Backend::Driver(source) => source.label = label.into(),
+            Backend::Iscsi(source) => {
+                if let Some(filesystem) = &mut source.filesystem {
+                    filesystem.options.extend(mount_label::option(label));
+                }
+            }
+            Backend::Directory(_) | Backend::Nfs(_) => {}
         }
     }
 
@@ -54,6 +70,10 @@ impl Claim<'_> {
             why: error.to_string(),
         }
     }
+}
+
+fn has_own_label(volume: &PersistentVolume) -> bool {
+    mount_label::in_options(&claims::mount_options(volume).join(",")).is_some()
 }
 
 impl Volumes {
@@ -77,9 +97,12 @@ impl Volumes {
         let requests: Vec<_> = checked.iter().map(Claim::request).collect();
         let grants = self.users.lock().acquire(uid, &requests, results.is_empty());
         let mut granted = Vec::new();
-        for (claim, grant) in checked.iter().zip(grants) {
+        for (claim, grant) in checked.iter_mut().zip(grants) {
             match grant {
-                Ok(true) => granted.push(claim),
+                Ok(true) => {
+                    claim.mount_with(self.users.lock().label(&claim.request()));
+                    granted.push(&*claim);
+                }
                 // Another claim's error holds the pod back.
                 Ok(false) => {}
                 Err(error) => results.push(Err(claim.failed("SetUp", error))),
@@ -153,7 +176,7 @@ impl Volumes {
         name: &str,
     ) -> Result<Claim<'a>, MountError> {
         let first = users[0];
-        let claim = self
+        let mut claim = self
             .resolve(pod, users, name)
             .await
             .map_err(|error| MountError::set_up(first, &error))?;
@@ -173,7 +196,28 @@ impl Volumes {
         if plugin(&claim) == HOST_PATH && has_options && !self.users.lock().uses(uid, &request) {
             return Err(claim.failed("MountOptionSupport check", Error::MountOptions));
         }
+        if selinux::is_enabled() && !self.users.lock().uses(uid, &request) {
+            claim.label = self.wanted_label(pod, &claim).await?;
+        }
         Ok(claim)
+    }
+
+    /// iSCSI volumes, and those of CSI drivers with `seLinuxMount`, are mounted with the pod's label.
+    async fn wanted_label(&self, pod: &Pod, claim: &Claim<'_>) -> Result<String, MountError> {
+        let takes_option = match &claim.backend {
+            Backend::Driver(source) => {
+                let spec = self.csi.driver_spec(source).await;
+                spec.map_err(|error| claim.failed("SetUp", error))?.se_linux_mount == Some(true)
+            }
+            Backend::Iscsi(_) => true,
+            Backend::Directory(_) | Backend::Nfs(_) => false,
+        };
+        if !takes_option || has_own_label(&claim.volume) {
+            return Ok(String::new());
+        }
+        let names = Vec::from_iter(claim.users.iter().map(|volume| volume.name.as_str()));
+        mount_label::of(pod, &names, &mount_label::file_context())
+            .map_err(|error| claim.failed("SetUp", error))
     }
 
     /// The groups that the pod's PersistentVolumes add to its own supplemental groups.
@@ -217,6 +261,7 @@ impl Volumes {
             users,
             volume,
             read_only,
+            label: String::new(),
         })
     }
 

@@ -1,10 +1,11 @@
-//! Tracks which pods use each PersistentVolume, so that a `ReadWriteOncePod` volume has one at a time.
+//! Tracks which pods use each PersistentVolume, so that a `ReadWriteOncePod` volume has one at a time, and the
+//! pods of a volume agree on its SELinux label.
 //!
 //! A pod counts from before its mount until its volumes are torn down, even if its API object is gone. After a restart
 //! the pods' directories stand in for the table, which also covers pods that another kubelet started.
 
 use super::csi::{names, saved};
-use super::{claim_paths, iscsi, nfs, pod_dir};
+use super::{claim_paths, iscsi, nfs, pod_dir, selinux};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
@@ -16,24 +17,41 @@ pub(super) struct Request {
     /// Other names and paths under which a pod's directory may show the volume.
     pub aliases: Vec<String>,
     pub is_exclusive: bool,
+    /// The SELinux label that the pod wants it mounted with; empty for none. `None` if the volume's own options set one.
+    pub label: Option<String>,
+}
+
+impl Request {
+    fn wanted_label(&self) -> &str {
+        self.label.as_deref().unwrap_or_default()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.aliases.iter().chain([&self.id])
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
-pub(super) struct InUse;
+pub(super) enum Refusal {
+    #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
+    InUse,
+    #[error("conflicting SELinux labels: another pod has the volume mounted with {0:?}")]
+    Label(String),
+}
 
 #[derive(Default)]
 struct User {
     acquired: BTreeSet<String>,
     /// What the pod's directory showed at start-up. It may include the names of inline volumes.
     found: BTreeSet<String>,
+    /// The SELinux labels of the volumes that are mounted with one, by name.
+    labels: BTreeMap<String, String>,
     is_waiting: bool,
 }
 
 impl User {
     fn uses(&self, request: &Request) -> bool {
-        let mut names = request.aliases.iter().chain([&request.id]);
-        self.acquired.contains(&request.id) || names.any(|name| self.found.contains(name))
+        self.acquired.contains(&request.id) || request.names().any(|name| self.found.contains(name))
     }
 }
 
@@ -46,6 +64,7 @@ impl Users {
         let user = |uid: String| {
             let user = User {
                 found: find_volumes(root, &uid),
+                labels: find_labels(root, &uid),
                 ..User::default()
             };
             (uid, user)
@@ -65,32 +84,59 @@ impl Users {
         self.0.get(pod_uid).is_some_and(|user| user.uses(request))
     }
 
+    /// The label that a volume is mounted with, which its first user chose.
+    pub(super) fn label<'a>(&'a self, request: &'a Request) -> &'a str {
+        let mut users = self.0.values().filter(|user| user.uses(request)).peekable();
+        if request.label.is_none() || users.peek().is_none() {
+            return request.wanted_label();
+        }
+        let label = users.find_map(|user| request.names().find_map(|name| user.labels.get(name)));
+        label.map_or("", String::as_str)
+    }
+
+    /// A volume that is mounted without a label takes any pod, and the runtime relabels it.
+    fn refusal(&self, pod_uid: &str, request: &Request) -> Option<Refusal> {
+        let label = self.label(request);
+        if self.uses(pod_uid, request) {
+            None
+        } else if request.is_exclusive && self.0.values().any(|user| user.uses(request)) {
+            Some(Refusal::InUse)
+        } else {
+            (!label.is_empty() && label != request.wanted_label()).then(|| Refusal::Label(label.into()))
+        }
+    }
+
     /// Records the pod as a user, and returns for each request whether it has the volume now.
     ///
-    /// It gets new exclusive volumes all together or not at all, so that two pods cannot each hold what the other
-    /// waits for. `is_complete` says that it needs no others. A pod never loses a volume that it already has.
+    /// It gets new volumes that exclude other pods all together or not at all, so that two pods cannot each hold what the
+    /// other waits for. `is_complete` says that it needs no others. A pod never loses a volume that it already has.
     pub(super) fn acquire(
         &mut self,
         pod_uid: &str,
         requests: &[Request],
         is_complete: bool,
-    ) -> Vec<Result<bool, InUse>> {
-        let is_new = |request: &Request| request.is_exclusive && !self.uses(pod_uid, request);
-        let is_taken = |request: &Request| is_new(request) && self.0.values().any(|user| user.uses(request));
-        let is_blocked = requests.iter().any(is_taken);
-        let decide = |request| match is_taken(request) {
-            true => Err(InUse),
-            false => Ok(!is_new(request) || (is_complete && !is_blocked)),
+    ) -> Vec<Result<bool, Refusal>> {
+        let excludes = |request: &Request| request.is_exclusive || !request.wanted_label().is_empty();
+        let is_new = |request: &Request| excludes(request) && !self.uses(pod_uid, request);
+        let is_blocked = requests
+            .iter()
+            .any(|request| self.refusal(pod_uid, request).is_some());
+        let decide = |request| match self.refusal(pod_uid, request) {
+            Some(refusal) => Err(refusal),
+            None => Ok(!is_new(request) || (is_complete && !is_blocked)),
         };
         let results: Vec<_> = requests.iter().map(decide).collect();
-        let user = self.0.entry(pod_uid.into()).or_default();
-        user.is_waiting |= is_blocked;
         let granted = requests
             .iter()
             .zip(&results)
             .filter(|(_, result)| **result == Ok(true));
-        user.acquired
-            .extend(granted.map(|(request, _)| request.id.clone()));
+        let granted = granted.map(|(request, _)| (request.id.clone(), self.label(request).to_owned()));
+        let granted = Vec::from_iter(granted);
+        let user = self.0.entry(pod_uid.into()).or_default();
+        user.is_waiting |= is_blocked;
+        user.acquired.extend(granted.iter().map(|(id, _)| id.clone()));
+        user.labels
+            .extend(granted.into_iter().filter(|(_, label)| !label.is_empty()));
         results
     }
 
@@ -136,6 +182,20 @@ fn find_volumes(root: &Path, uid: &str) -> BTreeSet<String> {
     found
 }
 
+fn find_labels(root: &Path, uid: &str) -> BTreeMap<String, String> {
+    let csi = saved::list(&names::pod_volumes(root, uid)).into_iter();
+    let csi = csi.filter_map(|(directory, volume)| {
+        Some((
+            names::volume(&volume.driver, &volume.handle),
+            saved::label(&directory)?,
+        ))
+    });
+    let disks = claim_paths::in_plugin(root, uid, iscsi::DIRECTORY, "");
+    let label = |name: String| Some((name.clone(), selinux::label_of_mount(&disks.join(name))?));
+    let all = csi.chain(file_names(&disks).into_iter().filter_map(label));
+    all.filter(|(_, label)| !label.is_empty()).collect()
+}
+
 pub(super) fn file_names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
@@ -145,6 +205,7 @@ pub(super) fn file_names(directory: &Path) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::Refusal::InUse;
     use super::*;
 
     fn exclusive(id: &str) -> Request {
@@ -152,10 +213,11 @@ mod tests {
             id: id.into(),
             aliases: vec![format!("/mnt/{id}")],
             is_exclusive: true,
+            label: None,
         }
     }
 
-    fn acquire(users: &mut Users, pod_uid: &str, id: &str) -> Result<bool, InUse> {
+    fn acquire(users: &mut Users, pod_uid: &str, id: &str) -> Result<bool, Refusal> {
         users.acquire(pod_uid, &[exclusive(id)], true).remove(0)
     }
 
@@ -179,6 +241,48 @@ mod tests {
         assert_eq!(acquire(&mut users, "c", "other"), Ok(true));
         assert_eq!(users.release("a"), HashSet::from(["b".into()]));
         assert_eq!(acquire(&mut users, "b", "pv"), Ok(true));
+    }
+
+    /// The label that the pod mounts a shared CSI volume with.
+    fn mount(users: &mut Users, pod_uid: &str, label: &str) -> Result<String, Refusal> {
+        let requests = [Request {
+            is_exclusive: false,
+            label: Some(label.into()),
+            ..exclusive(&names::volume("d", "h"))
+        }];
+        assert!(users.acquire(pod_uid, &requests, true).remove(0)?);
+        Ok(users.label(&requests[0]).into())
+    }
+
+    #[test]
+    fn pod_with_another_label_waits_for_the_last_user() {
+        let mut users = Users::default();
+        assert_eq!(mount(&mut users, "a", "x"), Ok("x".into()));
+        assert_eq!(mount(&mut users, "b", "x"), Ok("x".into()));
+        assert_eq!(mount(&mut users, "c", ""), Err(Refusal::Label("x".into())));
+        assert_eq!(users.release("a"), HashSet::from(["c".into()]));
+        assert_eq!(mount(&mut users, "c", "y"), Err(Refusal::Label("x".into())));
+        users.release("b");
+        assert_eq!(mount(&mut users, "c", "y"), Ok("y".into()));
+    }
+
+    #[test]
+    fn restart_keeps_the_label_of_a_mounted_volume() {
+        for (label, newcomer) in [("x", Err(Refusal::Label("x".into()))), ("", Ok(String::new()))] {
+            let root = tempfile::tempdir().unwrap();
+            let saved = saved::Saved {
+                driver: "d".into(),
+                handle: "h".into(),
+                ..Default::default()
+            };
+            saved
+                .write_with_label(&names::pod_volumes(root.path(), "old").join("pv"), label)
+                .unwrap();
+            let mut users = Users::load(root.path());
+            assert_eq!(mount(&mut users, "old", "y"), Ok(label.into()));
+            users.confirm("old");
+            assert_eq!(mount(&mut users, "new", "y"), newcomer);
+        }
     }
 
     #[test]

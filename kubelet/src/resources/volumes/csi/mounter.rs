@@ -9,7 +9,7 @@ use super::saved::{self, Saved};
 use super::source::Source;
 use super::{Drivers, names};
 use crate::resources::volumes::tokens::Tokens;
-use crate::resources::volumes::{MountError, mount, ownership, pod_dir};
+use crate::resources::volumes::{MountError, mount, ownership, pod_dir, users};
 use crate::rules::pod;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
@@ -198,6 +198,7 @@ impl Csi {
         let request = self.with_tokens(request, pod, spec).await?;
         write(
             &saved,
+            &source.label,
             &names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name),
         )?;
         driver.node_publish(request).await?;
@@ -220,6 +221,12 @@ impl Csi {
     ) -> Result<PathBuf, Error> {
         let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
         let place = directory.join(STAGED);
+        // The last pod may have left the volume staged with its own label.
+        let mut label = saved::label(&directory);
+        if label.as_ref().is_some_and(|label| *label != source.label) && !self.is_published(id) {
+            self.unstage_locked(id, driver).await?;
+            label = None;
+        }
         if self.done.lock().contains(&place) {
             return Ok(place);
         }
@@ -240,7 +247,7 @@ impl Csi {
         };
         let is_first_attempt = Saved::read(&directory).is_none();
         self.held.staged(id);
-        write(&saved, &directory)?;
+        write(&saved, label.as_ref().unwrap_or(&source.label), &directory)?;
         std::fs::create_dir_all(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let staged = driver.node_stage(request).await;
         let is_refused = matches!(&staged, Err(Error::Rpc(failure)) if super::error::is_final(failure));
@@ -320,6 +327,18 @@ impl Csi {
         if !self.held.idle().contains(id) {
             return Ok(());
         }
+        self.unstage_locked(id, &driver).await
+    }
+
+    fn is_published(&self, id: &Id) -> bool {
+        let pods = users::file_names(&self.root.join("pods"));
+        let mut volumes = pods
+            .iter()
+            .flat_map(|uid| saved::list(&names::pod_volumes(&self.root, uid)));
+        volumes.any(|(_, saved)| Id::new(&saved.driver, &saved.handle) == *id)
+    }
+
+    async fn unstage_locked(&self, id: &Id, driver: &Driver) -> Result<(), Error> {
         let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
         let place = directory.join(STAGED);
         let request = NodeUnstageVolumeRequest {
@@ -379,7 +398,7 @@ impl Csi {
     }
 
     /// The CSIDriver's spec, after checking that it supports the volume's lifecycle.
-    async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, Error> {
+    pub(crate) async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, Error> {
         let drivers: Api<CSIDriver> = Api::all(self.client.clone());
         let driver = drivers.get_opt(&source.driver).await?;
         source.validate_lifecycle(driver.as_ref())?;
@@ -466,8 +485,8 @@ pub(super) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn write(saved: &Saved, directory: &Path) -> Result<(), Error> {
-    let written = saved.write(directory);
+fn write(saved: &Saved, label: &str, directory: &Path) -> Result<(), Error> {
+    let written = saved.write_with_label(directory, label);
     written.map_err(|error| Error::Save(directory.into(), error))
 }
 

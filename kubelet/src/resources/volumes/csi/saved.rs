@@ -27,6 +27,25 @@ pub struct Saved {
     pub lifecycle: String,
 }
 
+/// The whole file, because the public `Saved` cannot gain fields.
+#[derive(Serialize, Deserialize)]
+struct Labelled {
+    #[serde(flatten)]
+    saved: Saved,
+    #[serde(
+        rename = "seLinuxMountContext",
+        default,
+        skip_serializing_if = "String::is_empty"
+    )]
+    label: String,
+}
+
+/// The SELinux label that the volume in a directory was mounted with; empty for none.
+pub(crate) fn label(directory: &Path) -> Option<String> {
+    let text = fs::read(directory.join(FILE)).ok()?;
+    Some(serde_json::from_slice::<Labelled>(&text).ok()?.label)
+}
+
 impl Saved {
     /// Reads the data in a volume's directory.
     pub fn read(directory: &Path) -> Option<Self> {
@@ -37,9 +56,14 @@ impl Saved {
 
     /// Puts it there in one step, with the directory where that is missing.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
+        self.write_with_label(directory, "")
+    }
+
+    pub(crate) fn write_with_label(&self, directory: &Path, label: &str) -> io::Result<()> {
+        let (saved, label) = (self.clone(), label.to_owned());
         crate::resources::volumes::layout::create_private(directory)?;
         let fresh = directory.join(FRESH);
-        fs::write(&fresh, serde_json::to_string(self)? + "\n")?;
+        fs::write(&fresh, serde_json::to_string(&Labelled { saved, label })? + "\n")?;
         fs::rename(fresh, directory.join(FILE))
     }
 

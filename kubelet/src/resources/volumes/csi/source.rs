@@ -4,6 +4,7 @@ use super::Error;
 use super::driver::Capabilities;
 use super::growth::Growth;
 use super::names;
+use crate::resources::volumes::mount_label;
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::{
     CSIVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, SecretReference,
@@ -29,6 +30,8 @@ pub struct Source {
     pub expand_secret: Option<SecretReference>,
     /// A pending file system expansion.
     pub growth: Option<Growth>,
+    /// The SELinux label to mount it with; empty for none.
+    pub(crate) label: String,
     is_block: bool,
     fs_type: String,
     access_modes: Vec<String>,
@@ -56,6 +59,7 @@ impl Source {
             publish_secret: source.node_publish_secret_ref.clone(),
             expand_secret: source.node_expand_secret_ref.clone(),
             growth: Growth::new(volume, claim).filter(|_| !read_only),
+            label: String::new(),
             fs_type: source.fs_type.clone().unwrap_or_default(),
             access_modes: spec.access_modes.clone().unwrap_or_default(),
             mount_options: spec.mount_options.clone().unwrap_or_default(),
@@ -80,6 +84,7 @@ impl Source {
             }),
             expand_secret: None,
             growth: None,
+            label: String::new(),
             fs_type: source.fs_type.clone().unwrap_or_default(),
             access_modes: vec![],
             mount_options: vec![],
@@ -120,9 +125,10 @@ impl Source {
 
     /// How the volume is to be used. The group is for drivers that give volumes to groups themselves.
     pub fn capability(&self, can: Capabilities, group: Option<u32>) -> VolumeCapability {
+        let options = self.mount_options.iter().cloned();
         let mount = MountVolume {
             fs_type: self.fs_type.clone(),
-            mount_flags: self.mount_options.clone(),
+            mount_flags: options.chain(mount_label::option(&self.label)).collect(),
             volume_mount_group: match group.filter(|_| can.mount_group) {
                 Some(group) => group.to_string(),
                 None => String::new(),
