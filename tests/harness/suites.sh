@@ -97,7 +97,7 @@ run_suite() {
         wireguard-throughput) measure_wireguard ;;
         selinux | apparmor) tests/system/vm/hosts.sh "$1" "$bin" ;;
         nat) tests/system/vm/nat.sh "$optimized" ;;
-        adopt-ipvs | numa) "tests/system/vm/$1.sh" "$bin" ;;
+        adopt-ipvs | numa | memory-qos) "tests/system/vm/$1.sh" "$bin" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
         swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host | endurance)

@@ -1,27 +1,27 @@
 //! The table of pod workers: admits pods, starts their workers and routes updates to them.
 
+mod classes;
 pub(crate) mod static_pods;
 mod views;
 
 pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
 
 use crate::resources::activity::{self, ACTIVITY};
-use crate::resources::cgroups::Cgroups;
 use crate::resources::placement::Placements;
 use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
 use crate::rules::node::object;
-use crate::rules::runtime::resources::{self, Qos};
 use crate::rules::{pod, preemption};
 use crate::settings::limits;
 use crate::worker::{Eviction, Host, Mailbox, Worker};
+use classes::Classes;
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::{Event, EventType, Informer};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 struct Handle {
     mailbox: Arc<Mailbox>,
@@ -42,8 +42,7 @@ pub struct Pods {
     /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
     awaited: Mutex<Option<HashSet<String>>>,
     pub(crate) placements: Arc<Placements>,
-    /// The CPU requests of all burstable pods, in millicores.
-    burstable_cpu: watch::Sender<i64>,
+    classes: Classes,
 }
 
 impl Pods {
@@ -52,10 +51,8 @@ impl Pods {
         found: &HashMap<String, Vec<(String, i32)>>,
         placements: Placements,
     ) -> Arc<Self> {
-        let (burstable_cpu, changes) = watch::channel(0);
-        tokio::spawn(apply_burstable_weight(host.cgroups.clone(), changes));
         Arc::new(Pods {
-            burstable_cpu,
+            classes: Classes::start(host.cgroups.clone()),
             host,
             workers: Mutex::default(),
             awaited: Mutex::default(),
@@ -307,14 +304,7 @@ impl Pods {
         for handle in deferred {
             self.allocate(handle, workers);
         }
-        let burstable = active(workers, "")
-            .into_iter()
-            .filter(|pod| resources::qos(pod) == Qos::Burstable);
-        let total = burstable
-            .map(|pod| resources::pod_request_milli(&pod, "cpu"))
-            .sum();
-        self.burstable_cpu
-            .send_if_modified(|old| std::mem::replace(old, total) != total);
+        self.classes.update(&active(workers, ""));
     }
 
     /// Whether a pod's CPUs, memory and devices count as taken. They do for a pod that may yet be heard of.
@@ -457,17 +447,6 @@ impl Handle {
             && pod::is_static(old)
             && pod::name(old) == pod::name(new)
             && pod::namespace(old) == pod::namespace(new)
-    }
-}
-
-async fn apply_burstable_weight(cgroups: Cgroups, mut changes: watch::Receiver<i64>) {
-    while changes.changed().await.is_ok() {
-        let (cgroups, milli_cpu) = (cgroups.clone(), *changes.borrow_and_update());
-        if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || cgroups.weigh(Qos::Burstable, milli_cpu)).await
-        {
-            tracing::warn!(%error, "failed to set the CPU weight of burstable pods");
-        }
     }
 }
 

@@ -135,6 +135,7 @@ impl Config {
     /// Checks the fields of `added`.
     fn checked(self) -> Result<Self, Error> {
         self.cpu_period()?;
+        self.added().memory_qos()?;
         for field in self.numa()?.ineffective(&self.added()) {
             tracing::warn!("{field} has no effect while its manager's policy is none");
         }

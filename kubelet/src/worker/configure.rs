@@ -90,7 +90,8 @@ impl Worker {
             };
             let mut config = container_config::render(&pod, &container, inputs);
             let linux = config.linux.get_or_insert_default();
-            host.cgroups.adapt(linux.resources.get_or_insert_default());
+            host.cgroups
+                .adapt(&pod, &container, linux.resources.get_or_insert_default());
             let context = linux.security_context.get_or_insert_default();
             context
                 .supplemental_groups

@@ -70,7 +70,7 @@ impl Worker {
     async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
         let wanted = |container| {
             let mut wanted = resources::of_container(&self.pod, container, &self.host.settings.limits);
-            self.host.cgroups.adapt(&mut wanted);
+            self.host.cgroups.adapt(&self.pod, container, &mut wanted);
             wanted
         };
         for (id, container) in containers {

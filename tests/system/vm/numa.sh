@@ -18,52 +18,22 @@ done
 . "$here/cluster.sh"
 # shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
+# shellcheck source=tests/system/vm/kubelets.sh
+. "$vm/kubelets.sh"
 seed=${KEELSON_SEED:-1} pods=${KEELSON_PODS:-15}
 policies=(none/container {best-effort,restricted,single-numa-node}/{container,pod})
 
-make_machines() {
-    local layers reference
-    reference=$("$repo/tests/harness/reference/fetch.sh" kubernetes)
-    prepare_machines
-    install -D -t "$programs" "$reference/kube-apiserver" "$("$repo/tests/harness/reference/fetch.sh" etcd)/etcd"
-    sed s/127.0.0.1/10.98.7.1/ "$repo/tests/differential/kubelet/host/kubeconfig.yaml" > "$work/admin.conf"
-    layers=$(guest_layers)
-    base=$layers new_machine vm 2
-    import_image vm pause
-    machine_shutdown vm
-    cp "$work/admin.conf" "$work/vm/root/"
-    install -D "$reference/kubelet" "$work/vm/opt/upstream/kubelet"
-    install -D "$bin/kubelet" "$work/vm/opt/keelson/kubelet"
-}
-
-start_api() {
-    new_machine api 1
-    quietly openssl genrsa -out "$work/api/key"
-    echo differential,admin,1,system:masters > "$work/api/tokens"
-    quietly machine api systemd-run etcd --unsafe-no-fsync
-    quietly machine api systemd-run kube-apiserver --etcd-servers http://127.0.0.1:2379 --token-auth-file /tokens \
-        --service-account-{key,signing-key}-file=/key --service-account-issuer test --disable-admission-plugins ServiceAccount
-    until_true 180 "the API server is ready" k get --raw /readyz
-}
-
-# start_kubelet upstream|keelson POLICY/SCOPE
-start_kubelet() {
-    guest sh -c 'rm -f /var/lib/kubelet/*_state; cat > kubelet.yaml' << END
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
-resolvConf: /dev/null
-makeIPTablesUtilChains: false
+# settings POLICY/SCOPE
+settings() {
+    cat << END
 cpuManagerPolicy: static
 reservedSystemCPUs: "0"
 memoryManagerPolicy: Static
 reservedMemory: [{numaNode: 0, limits: {memory: 100Mi}}]
 evictionHard: {memory.available: 100Mi}
-topologyManagerPolicy: ${2%/*}
-topologyManagerScope: ${2#*/}
+topologyManagerPolicy: ${1%/*}
+topologyManagerScope: ${1#*/}
 END
-    quietly guest systemd-run --collect --unit kubelet -E GOMAXPROCS=1 "/opt/$1/kubelet" --kubeconfig /root/admin.conf --config /root/kubelet.yaml
-    until_true 300 "$1's kubelet runs with $2" k get node vm
 }
 
 # container NAME: sets REPLY. A subshell would lose the state of RANDOM.
@@ -72,14 +42,6 @@ container() {
     REPLY="{name: $1, image: 'keelson.local/web:1', volumeMounts: [{name: absent, mountPath: /absent}],
         resources: {limits: {cpu: ${cpus[RANDOM % 8]}, memory: ${memory[RANDOM % 8]}Mi}}}"
 }
-
-# create NAME SPEC
-create() {
-    k create --validate=false -o jsonpath='{.metadata.uid}' -f - <<< "---
-{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: vm, hostNetwork: true, restartPolicy: Never, $2}}"
-}
-
-has_status() { k get pod "$1" -o json | tee "$work/pod" | jq -e "$2"; }
 
 run_first_pod() {
     create first "containers: [{name: main, image: 'keelson.local/web:1', resources: {limits: {cpu: 6, memory: 64Mi}},
@@ -106,7 +68,7 @@ admit() {
 record() {
     local number index admitted=()
     RANDOM=$((seed * 100 + $2))
-    start_kubelet "$1" "${policies[$2]}" >&2
+    start_kubelet "$1" "$(settings "${policies[$2]}")" >&2
     run_first_pod
     for ((number = 1; number <= pods; number++)); do
         admit "pod-$number"
@@ -117,8 +79,7 @@ record() {
         admitted=("${admitted[@]:0:index}" "${admitted[@]:index+1}")
     done
     quietly k delete pods --all --timeout=120s
-    guest systemctl stop kubelet
-    quietly k delete node vm
+    stop_kubelet
 }
 
 compare() {

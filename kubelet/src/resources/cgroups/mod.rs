@@ -5,15 +5,17 @@
 pub(crate) mod contention;
 pub(crate) mod details;
 mod driver;
+mod memory_qos;
 pub mod systemd;
 pub mod usage;
 
 pub use crate::settings::values::Driver;
 
 use crate::rules::pod;
+use crate::rules::runtime::memory_qos::{MemoryQos, Reserved};
 use crate::rules::runtime::resources::{self, PodLimits, Qos};
 use crate::settings::Config;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_proto::cri::v1::LinuxContainerResources;
 use std::collections::BTreeSet;
 use std::io;
@@ -55,6 +57,7 @@ pub struct Cgroups {
     enabled: bool,
     /// Most processes of one pod (`podPidsLimit`).
     pids_max: Option<i64>,
+    memory_qos: MemoryQos,
 }
 
 impl Cgroups {
@@ -92,6 +95,7 @@ impl Cgroups {
                 .fold(String::new(), |parent, name| driver.child(&parent, name)),
             enabled: config.cgroups_per_qos,
             pids_max: config.pod_pids_max,
+            memory_qos: memory_qos::configured(config, v2),
         }
     }
 
@@ -130,9 +134,15 @@ impl Cgroups {
         }
     }
 
-    /// Applies the CPU period to a container, and keeps it from swapping beyond its memory limit on cgroup v1.
-    pub(crate) fn adapt(&self, resources: &mut LinuxContainerResources) {
+    /// Applies the CPU period and memory QoS to a container, and keeps it from swapping beyond its limit on cgroup v1.
+    pub(crate) fn adapt(&self, pod: &Pod, container: &Container, resources: &mut LinuxContainerResources) {
         self.apply_period(resources);
+        if self.memory_qos.is_on() {
+            let files = self.memory_qos.of_container(pod, container).files();
+            resources
+                .unified
+                .extend(files.map(|(file, value)| (file.into(), value)));
+        }
         let limit = self.read(
             "memory",
             &self.class(Qos::Guaranteed),
@@ -147,7 +157,12 @@ impl Cgroups {
     pub fn prepare(&self, all: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
         self.apply(&self.class(Qos::Guaranteed), all, pids_max)?;
         self.weigh(Qos::Burstable, 0)?;
-        self.weigh(Qos::BestEffort, 0)
+        self.weigh(Qos::BestEffort, 0)?;
+        // Running pods keep their protection until the pod table has been read.
+        match self.memory_qos.reserves {
+            true => Ok(()),
+            false => self.reserve(Reserved::default()),
+        }
     }
 
     /// The parent of the pods of a QoS class. Guaranteed pods are directly in `kubepods`.
@@ -187,6 +202,7 @@ impl Cgroups {
             .cpu_quota_us
             .filter(|_| self.enforces_cpu_limits && !is_pinned);
         self.apply(&path, limits, self.pids_max)?;
+        self.set_memory(&path, self.memory_qos.of_pod(pod))?;
         for (name, limit) in resources::totals(pod).limits().iter().filter(|_| self.enabled) {
             if let Some(size) = resources::huge_page_bytes(name).map(resources::huge_page_cgroup_name) {
                 let file = format!(

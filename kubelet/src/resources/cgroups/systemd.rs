@@ -2,6 +2,7 @@
 //!
 //! Limits must be unit properties: systemd resets the cgroup files of its units whenever it reloads.
 
+use crate::rules::runtime::memory_qos::Memory;
 use crate::rules::runtime::resources::{self, PodLimits};
 use std::io;
 use std::path::Path;
@@ -34,6 +35,16 @@ pub(super) fn apply(
     systemctl(&["set-property", "--runtime"], slice, &properties)
 }
 
+/// Sets the memory protection and throttling of a running slice.
+pub(super) fn set_memory(slice: &str, memory: Memory) -> io::Result<()> {
+    let properties = [
+        format!("MemoryMin={}", memory.min),
+        format!("MemoryLow={}", memory.low),
+        format!("MemoryHigh={}", bound(memory.high)),
+    ];
+    systemctl(&["set-property", "--runtime"], slice, &properties)
+}
+
 /// Stops a slice and drops its limits.
 pub(super) fn remove(slice: &str) -> io::Result<()> {
     systemctl(&["stop"], slice, &[])?;
@@ -44,8 +55,11 @@ pub(super) fn remove(slice: &str) -> io::Result<()> {
     }
 }
 
+fn bound(value: Option<i64>) -> String {
+    value.map_or("infinity".to_owned(), |value| value.to_string())
+}
+
 fn properties(limits: PodLimits, pids_max: Option<i64>, v2: bool) -> Vec<String> {
-    let bound = |value: Option<i64>| value.map_or("infinity".to_owned(), |value| value.to_string());
     // Whole percents work with every systemd version. Rounding up keeps the containers' quotas within the pod's.
     let quota = limits
         .cpu_quota_us

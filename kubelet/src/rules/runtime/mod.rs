@@ -13,6 +13,7 @@ pub mod features;
 pub mod hosts_file;
 pub mod labels;
 pub mod log_line;
+pub(crate) mod memory_qos;
 pub mod resources;
 pub mod sandbox_config;
 pub mod security;

@@ -1,6 +1,6 @@
 //! Implemented fields that `KubeletConfiguration` lacks, because that public type cannot gain members.
 
-use super::Error;
+use super::{Error, invalid};
 use keelson_machinery::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -15,6 +15,8 @@ pub(crate) struct Added {
     #[serde(rename = "makeIPTablesUtilChains")]
     pub make_iptables_util_chains: Option<bool>,
     pub memory_manager_policy: String,
+    pub memory_reservation_policy: String,
+    pub memory_throttling_factor: f64,
     pub reserved_memory: Vec<MemoryReservation>,
     pub topology_manager_policy: String,
     pub topology_manager_policy_options: BTreeMap<String, String>,
@@ -39,5 +41,44 @@ impl Added {
         let set = fields.filter(|(name, value)| Self::has_field(name) && !value.is_null());
         let own: Map<_, _> = set.map(|(name, value)| (name.clone(), value.clone())).collect();
         Ok(yaml::from_value(Value::Object(own))?)
+    }
+
+    /// The throttling factor, if it is set, and whether requested memory is protected.
+    pub(crate) fn memory_qos(&self) -> Result<(Option<f64>, bool), Error> {
+        let factor = self.memory_throttling_factor;
+        if !(0.0..=1.0).contains(&factor) {
+            return Err(invalid("memoryThrottlingFactor", "must be from 0 to 1"));
+        }
+        let reserves = match self.memory_reservation_policy.as_str() {
+            "" | "None" => false,
+            "TieredReservation" => true,
+            _ => {
+                return Err(invalid(
+                    "memoryReservationPolicy",
+                    "must be None or TieredReservation",
+                ));
+            }
+        };
+        Ok(((factor > 0.0).then_some(factor), reserves))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_memory_qos() {
+        for (factor, policy, expected) in [
+            (json!(null), "", Some((None, false))),
+            (json!(0), "None", Some((None, false))),
+            (json!(1), "TieredReservation", Some((Some(1.0), true))),
+            (json!(1.01), "", None),
+            (json!(-0.5), "", None),
+            (json!(0.9), "HardReservation", None),
+        ] {
+            let file = json!({"memoryThrottlingFactor": factor, "memoryReservationPolicy": policy});
+            assert_eq!(Added::of(&file).unwrap().memory_qos().ok(), expected, "{file}");
+        }
     }
 }

@@ -18,7 +18,6 @@ const DEAD_CONTAINERS: &str = "the two newest instances of each container are ke
 const IPTABLES: &str = "the kubelet creates no iptables rules";
 const LOCK: &str = "lock files are not implemented";
 const LOGGING: &str = "logs go unbuffered to standard error; use --v and --logging-format";
-const MEMORY_QOS: &str = "memory QoS is not implemented";
 const PROFILING: &str = "debug and profiling endpoints are not served";
 const RATE: &str = "requests are limited by concurrency, not by rate";
 const ROTATION: &str = "one task rotates logs at a fixed interval";
@@ -61,9 +60,7 @@ pub const FIELDS: &[Setting] = &[
     field("logging.verbosity", LOGGING),
     field("logging.vmodule", LOGGING),
     field("maxOpenFiles", "set LimitNOFILE in the systemd unit"),
-    valued("memoryReservationPolicy", MEMORY_QOS).harmless(&["None"]),
-    field("memoryThrottlingFactor", MEMORY_QOS),
-    field("qosReserved", MEMORY_QOS),
+    field("qosReserved", "this alpha feature is not implemented; use memoryReservationPolicy"),
     field("readOnlyPort", "the unauthenticated port is never opened"),
     field("registryBurst", RATE),
     field("registryPullQPS", RATE),
