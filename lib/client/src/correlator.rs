@@ -61,7 +61,44 @@ struct Alike {
 struct Counted {
     count: i32,
     first: Option<Time>,
-    name: String,
+    name: Name,
+}
+
+/// An event's name. Most are the object's name and a time, and take no allocation: thousands of small ones that outlive
+/// their neighbours would keep whole pages from being returned to the kernel.
+#[derive(Clone, PartialEq)]
+enum Name {
+    Suffix(u64),
+    Other(Box<str>),
+}
+
+impl Default for Name {
+    fn default() -> Self {
+        Self::Suffix(0)
+    }
+}
+
+impl Name {
+    fn new(name: &str, event: &Event) -> Self {
+        let suffix = name.rsplit_once('.').map(|(_, hex)| u64::from_str_radix(hex, 16));
+        match suffix {
+            Some(Ok(suffix)) if Self::Suffix(suffix).text(event) == name => Self::Suffix(suffix),
+            _ => Self::Other(name.into()),
+        }
+    }
+
+    fn of(event: &Event) -> Self {
+        Self::new(event.metadata.name.as_deref().unwrap_or_default(), event)
+    }
+
+    /// `event` is any event of the same object.
+    fn text(&self, event: &Event) -> String {
+        let object = event.involved_object.name.as_deref().unwrap_or_default();
+        match self {
+            Self::Suffix(suffix) => format!("{object}.{suffix:x}"),
+            Self::Other(name) => name.to_string(),
+        }
+    }
 }
 
 struct Bucket {
@@ -95,9 +132,9 @@ impl Correlator {
         let message = event.message.as_deref().unwrap_or_default();
         for key in [key_of((alike, message)), alike] {
             if let Some(counted) = self.equal.get(key)
-                && counted.name == event.metadata.name.as_deref().unwrap_or_default()
+                && counted.name == Name::of(event)
             {
-                counted.name = name.to_owned();
+                counted.name = Name::new(name, event);
                 return;
             }
         }
@@ -125,12 +162,12 @@ impl Correlator {
         let counted = self.equal.entry(key);
         counted.count += 1;
         event.count = Some(counted.count);
-        let earlier = (counted.count > 1).then(|| counted.name.clone());
+        let earlier = (counted.count > 1).then(|| counted.name.text(&event));
         if earlier.is_some() {
             event.first_timestamp = counted.first.clone();
         } else {
             counted.first = event.first_timestamp.clone();
-            counted.name = event.metadata.name.clone().unwrap_or_default();
+            counted.name = Name::of(&event);
         }
         if !self.may_tell(&event, now) {
             return Verdict::Drop;
@@ -289,6 +326,31 @@ mod tests {
             panic!("the second is a patch");
         };
         assert_eq!((name.as_str(), &patch["count"]), ("e1", &json!(2)));
+    }
+
+    #[test]
+    fn patches_the_event_under_any_earlier_name() {
+        for (name, is_short) in [
+            ("pod.18ab3c", true),
+            ("pod.018", false),
+            ("pod.AB", false),
+            ("other.18", false),
+            ("pod.10000000000000000", false),
+            ("", false),
+        ] {
+            let (mut correlator, mut first) = (Correlator::default(), event("m", 1));
+            first.metadata.name = Some(name.into());
+            assert_eq!(matches!(Name::of(&first), Name::Suffix(_)), is_short, "{name}");
+            correlator.decide(first.clone(), at(1));
+            for expected in [name, "pod.ff"] {
+                let verdict = correlator.decide(event("m", 2), at(2));
+                assert!(
+                    matches!(&verdict, Verdict::Patch { name, .. } if name == expected),
+                    "{verdict:?}"
+                );
+                correlator.written(&first, "pod.ff");
+            }
+        }
     }
 
     #[test]
