@@ -21,6 +21,7 @@
   keelson: '^200 unable to retrieve container logs'
 - {reason: version, why: "1.36 names the generation in resize events.", at: ^events/Normal ResizeCompleted$, ignore: ',"generation":\d+'}
 - {reason: version, why: "The counter of terminated containers is newer than 1.34.", at: ^metrics/kubelet_terminated_containers_total$, upstream: ^<absent>$}
+- {reason: version, why: "Memory QoS and its gauges are off by default before 1.37.", at: ^metrics/kubelet_memory_qos_node_memory_(min|low)_bytes$, upstream: ^<absent>$}
 - reason: version
   why: "1.37 says why a pod cannot start containers."
   at: ^status/conditions/PodReadyToStartContainers/(reason|message)$
