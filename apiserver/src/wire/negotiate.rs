@@ -2,6 +2,7 @@
 
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, USER_AGENT};
+use keelson_base::headers::accept_clauses;
 use keelson_machinery::Status;
 
 use super::query::Query;
@@ -100,7 +101,10 @@ impl Form {
         }
         let accept = accept(headers);
         let is_chosen = |clause: &&str| accepted(clause, watch) == Some((self.encoding, self.shape));
-        let chosen = clauses(&accept).into_iter().find(is_chosen).unwrap_or_default();
+        let chosen = accept_clauses(&accept)
+            .into_iter()
+            .find(is_chosen)
+            .unwrap_or_default();
         chosen
             .split(';')
             .any(|parameter| parameter.trim() == "drop=metadata.managedFields")
@@ -116,7 +120,7 @@ impl Form {
         let (encoding, shape) = if accept.trim().is_empty() {
             (Encoding::Json, Shape::Whole)
         } else {
-            clauses(&accept)
+            accept_clauses(&accept)
                 .into_iter()
                 .filter_map(|clause| accepted(clause, watch))
                 .find(|(encoding, shape)| has(*encoding, *shape))
@@ -137,7 +141,7 @@ pub fn media_type<'a>(headers: &HeaderMap, ours: &[&'a str]) -> Option<&'a str> 
     if accept.trim().is_empty() {
         return ours.first().copied();
     }
-    clauses(&accept).into_iter().find_map(|clause| {
+    accept_clauses(&accept).into_iter().find_map(|clause| {
         let wanted = clause.split(';').next().unwrap_or_default().trim();
         let takes = |one: &str| match wanted.split_once('/') {
             Some((kind, "*")) => kind == "*" || one.split('/').next() == Some(kind),
@@ -152,23 +156,6 @@ fn accept(headers: &HeaderMap) -> String {
     let values = headers.get_all(ACCEPT).into_iter();
     let values: Vec<&str> = values.filter_map(|value| value.to_str().ok()).collect();
     values.join(",")
-}
-
-/// The clauses of an Accept header, best first.
-fn clauses(accept: &str) -> Vec<&str> {
-    let mut ranked: Vec<(f32, &str)> = accept
-        .split(',')
-        .map(|clause| {
-            let quality = clause
-                .split(';')
-                .find_map(|parameter| parameter.trim().strip_prefix("q="))
-                .and_then(|quality| quality.parse().ok());
-            (quality.unwrap_or(1.0), clause.trim())
-        })
-        .filter(|(quality, _)| *quality > 0.0)
-        .collect();
-    ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
-    ranked.into_iter().map(|(_, clause)| clause).collect()
 }
 
 fn accepted(clause: &str, watch: bool) -> Option<(Encoding, Shape)> {

@@ -1,6 +1,24 @@
-//! HTTP headers that Keelson adds to the Kubernetes API. Upstream's programs ignore them.
+//! HTTP headers that several programs use.
 
 use http::HeaderName;
 
 /// Sent with each watch. A client may return it when it resumes that watch, so that the server can detect a lost history.
+/// Upstream's programs ignore it.
 pub const WATCH_EPOCH: HeaderName = HeaderName::from_static("keelson-watch-epoch");
+
+/// The clauses of an `Accept` header, best first. Those with the quality 0 are left out.
+pub fn accept_clauses(accept: &str) -> Vec<&str> {
+    let mut ranked: Vec<(f32, &str)> = accept
+        .split(',')
+        .map(|clause| {
+            let quality = clause
+                .split(';')
+                .find_map(|parameter| parameter.trim().strip_prefix("q="))
+                .and_then(|quality| quality.parse().ok());
+            (quality.unwrap_or(1.0), clause.trim())
+        })
+        .filter(|(quality, _)| *quality > 0.0)
+        .collect();
+    ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
+    ranked.into_iter().map(|(_, clause)| clause).collect()
+}

@@ -121,8 +121,8 @@ impl Pages {
             }
             _ => return None,
         };
-        let page = accept
-            .split(',')
+        let page = crate::headers::accept_clauses(accept)
+            .into_iter()
             .find_map(|clause| self.encode(clause, kind, &text, &object));
         Some(page.ok_or_else(|| Status::not_acceptable("application/json, application/yaml, text/plain")))
     }
@@ -272,6 +272,8 @@ mod tests {
         assert_eq!(status["metadata"]["name"], "program");
         assert_eq!(status["paths"], json!(["/flagz", "/metrics"]));
         assert_eq!(get("/statusz", "application/json").unwrap_err().code, 406);
+        let ranked = "text/plain;q=0.5, application/json;v=v1beta1;g=config.k8s.io;as=Flagz";
+        assert!(get("/flagz", ranked).unwrap().starts_with('{'));
     }
 
     #[test]

@@ -13,17 +13,12 @@ pub(super) const CONTENT_TYPE: &str =
 
 /// Whether this format is the first of the clauses of `Accept` that have the highest quality.
 pub(super) fn is_preferred(accept: &str) -> bool {
-    let mut best = (0.0, false);
-    for clause in accept.split(',') {
-        let parts = || clause.split(';').map(str::trim);
-        let quality = parts().find_map(|part| part.strip_prefix("q=")?.parse().ok());
-        let quality: f32 = quality.unwrap_or(1.0);
-        if quality > best.0 {
-            let has = |wanted| parts().any(|part| part == wanted);
-            best = (quality, CONTENT_TYPE.split("; ").all(has));
-        }
-    }
-    best.1
+    crate::headers::accept_clauses(accept)
+        .first()
+        .is_some_and(|best| {
+            let has = |wanted| best.split(';').any(|part| part.trim() == wanted);
+            CONTENT_TYPE.split("; ").all(has)
+        })
 }
 
 pub(super) fn encode<'a>(
