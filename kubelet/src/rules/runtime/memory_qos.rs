@@ -66,19 +66,23 @@ impl MemoryQos {
     }
 
     pub(crate) fn of_container(self, pod: &Pod, container: &Container) -> Memory {
-        let own = container.resources.clone().unwrap_or_default();
-        let [request, limit] =
-            [own.requests, own.limits].map(|list| quantity::get(&list, "memory").map_or(0, quantity::value));
+        let own = container.resources.as_ref();
+        let limit = own
+            .and_then(|own| quantity::get(&own.limits, "memory"))
+            .map_or(0, quantity::value);
         let ceiling = match (limit, resources::effective_limit(pod, container, "memory")) {
             (0, None) => Some(self.node_bytes),
             // The pod's cgroup throttles it.
             (0, Some(_)) => None,
             (limit, _) => Some(limit),
         };
-        self.memory(pod, request, ceiling)
+        self.memory(pod, resources::memory_request(container), ceiling)
     }
 
     pub(crate) fn of_pod(self, pod: &Pod) -> Memory {
+        if !self.is_on() {
+            return Memory::default();
+        }
         let request = resources::totals(pod)
             .requests()
             .get("memory")

@@ -115,7 +115,7 @@ pub fn effective_limit<'a>(pod: &'a Pod, container: &'a Container, name: &str) -
         .find(|limit| quantity::milli(limit) > 0)
 }
 
-fn memory_request(container: &Container) -> i64 {
+pub(super) fn memory_request(container: &Container) -> i64 {
     container
         .resources
         .as_ref()
