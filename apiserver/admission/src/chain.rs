@@ -78,6 +78,12 @@ pub struct Chain {
     accepts_abridged_pods: bool,
 }
 
+/// Proof that a write that leaves a pod's spec unchanged may be admitted without the large fields of that spec.
+/// Only a [`Chain`] issues it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct AbridgePermit;
+
 /// Makes the plugins that are on by default or enabled, and not disabled.
 ///
 /// # Errors
@@ -135,9 +141,9 @@ impl Chain {
         early.into_iter().chain(self.dynamic.iter().copied()).chain(late)
     }
 
-    /// Whether a write that leaves a pod's spec unchanged may be admitted without the large fields of that spec.
-    pub fn accepts_abridged_pods(&self) -> bool {
-        self.accepts_abridged_pods
+    /// `None` if an enabled plugin needs whole pods.
+    pub fn abridge_permit(&self) -> Option<AbridgePermit> {
+        self.accepts_abridged_pods.then_some(AbridgePermit)
     }
 
     /// Whether policies or webhooks of this kind are to be run ([`plugins`](crate::plugins) has their names).
@@ -287,9 +293,9 @@ mod tests {
     #[test]
     fn an_unlisted_plugin_gets_whole_pods() {
         let mut config = Config::default();
-        assert!(chain(&config).unwrap().accepts_abridged_pods());
+        assert!(chain(&config).unwrap().abridge_permit().is_some());
         config.enable.push("AlwaysAdmit".to_owned());
-        assert!(!chain(&config).unwrap().accepts_abridged_pods());
+        assert!(chain(&config).unwrap().abridge_permit().is_none());
     }
 
     #[test]

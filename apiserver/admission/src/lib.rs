@@ -17,7 +17,7 @@ mod testing;
 mod value;
 
 pub use attributes::{AdmissionAttributes, Operation};
-pub use chain::{Chain, Config, ConfigError, chain};
+pub use chain::{AbridgePermit, Chain, Config, ConfigError, chain};
 
 use keelson_machinery::{GroupResource, ObjectReader, Status};
 use serde_json::Value;

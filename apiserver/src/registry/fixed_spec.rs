@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use keelson_admission::AbridgePermit;
 use keelson_machinery::Value;
 use keelson_schema::types::TypeDef;
 
@@ -39,7 +40,7 @@ pub(crate) struct FixedSpec {
 
 impl FixedSpec {
     /// The pod's JSON with an abridged spec, and what restores it. `place` is that of the spec.
-    pub(super) fn abridge(pod: &Bytes, place: Range<usize>) -> (Bytes, Self) {
+    pub(super) fn abridge(pod: &Bytes, place: Range<usize>, _: AbridgePermit) -> (Bytes, Self) {
         let mut out = Vec::with_capacity(pod.len());
         out.extend_from_slice(&pod[..place.start]);
         write_abridged(&pod[place.clone()], &mut out);
@@ -145,7 +146,11 @@ mod tests {
             "priority": 1, "fieldOfLaterRelease": true,
         }});
         let text = Bytes::from(json::to_vec(&pod, def()));
-        let (abridged, spec) = FixedSpec::abridge(&text, codec::member(&text, 0, "spec").unwrap());
+        let permit = keelson_admission::chain(&Default::default())
+            .unwrap()
+            .abridge_permit()
+            .unwrap();
+        let (abridged, spec) = FixedSpec::abridge(&text, codec::member(&text, 0, "spec").unwrap(), permit);
         (pod, serde_json::from_slice(&abridged).unwrap(), spec)
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use keelson_admission::AbridgePermit;
 use keelson_encryption::Decrypted;
 use keelson_machinery::{Status, Value, meta};
 use keelson_proto::etcd::mvccpb::KeyValue;
@@ -39,10 +40,13 @@ impl Current {
     }
 
     /// A pod whose `value` has an abridged spec.
-    fn abridged(entry: &Entry, hub: &Hub) -> Option<(Self, FixedSpec)> {
+    fn abridged(entry: &Entry, hub: &Hub, permit: AbridgePermit) -> Option<(Self, FixedSpec)> {
         let json = entry.json();
-        let (short, spec) =
-            FixedSpec::abridge(&json, codec::member_after(&json, entry.metadata_end(), "spec")?);
+        let (short, spec) = FixedSpec::abridge(
+            &json,
+            codec::member_after(&json, entry.metadata_end(), "spec")?,
+            permit,
+        );
         Some((
             Self {
                 json,
@@ -111,9 +115,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// As [`Self::begin`], for a write that changes no existing field of a pod's [spec](FixedSpec). It must end in a commit.
-    pub(crate) fn begin_with_fixed_spec(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
+    pub(crate) fn begin_with_fixed_spec(
+        backend: &'a Backend,
+        hub: &'a Hub,
+        key: String,
+        permit: AbridgePermit,
+    ) -> Self {
         let (current, fixed_spec) = cached(hub, &key)
-            .and_then(|entry| Current::abridged(&entry, hub))
+            .and_then(|entry| Current::abridged(&entry, hub, permit))
             .unzip();
         Self {
             current,

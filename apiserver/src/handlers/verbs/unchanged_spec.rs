@@ -42,9 +42,9 @@ impl Stop {
 pub(crate) fn begin<'a>(api: &'a Api, target: &'a Target, keeps_spec: bool) -> Transaction<'a> {
     let served = &target.served;
     let is_pod = served.api_version == "v1" && served.gvk.kind == "Pod";
-    match is_pod && keeps_spec && api.admission.accepts_abridged_pods() {
-        true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
-        false => Transaction::begin(api, &served.hub, target.key()),
+    match api.admission.abridge_permit().filter(|_| is_pod && keeps_spec) {
+        Some(permit) => Transaction::begin_with_fixed_spec(api, &served.hub, target.key(), permit),
+        None => Transaction::begin(api, &served.hub, target.key()),
     }
 }
 
