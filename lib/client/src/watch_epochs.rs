@@ -2,7 +2,8 @@
 //!
 //! It then answers 410, and the watcher lists again. Upstream's server sends no epoch.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 
 use http::{HeaderMap, HeaderValue, Method, Request};
 use keelson_base::headers::WATCH_EPOCH;
@@ -10,18 +11,17 @@ use keelson_base::headers::WATCH_EPOCH;
 use crate::limits::WATCHED_PATHS_MAX;
 use crate::selection;
 
-/// A path and its selectors.
-pub(crate) type Key = (String, String);
-
-/// Epochs by path and selectors, so that a request for a path that nobody watches costs one lookup.
-type Generation = HashMap<String, HashMap<String, HeaderValue>>;
+/// The keyed hash of a path and its selectors. Most entries belong to watches that have ended, so they must be small.
+pub(crate) type Key = u64;
 
 /// The epoch of the latest watch of each selection, in two generations, so that unused selections are forgotten.
 #[derive(Default)]
 pub(crate) struct Epochs {
-    recent: Generation,
-    recent_count: usize,
-    older: Generation,
+    hasher: RandomState,
+    recent: BTreeMap<Key, HeaderValue>,
+    older: BTreeMap<Key, HeaderValue>,
+    /// Entries with this epoch share its bytes.
+    last: Option<HeaderValue>,
 }
 
 impl Epochs {
@@ -31,37 +31,30 @@ impl Epochs {
             return None;
         }
         let uri = request.uri();
+        let key = self.hasher.hash_one((uri.path(), selection::selectors(uri)));
         if !selection::is_watch(uri) {
-            if let Some(epochs) = self.recent.get_mut(uri.path()) {
-                self.recent_count -= usize::from(epochs.remove(&selection::selectors(uri)).is_some());
-                if epochs.is_empty() {
-                    self.recent.remove(uri.path());
-                }
-            }
-            if let Some(epochs) = self.older.get_mut(uri.path()) {
-                epochs.remove(&selection::selectors(uri));
-            }
+            self.recent.remove(&key);
+            self.older.remove(&key);
             return None;
         }
-        let (path, selectors) = (uri.path().to_owned(), selection::selectors(uri));
-        let mut generations = [&self.recent, &self.older].into_iter();
-        if let Some(epoch) = generations.find_map(|epochs| epochs.get(&path)?.get(&selectors)) {
+        if let Some(epoch) = self.recent.get(&key).or_else(|| self.older.get(&key)) {
             request.headers_mut().insert(WATCH_EPOCH, epoch.clone());
         }
-        Some((path, selectors))
+        Some(key)
     }
 
-    pub(crate) fn record(&mut self, (path, selectors): Key, response: &HeaderMap) {
-        // A copy, because the header would keep the connection's read buffer alive.
-        let copy = |epoch: &HeaderValue| HeaderValue::from_bytes(epoch.as_bytes()).ok();
-        let Some(epoch) = response.get(WATCH_EPOCH).and_then(copy) else {
+    pub(crate) fn record(&mut self, key: Key, response: &HeaderMap) {
+        let Some(epoch) = response.get(WATCH_EPOCH) else {
             return;
         };
-        if self.recent_count >= WATCHED_PATHS_MAX {
-            (self.older, self.recent_count) = (std::mem::take(&mut self.recent), 0);
+        if self.last.as_ref() != Some(epoch) {
+            // A copy, because the header would keep the connection's read buffer alive.
+            self.last = HeaderValue::from_bytes(epoch.as_bytes()).ok();
         }
-        let replaced = self.recent.entry(path).or_default().insert(selectors, epoch);
-        self.recent_count += usize::from(replaced.is_none());
+        if self.recent.len() >= WATCHED_PATHS_MAX {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.extend(self.last.clone().map(|epoch| (key, epoch)));
     }
 }
 
