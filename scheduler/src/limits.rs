@@ -44,3 +44,5 @@ pub const DEVICES_PER_POD_MAX: usize = 256;
 pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an extender's response, which may hold every Node object.
 pub const EXTENDER_RESPONSE_MAX: usize = 256 << 20;
+/// Decoded specs of new pods that are kept for their next events.
+pub(crate) const RECENT_SPECS_MAX: usize = 256;

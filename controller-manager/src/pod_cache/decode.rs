@@ -1,18 +1,17 @@
 //! Decodes a pod for the cache. Most events change only the status, so a spec that was just decoded is skipped.
 
-use std::fmt;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use keelson_client::projection::{self, Projection};
-use parking_lot::Mutex;
-use serde::de::{IgnoredAny, MapAccess, Visitor};
+use keelson_client::recent_specs::{RecentSpecs, decode_pod};
 use serde::{Deserialize, Deserializer};
 
-use super::recent::RecentSpecs;
-use super::{CachedPod, WithoutNodeFields};
+use super::{CachedPod, Spec, WithoutNodeFields};
 
-static RECENT: Mutex<RecentSpecs> = Mutex::new(RecentSpecs::new());
+const RECENT_SPECS_MAX: usize = 4_096;
+static RECENT: RecentSpecs<Weak<Spec>> = RecentSpecs::new(RECENT_SPECS_MAX);
 
 /// Also skips fields that no controller reads and that would keep the statuses of replicas from being equal.
 #[derive(Clone, Debug)]
@@ -39,16 +38,6 @@ impl Projection for ReadFields {
             _ => WithoutNodeFields::skipped(type_name),
         }
     }
-}
-
-#[derive(Deserialize)]
-#[serde(field_identifier, rename_all = "lowercase")]
-enum Field {
-    Metadata,
-    Spec,
-    Status,
-    #[serde(other)]
-    Other,
 }
 
 /// What is read again of a known spec. A binding sets the node name without a new generation, and the status is
@@ -88,43 +77,18 @@ impl From<Outline> for PodSpec {
     }
 }
 
-struct PodVisitor;
-
-impl<'de> Visitor<'de> for PodVisitor {
-    type Value = CachedPod;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a Pod")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<CachedPod, A::Error> {
-        let (mut pod, mut known, now) = (Pod::default(), None, Instant::now());
-        while let Some(field) = fields.next_key()? {
-            match field {
-                Field::Metadata => pod.metadata = fields.next_value::<Option<_>>()?.unwrap_or_default(),
-                Field::Spec => {
-                    known = RECENT.lock().find(&pod.metadata, now);
-                    pod.spec = match known {
-                        Some(_) => fields.next_value::<Option<Outline>>()?.map(PodSpec::from),
-                        None => fields.next_value()?,
-                    };
-                }
-                Field::Status => pod.status = fields.next_value()?,
-                Field::Other => _ = fields.next_value::<IgnoredAny>()?,
-            }
-        }
-        let is_new = known.is_none() && pod.spec.is_some();
-        let pod = CachedPod::new(pod, known);
-        if is_new {
-            RECENT.lock().insert(&pod.identity, &pod.spec, now);
-        }
-        Ok(pod)
-    }
-}
-
 impl<'de> Deserialize<'de> for CachedPod {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let fields = &["metadata", "spec", "status"];
-        projection::skipping::<ReadFields, D>(deserializer).deserialize_struct("Pod", fields, PodVisitor)
+        let (fields, now) = (
+            projection::skipping::<ReadFields, D>(deserializer),
+            Instant::now(),
+        );
+        let (pod, known) = decode_pod::<Outline, _, _>(fields, &|pod| RECENT.find(pod, now)?.upgrade())?;
+        let is_new = known.is_none() && pod.spec.is_some();
+        let pod = Self::new(pod, known);
+        if is_new {
+            RECENT.insert(&pod.identity, Arc::downgrade(&pod.spec), now);
+        }
+        Ok(pod)
     }
 }

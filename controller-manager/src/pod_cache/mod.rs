@@ -3,7 +3,6 @@
 //! Cached pods are incomplete, so controllers change pods only by patches.
 
 mod decode;
-mod recent;
 mod shared;
 mod spec;
 mod status;

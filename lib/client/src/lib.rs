@@ -21,6 +21,7 @@ mod managed_fields;
 pub mod metrics;
 mod path;
 pub mod projection;
+pub mod recent_specs;
 mod selection;
 pub mod store;
 pub mod subscription;

@@ -18,6 +18,11 @@ pub trait Projection: Clone + Debug + Send + Sync + 'static {
 
     /// The JSON names of the fields to skip in each struct called `type_name`, such as `Container`.
     fn skipped(type_name: &str) -> &'static [&'static str];
+
+    /// Decodes the fields that are not skipped.
+    fn decode<'de, D: Deserializer<'de>>(fields: D) -> Result<Self::Object, D::Error> {
+        Self::Object::deserialize(fields)
+    }
 }
 
 /// An object that is decoded without the fields that `P` skips. Use it as the type of an `Api`.
@@ -52,7 +57,7 @@ pub fn skipping<'de, P: Projection, D: Deserializer<'de>>(
 
 impl<'de, P: Projection> Deserialize<'de> for Projected<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        P::Object::deserialize(skipping::<P, D>(deserializer)).map(Self)
+        P::decode(skipping::<P, D>(deserializer)).map(Self)
     }
 }
 

@@ -5,6 +5,7 @@
 //! not counted as writes: `Context::volume_waits` limits their requests.
 
 pub mod metrics;
+mod pod_fields;
 pub mod prebind;
 pub mod recorder;
 pub(crate) mod resource_metrics;

@@ -2,22 +2,21 @@
 //!
 //! Objects are turned into the scheduler's own values here and dropped.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use keelson_client::changes::{Change, Changes, changes, namespaced_key};
-use keelson_client::projection::{
-    CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projected, Projection,
-};
+use keelson_client::projection::Projected;
 use keelson_rules::kinds::DeviceTaintRule;
 use keelson_rules::quantity::Quantity;
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
 
+use super::pod_fields::SchedulingFields;
 use crate::cache::details::Detail;
 use crate::cache::devices::DeviceChange;
 use crate::cache::objects::{Budget, ObjectKey, SelectorKind};
@@ -55,29 +54,6 @@ fn observed(event: Observed) -> [Input; 1] {
 
 /// Kinds watched: the loop decides nothing before each of them is synced.
 pub const KINDS: usize = 14;
-
-static UNREAD_CONTAINER_FIELDS: LazyLock<Vec<&str>> =
-    LazyLock::new(|| [CONTAINER_RUNTIME_FIELDS, &["env", "envFrom"]].concat());
-
-/// The fields of a pod that affect scheduling. Extenders get the whole pod from the API server.
-#[derive(Clone, Debug)]
-struct SchedulingFields;
-
-impl Projection for SchedulingFields {
-    type Object = api::Pod;
-
-    fn skipped(type_name: &str) -> &'static [&'static str] {
-        match type_name {
-            "ObjectMeta" => &["annotations", "generateName", "managedFields"],
-            "Container" => &UNREAD_CONTAINER_FIELDS,
-            "PodStatus" => &["hostIP", "hostIPs", "podIP", "podIPs"],
-            "ContainerState" => &["running", "terminated", "waiting"],
-            "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
-            "Volume" => &["configMap", "downwardAPI", "projected", "secret"],
-            _ => &[],
-        }
-    }
-}
 
 /// Starts all watches, and forwards the events that a `Message` can hold.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
