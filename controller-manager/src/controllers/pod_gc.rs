@@ -25,6 +25,8 @@ use crate::pods;
 const NAME: &str = "pod-garbage-collector-controller";
 /// How long a node must be missing.
 const QUARANTINE_S: i64 = 40;
+/// By then a missing node's pods are deleted. One that is left waits through another quarantine.
+const FORGOTTEN_AFTER_S: i64 = 600;
 
 /// Index of finished pods, under the empty value.
 const FINISHED: &str = "finished";
@@ -76,7 +78,7 @@ struct Collector {
     nodes: Informer<Node>,
     pods: Informer<CachedPod>,
     client: Client,
-    /// Since when each node has been missing. An entry is removed with the node's last pod.
+    /// Since when each node has been missing.
     missing: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -90,8 +92,7 @@ impl Collector {
             self.missing.lock().remove(node);
             None
         } else {
-            let since = *self.missing.lock().entry(node.to_owned()).or_insert(now);
-            Some(now.as_second() - since.as_second())
+            Some(note_missing(&mut self.missing.lock(), node, now))
         };
         if missing_s.is_some_and(|s| s >= QUARANTINE_S) {
             let api: Api<Node> = Api::all(self.client.clone());
@@ -105,6 +106,15 @@ impl Collector {
             .is_some_and(|node| is_out_of_service(&node));
         Ok(reconcile(&pod, missing_s, out_of_service))
     }
+}
+
+/// Returns for how many seconds the node has been missing.
+fn note_missing(missing: &mut HashMap<String, Timestamp>, node: &str, now: Timestamp) -> i64 {
+    let age_s = |since: &Timestamp| now.as_second() - since.as_second();
+    if !missing.contains_key(node) {
+        missing.retain(|_, since| age_s(since) < FORGOTTEN_AFTER_S);
+    }
+    age_s(missing.entry(node.to_owned()).or_insert(now))
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -214,6 +224,18 @@ mod tests {
         };
         pod.metadata.deletion_timestamp = leaving.then_some(Time(Timestamp::UNIX_EPOCH));
         pod
+    }
+
+    #[test]
+    fn forgets_nodes_that_were_deleted_long_ago() {
+        let mut missing = HashMap::new();
+        for (node, now_s, expected_s) in [("a", 0, 0), ("b", 30, 0), ("a", 40, 40), ("c", 1_000, 0)] {
+            assert_eq!(
+                note_missing(&mut missing, node, crate::testing::at(now_s)),
+                expected_s
+            );
+        }
+        assert_eq!(Vec::from_iter(missing.keys()), ["c"]);
     }
 
     #[test]
