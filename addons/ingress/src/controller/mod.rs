@@ -24,7 +24,7 @@ use keelson_controller::{Executor, Metrics, Plan, Queue, drive};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::acme::Acme;
 use crate::cache::{Cache, Changes};
@@ -54,6 +54,7 @@ struct Controller {
 
     secrets: Arc<Cache<Secret>>,
     secret_changes: Arc<Changes>,
+    used_secret_changed: Notify,
     nodes: Informer<Node>,
     namespaces: Informer<Namespace>,
     /// Watched from the first time that one is needed.
@@ -81,6 +82,7 @@ pub async fn run(watches: Arc<Watches>, registry: &Registry, shutdown: &Shutdown
         acme: Arc::new(acme),
         secrets,
         secret_changes,
+        used_secret_changed: Notify::new(),
         nodes: informer_trimmed(
             Api::all(client.clone()),
             watcher::Config::default(),
@@ -115,12 +117,30 @@ pub async fn run(watches: Arc<Watches>, registry: &Registry, shutdown: &Shutdown
             () = controller.acme.run(|plan| controller.report(&mut reports, plan)) => {}
         }
     };
-    while let Err(error) = election::run(client.clone(), lease.clone(), None, shutdown.clone(), lead).await {
-        tracing::warn!("{error}");
+    let elect = async {
+        while let Err(error) =
+            election::run(client.clone(), lease.clone(), None, shutdown.clone(), lead).await
+        {
+            tracing::warn!("{error}");
+        }
+    };
+    tokio::select! {
+        () = elect => {}
+        () = controller.follow_secrets() => {}
     }
 }
 
 impl Controller {
+    /// Runs on standby too, or the names of changed namespaces would accumulate.
+    async fn follow_secrets(&self) {
+        loop {
+            let changed = self.secret_changes.take().await;
+            if self.uses_any(|key| changed.contains(&key.namespace)) {
+                self.used_secret_changed.notify_one();
+            }
+        }
+    }
+
     async fn enqueue(&self, queue: &Queue<Task>) {
         let mut routes = self.watches.routes_updated.subscribe();
         let mut endpoints = self.watches.endpoints_updated.subscribe();
@@ -145,9 +165,7 @@ impl Controller {
                     self.config_maps.get().inspect(|maps| maps.configure(&configuration.borrow().settings));
                     &[Task::Certificates]
                 }
-                changed = self.secret_changes.take() => {
-                    if self.uses_any(|key| changed.contains(&key.namespace)) { &[Task::Certificates] } else { &[] }
-                }
+                () = self.used_secret_changed.notified() => &[Task::Certificates],
             };
             tasks.iter().for_each(|task| queue.add(*task));
             if tasks.contains(&Task::Certificates) {
