@@ -11,6 +11,7 @@ pub mod config;
 pub mod health;
 pub mod kernel;
 mod node_ports;
+mod own_node;
 pub mod table;
 #[cfg(test)]
 mod trace;

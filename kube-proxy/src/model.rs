@@ -247,6 +247,12 @@ fn endpoint(
     })
 }
 
+/// The first address of each family.
+pub(crate) fn primary_addresses<'a>(addresses: impl Iterator<Item = &'a IpAddr> + Clone) -> Vec<IpAddr> {
+    let first = |family| addresses.clone().copied().find(|ip| Family::of(*ip) == family);
+    [Family::V4, Family::V6].into_iter().filter_map(first).collect()
+}
+
 /// This node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {

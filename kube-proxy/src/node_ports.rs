@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use keelson_hostnet::interfaces;
 
 use crate::flags::Flags;
-use crate::model::{Family, NodeInfo};
+use crate::model::{NodeInfo, primary_addresses};
 
 /// Which addresses serve node ports.
 pub enum NodePorts {
@@ -45,11 +45,7 @@ impl NodePorts {
     /// The current addresses. Loopback and IPv6 link-local addresses cannot be forwarded to pods.
     pub async fn fetch(&self, node: &NodeInfo) -> Result<Vec<IpAddr>> {
         match self {
-            Self::Primary(bind_address) => {
-                let own = || bind_address.iter().chain(&node.addresses).copied();
-                let first = |family| own().find(|ip| Family::of(*ip) == family);
-                Ok([Family::V4, Family::V6].into_iter().filter_map(first).collect())
-            }
+            Self::Primary(bind_address) => Ok(primary_addresses(bind_address.iter().chain(&node.addresses))),
             Self::Within(ranges) => {
                 let all = interfaces::addresses(&interfaces::connect()?).await?;
                 let usable = |ip: &IpAddr| {

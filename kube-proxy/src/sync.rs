@@ -23,6 +23,7 @@ use crate::limits::RETRY;
 use crate::metrics::Metrics;
 use crate::model::{Entry, Family, NodeInfo, ServiceName};
 use crate::node_ports::NodePorts;
+use crate::own_node::{NodeChanged, next_node};
 use crate::precedence::Denied;
 use crate::render::{Dialect, TABLE};
 use crate::service_rules::Context;
@@ -112,13 +113,13 @@ impl Proxy {
             let Some(message) = receiver.recv().await else {
                 return Ok(());
             };
-            self.take_in(message);
+            self.take_in(message)?;
         }
         let (mut is_due, mut earliest) = (true, Instant::now());
         loop {
             tokio::select! {
                 Some(message) = receiver.recv() => {
-                    self.take_in(message);
+                    self.take_in(message)?;
                     is_due = true;
                 }
                 () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
@@ -132,7 +133,7 @@ impl Proxy {
                 },
                 () = sleep_until(earliest), if is_due => {
                     while let Ok(message) = receiver.try_recv() {
-                        self.take_in(message);
+                        self.take_in(message)?;
                     }
                     earliest = Instant::now() + pause;
                     match self.sync(&recorder).await {
@@ -149,11 +150,12 @@ impl Proxy {
         }
     }
 
-    fn take_in(&mut self, message: Message) {
+    fn take_in(&mut self, message: Message) -> Result<(), NodeChanged> {
         self.health.behind();
         match message {
             Message::Synced => self.unsynced = self.unsynced.saturating_sub(1),
             Message::Node(node) => {
+                let node = next_node(&self.context.node, node)?;
                 self.health.set_eligible(node.eligible);
                 if self.uses_node_cidrs {
                     self.context.cluster_cidrs.clone_from(&node.pod_cidrs);
@@ -184,6 +186,7 @@ impl Proxy {
                 });
             }
         }
+        Ok(())
     }
 
     fn change(&mut self, name: ServiceName, how: impl FnOnce(&mut Entry)) {

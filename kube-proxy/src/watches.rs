@@ -15,7 +15,8 @@ pub enum Message {
     /// With the Service's UID.
     Service(ServiceName, Option<String>, Option<ServiceInfo>),
     Slice(ServiceName, String, Option<Slice>, Option<Trigger>),
-    Node(NodeInfo),
+    /// `None` once it is deleted.
+    Node(Option<NodeInfo>),
     Synced,
 }
 
@@ -78,17 +79,12 @@ pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
         Change::Synced => Some(Message::Synced),
     });
     let only = config().fields(&format!("metadata.name={node}"));
-    let own = node.to_owned();
     forward(
         changes::<Node>(Api::all(client.clone()), only, namespaced_key),
         sender,
-        move |change| match change {
-            Change::Applied(node) => Some(Message::Node(NodeInfo::new(&node))),
-            Change::Gone(_) => Some(Message::Node(NodeInfo {
-                name: own.clone(),
-                eligible: false,
-                ..NodeInfo::default()
-            })),
+        |change| match change {
+            Change::Applied(node) => Some(Message::Node(Some(NodeInfo::new(&node)))),
+            Change::Gone(_) => Some(Message::Node(None)),
             Change::Synced => Some(Message::Synced),
         },
     );

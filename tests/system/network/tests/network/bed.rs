@@ -49,6 +49,11 @@ impl Process {
             .collect()
     }
 
+    /// `None` while it runs.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        self.0.try_wait().unwrap()?.code()
+    }
+
     pub fn wait(mut self) {
         assert!(self.0.wait().unwrap().success());
     }

@@ -107,6 +107,28 @@ fn local_traffic_policy_drains_terminating_endpoints_and_serves_other_nodes() {
 }
 
 #[test]
+fn exits_and_keeps_its_rules_when_its_node_changes_address_or_is_deleted() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    let (pod, moved) = (node.pod("x", "p"), node.object(&host_ips(9)));
+    let spec = json!({"ports": [{"port": 8, "targetPort": 80}]});
+    for (number, is_deleted) in [(1, false), (2, true)] {
+        let mut proxy = node.proxy(&[]);
+        bed.service(number, spec.clone(), &pod, &json!({}));
+        let reached = || node.netns.reaches(&service_ips(number), 8);
+        eventually([true; 2], reached);
+        assert_eq!(proxy.exit_code(), None);
+        match is_deleted {
+            true => bed.api.delete("nodes", moved.clone()),
+            false => bed.api.apply("nodes", moved.clone()),
+        }
+        eventually(Some(1), || proxy.exit_code());
+        eventually([true; 2], reached);
+    }
+}
+
+#[test]
 fn sleeps_while_an_initial_list_is_missing() {
     let bed = Bed::new();
     *bed.api.failing.lock() = Some(("endpointslices", 500));
