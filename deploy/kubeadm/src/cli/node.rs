@@ -140,6 +140,16 @@ impl NodeArgs {
 
     /// Validates the merged configuration and resolves it on top of `base`, or of this machine's defaults.
     pub fn settings(&self, file: &Configuration, base: Option<Settings>) -> anyhow::Result<Settings> {
+        self.settings_with(file, base, None)
+    }
+
+    /// With a `cluster`, the command also sets the cluster's settings, which patches can change.
+    fn settings_with(
+        &self,
+        file: &Configuration,
+        base: Option<Settings>,
+        mut cluster: Option<Cluster>,
+    ) -> anyhow::Result<Settings> {
         configuration::validate::validate(file)?;
         let cert_dir = self
             .paths
@@ -165,6 +175,10 @@ impl NodeArgs {
         };
         settings.manager = self.service_manager.unwrap_or(settings.manager);
         resolve(&mut settings.node, file)?;
+        if let Some(dir) = &file.init.patches.directory {
+            patches::update(&mut settings.node.patches, cluster.as_mut(), dir, file.replaces())?;
+        }
+        settings.cluster = cluster.unwrap_or(settings.cluster);
         Ok(settings)
     }
 }
@@ -204,9 +218,6 @@ fn resolve(node: &mut Node, file: &Configuration) -> anyhow::Result<()> {
             configuration::drop_unset(&mut given);
         }
         node.timeouts = merge::typed(&node.timeouts, &given)?;
-    }
-    if let Some(dir) = local.patches.directory {
-        patches::update(&mut node.patches, &dir, file.replaces())?;
     }
     Ok(())
 }
@@ -356,10 +367,7 @@ pub fn control_settings(
     flags.merge_into(&mut cluster);
     file.cluster = cluster.config.clone();
     node.merge_into(&mut file.init);
-    let mut settings = Settings {
-        cluster,
-        ..node.settings(file, base)?
-    };
+    let mut settings = node.settings_with(file, base, Some(cluster))?;
     settings.node.control_plane = true;
     Ok(settings)
 }

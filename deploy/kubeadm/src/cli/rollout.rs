@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args};
 use keelson_machinery::time::parse_std_duration;
 
 use super::node::LayoutArgs;
+use crate::commands::upgrade::target::Scope;
 use crate::io::{files, text};
 use crate::model::configuration::Period;
 use crate::model::orders::Maintenance;
@@ -80,7 +81,7 @@ pub struct UpgradeClusterArgs {
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     let file = super::upgrade::read_config(args.config.as_deref())?.replacing(args.replace);
     let (rollout, own) = (args.rollout.begin()?, args.rollout.paths.control_node()?);
-    crate::commands::upgrade::reconfigure(&own, &mut own.clone(), &file, None)?;
+    crate::commands::upgrade::reconfigure(&own, &mut own.clone(), &file, None, Scope::Cluster)?;
     let request = upgrade::Request {
         packages: args.packages.clone(),
         file: args.config.is_some().then_some(file),

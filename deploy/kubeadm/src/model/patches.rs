@@ -1,7 +1,10 @@
 //! `--patches`: files named `TARGET[SUFFIX][+TYPE].{yaml,json}`.
 //!
 //! A control plane unit is patched as if it were upstream's static Pod. Its command, arguments and environment
-//! are taken from the result; other changes are reported as having no effect.
+//! are taken from the result; other changes are reported as having no effect. kube-proxy's patches are for the
+//! whole cluster, so they become its settings and are not recorded.
+
+mod proxy;
 
 use std::path::Path;
 
@@ -10,15 +13,17 @@ use keelson_schema::{patch, types};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::cluster::Cluster;
 use crate::io::files;
 
 pub const KUBELET: &str = "kubeletconfiguration";
-const TARGETS: [&str; 5] = [
+const TARGETS: [&str; 6] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
     "kube-scheduler",
     KUBELET,
+    proxy::TARGET,
 ];
 
 /// One patch document.
@@ -101,10 +106,34 @@ pub fn read(dir: &Path) -> anyhow::Result<Vec<Patch>> {
 }
 
 /// Takes a directory's patches. Unless `replace` is set, a target without any keeps its recorded ones.
-pub(crate) fn update(recorded: &mut Vec<Patch>, dir: &Path, replace: bool) -> anyhow::Result<()> {
-    let given = read(dir)?;
+/// `cluster` is `None` for a command that changes only this node.
+pub(crate) fn update(
+    recorded: &mut Vec<Patch>,
+    cluster: Option<&mut Cluster>,
+    dir: &Path,
+    replace: bool,
+) -> anyhow::Result<()> {
+    let (for_proxy, given): (Vec<_>, Vec<_>) = read(dir)?
+        .into_iter()
+        .partition(|patch| patch.target == proxy::TARGET);
+    if !for_proxy.is_empty() {
+        update_proxy(cluster, &for_proxy)?;
+    }
     recorded.retain(|old| !replace && given.iter().all(|new| new.target != old.target));
     recorded.extend(given);
+    Ok(())
+}
+
+fn update_proxy(cluster: Option<&mut Cluster>, patches: &[Patch]) -> anyhow::Result<()> {
+    let warn = |text| crate::io::output::warn(format!("patches for {} {text}", proxy::TARGET));
+    let Some(cluster) = cluster else {
+        warn("take effect only in 'kubeadm init' and 'kubeadm upgrade apply'");
+        return Ok(());
+    };
+    let patched = apply(patches, proxy::TARGET, proxy::daemon_set())?;
+    if !proxy::take_flags(patched, &mut cluster.keelson.proxy.extra_args)? {
+        warn("only add flags; their other changes have no effect on the systemd unit");
+    }
     Ok(())
 }
 
@@ -131,13 +160,46 @@ pub(crate) fn flag<'a>(patches: &'a [Patch], target: &str, name: &str) -> Option
 
 /// Applies the patches for one target.
 pub fn apply(patches: &[Patch], target: &str, mut object: Value) -> anyhow::Result<Value> {
+    let schema = match target {
+        KUBELET => None,
+        proxy::TARGET => types::of("apps", "v1", "DaemonSet"),
+        _ => types::of("", "v1", "Pod"),
+    };
     for Patch { kind, body, .. } in patches.iter().filter(|patch| patch.target == target) {
-        object = match (kind, types::of("", "v1", "Pod")) {
+        object = match (kind, schema) {
             (Kind::Json, _) => patch::json_patch(&object, body),
-            (Kind::Strategic, Some(pod)) if target != KUBELET => patch::strategic_merge(&object, body, pod),
+            (Kind::Strategic, Some(schema)) => patch::strategic_merge(&object, body, schema),
             _ => patch::merge_patch(&object, body),
         }
         .with_context(|| format!("apply a patch to {target}"))?;
     }
     Ok(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::configuration::with_extra_args;
+
+    #[test]
+    fn proxy_patches_become_flags_of_the_whole_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+        write(
+            "kubeproxydaemonset0.yaml",
+            "spec: {template: {spec: {containers: [{name: kube-proxy, args: [--v=4]}]}}}",
+        );
+        write(
+            "kubeproxydaemonset1+json.yaml",
+            "- {op: add, path: /spec/template/spec/containers/0/command/-, value: --masquerade-all}",
+        );
+        let (mut recorded, mut cluster) = (Vec::new(), Cluster::default());
+        for _ in 0..2 {
+            update(&mut recorded, Some(&mut cluster), dir.path(), false).unwrap();
+            let flags = with_extra_args(Vec::new(), &cluster.keelson.proxy.extra_args);
+            assert_eq!(flags, ["--masquerade-all=true", "--v=4"]);
+        }
+        update(&mut recorded, None, dir.path(), false).unwrap();
+        assert!(recorded.is_empty());
+    }
 }

@@ -66,7 +66,7 @@ impl Target {
         if old.cluster.agentless {
             legacy::keep_local_settings(&old, &mut new)?;
         }
-        let changes = reconfigure(&old, &mut new, file, patches)?;
+        let changes = reconfigure(&old, &mut new, file, patches, scope)?;
         Ok(Self {
             old,
             new,
@@ -112,6 +112,7 @@ pub(crate) fn reconfigure(
     new: &mut Settings,
     file: &Configuration,
     patches: Option<&Path>,
+    scope: Scope,
 ) -> anyhow::Result<Vec<Change>> {
     let endpoint = &mut new.cluster.config.control_plane_endpoint;
     if endpoint.is_none() && new.cluster.keelson.virtual_ip.is_none() {
@@ -138,7 +139,8 @@ pub(crate) fn reconfigure(
         anyhow::bail!(why);
     }
     if let Some(dir) = patches {
-        crate::model::patches::update(&mut new.node.patches, dir, file.replaces())?;
+        let cluster = (scope == Scope::Cluster).then_some(&mut new.cluster);
+        crate::model::patches::update(&mut new.node.patches, cluster, dir, file.replaces())?;
     }
     if new.node.control_plane {
         refuse_unsafe_changes(old, new)?;
