@@ -54,8 +54,14 @@ create_cluster() {
     shows '"healthy": true' machine c1 kube-store status
 }
 
+# The data vanishes during an upgrade, which must end without its timeouts, because the repair needs the node's lock.
 emptied_founder() {
-    machine c1 sh -c 'systemctl stop kube-store; rm -r /var/lib/etcd; systemctl start --no-block kube-store'
+    local drop_in=$work/c1/etc/systemd/system/kube-store.service.d/empty.conf
+    printf '[Service]\nExecStopPost=+rm -rf /var/lib/etcd\n' | install -D -m 644 /dev/stdin "$drop_in"
+    echo 'spec: {containers: [{name: etcd, env: [{name: A, value: b}]}]}' | install -D /dev/stdin "$work/c1/root/patches/etcd.yaml"
+    fails_with 'the previous files are back' machine c1 timeout 10m kubeadm upgrade node --patches /root/patches --health-timeout 1h
+    rm "$drop_in"
+    machine c1 systemctl daemon-reload
     store_log_has c1 'does not found a new cluster'
     status_shows c2 '^c1 +kube-store +Unhealthy .*does not start.*kubeadm repair member'
     shows 'This would' machine c1 kubeadm repair member --dry-run

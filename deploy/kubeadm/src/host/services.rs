@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use keelson_base::fatal::Cause;
+use keelson_base::fatal::{Cause, Code};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -185,6 +185,16 @@ pub(crate) fn running_among(
 
 /// Why a unit has just failed, if its program said so.
 pub(crate) fn fatal_cause(layout: &Layout, unit: &str) -> Option<Cause> {
+    fatal_cause_within(layout, unit, CAUSE_LIFETIME)
+}
+
+/// Why the store has refused its data since `began`. Restarts do not cure that.
+pub(crate) fn store_damage(layout: &Layout, began: Instant) -> Option<Cause> {
+    fatal_cause_within(layout, "kube-store", began.elapsed())
+        .filter(|cause| cause.code == Code::StoreDataUnusable)
+}
+
+fn fatal_cause_within(layout: &Layout, unit: &str, age_max: Duration) -> Option<Cause> {
     let file = layout.fatal_file(unit);
     let age = file
         .symlink_metadata()
@@ -193,7 +203,7 @@ pub(crate) fn fatal_cause(layout: &Layout, unit: &str) -> Option<Cause> {
         .ok()?
         .elapsed()
         .unwrap_or_default();
-    Cause::read(&file).filter(|_| age < CAUSE_LIFETIME)
+    Cause::read(&file).filter(|_| age < age_max)
 }
 
 /// The given units that have a unit file. An operator's own unit with an add-on's name does not count.

@@ -1,7 +1,7 @@
 //! The effects of upgrades on a simulated machine. A unit is healthy there if it runs and its store has a leader.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 
@@ -54,6 +54,11 @@ impl UpgradeHost for SimHost<'_> {
 
     async fn restart_full_store(&self, _: &Settings, _: Duration) -> Result<()> {
         bail!("the simulated store has no quota")
+    }
+
+    fn is_store_damaged(&self, _: &Layout, _: Instant) -> bool {
+        // Simulated programs report no fatal cause, like those before 0.4.
+        false
     }
 
     fn release_dir(&self, layout: &Layout) -> Result<PathBuf> {

@@ -95,10 +95,18 @@ impl<'a> Gate<'a> {
         say(self.phase, format!("Restarting {unit}"));
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
+        let began = Instant::now();
         let healthy = async || {
             // Waiting would only keep the repair from taking the node's lock.
             if let Err(error) = require_address(self.settings) {
                 return Ok(Err(error));
+            }
+            if unit == "kube-store"
+                && let Some(damage) = services::store_damage(&self.settings.layout, began)
+            {
+                return Ok(Err(
+                    anyhow::Error::new(damage).context("kube-store cannot use its data")
+                ));
             }
             let pid =
                 self.pid(unit)?.filter(|pid| Some(*pid) != old).with_context(

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -34,6 +34,8 @@ pub(crate) trait UpgradeHost: Host {
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()>;
     /// Restarts a member that cannot be healthy yet, because the store is at its quota.
     async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()>;
+    /// Whether the store has refused its data since `began`.
+    fn is_store_damaged(&self, layout: &Layout, began: Instant) -> bool;
     /// Where this kubeadm's binaries are installed.
     fn release_dir(&self, layout: &Layout) -> Result<PathBuf>;
     async fn fetch_cluster(&self, settings: &Settings) -> Result<Cluster>;
@@ -74,6 +76,10 @@ impl UpgradeHost for Machine {
 
     async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()> {
         super::quota::restart_store(settings, limit).await
+    }
+
+    fn is_store_damaged(&self, layout: &Layout, began: Instant) -> bool {
+        services::store_damage(layout, began).is_some()
     }
 
     fn release_dir(&self, layout: &Layout) -> Result<PathBuf> {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -126,8 +127,12 @@ impl Snapshot {
         restarted: &[&str],
         before: &BTreeMap<String, u32>,
     ) -> Result<()> {
-        let settings = &self.settings;
-        host.retry(settings.node.timeouts.control_plane(), async || {
+        let (settings, began) = (&self.settings, Instant::now());
+        let can_work = host.retry(settings.node.timeouts.control_plane(), async || {
+            // Waiting would only keep the repair from taking the node's lock.
+            if host.is_store_damaged(&settings.layout, began) {
+                return Ok(false);
+            }
             let after = host.running(settings)?;
             for name in restarted.iter().filter(|name| self.running.contains_key(**name)) {
                 ensure!(
@@ -135,10 +140,14 @@ impl Snapshot {
                     "{name} is not running"
                 );
             }
-            Ok(())
-        })
-        .await?;
-        if settings.node.control_plane && self.running.contains_key("kube-apiserver") {
+            Ok(true)
+        });
+        if !can_work.await? {
+            host.warn(
+                "the previous files are back, but the store cannot use its data: run 'kubeadm repair member'"
+                    .to_owned(),
+            );
+        } else if settings.node.control_plane && self.running.contains_key("kube-apiserver") {
             host.wait_for_api(settings).await?;
         }
         Ok(())
