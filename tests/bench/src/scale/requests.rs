@@ -84,12 +84,8 @@ impl Work {
     }
 
     async fn measure(&self) -> anyhow::Result<Figures> {
-        let deployment = |name: &str, revision| {
-            let mut pod = objects::pod(name);
-            pod["spec"]["containers"][0]["image"] =
-                format!("registry.example/team/server:v{revision}").into();
-            samples::deployment(&pod, PODS_PER_APP)
-        };
+        let deployment =
+            |name: &str, revision| samples::revised_deployment(objects::pod(name), PODS_PER_APP, revision);
         Ok(vec![
             ("create a pod, CPU ms", self.create_pods().await?),
             ("list pods by label, CPU ms", self.list_pods().await?),
@@ -168,8 +164,7 @@ impl Work {
         });
         self.send(Method::POST, JSON, nodes).await?;
         let patches = (0..self.requests).map(|number| {
-            let patch =
-                json!({"status": {"conditions": [{"type": "Ready", "message": format!("report {number}")}]}});
+            let patch = samples::node_report(number);
             (format!("/api/v1/nodes/node-{}/status", number % OBJECTS), patch)
         });
         self.send(Method::PATCH, STRATEGIC, patches).await

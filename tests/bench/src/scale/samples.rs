@@ -58,6 +58,11 @@ pub fn node(name: &str) -> Value {
     }})
 }
 
+/// A patch of one of a Node's conditions.
+pub fn node_report(number: usize) -> Value {
+    json!({"status": {"conditions": [{"type": "Ready", "message": format!("report {number}")}]}})
+}
+
 /// The patch with which a kubelet reports a running pod.
 pub fn running(pod: &str, node: &str) -> Value {
     let now = Time(Timestamp::now());
@@ -97,6 +102,12 @@ pub fn deployment(pod: &Value, replicas: usize) -> Value {
         "replicas": replicas, "revisionHistoryLimit": 1, "selector": {"matchLabels": pod["metadata"]["labels"]},
         "template": {"metadata": pod["metadata"], "spec": pod["spec"]},
     }})
+}
+
+/// Each revision has another image.
+pub fn revised_deployment(mut pod: Value, replicas: usize, revision: usize) -> Value {
+    pod["spec"]["containers"][0]["image"] = format!("registry.example/team/server:v{revision}").into();
+    deployment(&pod, replicas)
 }
 
 pub fn service(pod: &Value) -> Value {
