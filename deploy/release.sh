@@ -59,6 +59,16 @@ if [ ${#publish[@]} != 0 ]; then
     "${publish[@]}" --check
 fi
 
+# selects TEST...: whether any of them will run.
+selects() {
+    local name
+    for name; do [[ " ${tests[*]} " != *" $name "* ]] || return 0; done
+    return 1
+}
+
+[ ${#tests[@]} = 0 ] || [ -x "$target/debug/false-worker" ] || fail "the tests' programs are missing: run tests/run.sh"
+! selects stock-host first-steps || command -v qemu-system-x86_64 > /dev/null || fail "qemu is missing: install qemu-system-x86"
+
 # Prints the name, version and licence of each third-party crate in the programs.
 list_dependencies() {
     printf 'crate\tversion\tlicence\n'
@@ -76,27 +86,35 @@ unpack_programs() {
 }
 
 # build_earlier_release COMMIT: prints the directory of its programs.
+# It reuses the libraries of the tests' build. The wrapper gives its own crates other file names than this commit's.
 build_earlier_release() {
-    local programs=$target/previous/$1/debug
-    if [ ! -e "$programs/.done" ]; then
-        mkdir -p "$work/$1" && git archive "$1" | tar -x -C "$work/$1" &&
-            cargo build --locked --workspace --bins --manifest-path "$work/$1/Cargo.toml" --target-dir "${programs%/*}" >&2 &&
-            touch "$programs/.done" || return
+    local dir=$target/previous/$1
+    if [ ! -e "$dir/debug/.done" ]; then
+        mkdir -p "$work/$1" "$dir" && git archive "$1" | tar -x -C "$work/$1" &&
+            printf '#!/bin/sh\nexec "$@"\n' | install /dev/stdin "$dir/wrapper" &&
+            CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=$dir/wrapper \
+                cargo build --locked --workspace --bins --manifest-path "$work/$1/Cargo.toml" --target-dir "$dir" >&2 &&
+            touch "$dir/debug/.done" || return
     fi
-    echo "$programs"
+    echo "$dir/debug"
 }
 
-# test_from SCRIPT COMMIT [DIR]: a machine test that starts with the programs in DIR, or else with those of the commit.
-test_from() {
-    local old
-    old=${3:-$(build_earlier_release "$2")} && "tests/system/machines/$1.sh" "$old" "$shipped"
+# Compiling beside the tests would make them miss their timeouts.
+prepare_tests() {
+    local bench=${bin[1]:-$target/optimized}/bench
+    PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
+    if selects upgrade rollouts minor-upgrade edge; then previous=${previous:-$(build_earlier_release "$last_release")}; fi
+    if selects upgrade-older; then older=${older:-$(build_earlier_release "$older_release")}; fi
+    # The tests expect their clients beside the programs. An unoptimized bench only makes them slower.
+    [ -x "$bench" ] || bench=$target/debug/bench
+    cp "$bench" "$target/debug/false-worker" "$shipped/"
 }
 
 run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/differential/swaps.sh ;;
-        upgrade | rollouts | minor-upgrade | edge) test_from "$1" "$last_release" "$previous" ;;
-        upgrade-older) test_from upgrade "$older_release" "$older" ;;
+        upgrade | rollouts | minor-upgrade | edge) "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
+        upgrade-older) tests/system/machines/upgrade.sh "$older" "$shipped" ;;
         offsite | adopt | download) "tests/system/machines/$1.sh" "$shipped" ;;
         endurance) KEELSON_BIN=$shipped tests/cluster.sh --addons all tests/system/endurance/run.sh "$shipped/bench" ;;
         restore) tests/system/machines/ha.sh "$shipped" ;;
@@ -107,10 +125,12 @@ run_test() {
 
 # run_group TEST...: runs those that are selected, in turn. Each line of output starts with its test's name.
 run_group() {
-    local name
+    local name began result
     for name; do
-        [[ " ${tests[*]} " = *" $name "* ]] || continue
-        if run_test "$name" 2>&1 | sed -u "s/^/$name: /"; then touch "$work/$name.passed"; fi
+        selects "$name" || continue
+        began=$SECONDS result=passed
+        run_test "$name" 2>&1 | sed -u "s/^/$name: /" || result=failed
+        echo "$name $result after $((SECONDS - began)) s" | tee "$work/$name.$result"
     done
 }
 
@@ -127,22 +147,18 @@ unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"
 unpack_programs
 
-if [ ${#tests[@]} != 0 ]; then
-    PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
-    # The upgrade test expects its clients beside the programs.
-    ln "$target"/debug/{bench,false-worker} "$shipped/"
-fi
+[ ${#tests[@]} = 0 ] || prepare_tests
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
-run_group swaps stock-host first-steps endurance &
+run_group swaps stock-host first-steps &
 run_group rollouts minor-upgrade adopt offsite restore edge download
 wait
-# These check latencies, so they need the machine to themselves.
-run_group upgrade upgrade-older
+# These check latencies or need an even pace, so they have the machine to themselves.
+run_group upgrade upgrade-older endurance
 failed=()
 for name in "${tests[@]}"; do [ -e "$work/$name.passed" ] || failed+=("$name"); done
 [ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
 for name in "${all_tests[@]}"; do
-    [[ " ${tests[*]} " = *" $name "* ]] || { echo "not a release, because the test $name did not run"; exit 0; }
+    selects "$name" || { echo "not a release, because the test $name did not run"; exit 0; }
 done
 (cd "$out" && sha256sum -- * > "$work/SHA256SUMS")
 mv "$work/SHA256SUMS" "$out/"
