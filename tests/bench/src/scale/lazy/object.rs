@@ -42,7 +42,8 @@ impl<'a> Object<'a> {
     }
 
     fn has(&self, name: &str, value: &Value) -> bool {
-        matches!(self, Self::Stored(text) if members(text).any(|(key, own)| key == name.as_bytes() && equals(own, value)))
+        let Self::Stored(text) = self else { return false };
+        members(text).any(|(key, own)| key == name.as_bytes() && equals(own, value))
     }
 }
 
