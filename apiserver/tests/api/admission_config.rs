@@ -10,7 +10,6 @@ use crate::hook::Hook;
 use crate::webhooks::{configuration, register};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
 const CONFIG_VERSION: &str = "apiserver.config.k8s.io/v1";
 
 fn write(directory: &Path, name: &str, content: &Value) -> String {
@@ -122,22 +121,13 @@ async fn webhooks_get_their_credentials_and_admission_is_audited() {
     let policy = json!({"matchConstraints": {"resourceRules": webhook("m")["webhooks"][0]["rules"]},
         "validations": [{"expression": "true"}, {"expression": "!object.spec.hostPID"}],
         "auditAnnotations": [{"key": "image", "valueExpression": "string(object.spec.containers[0].image)"}]});
-    for (resource, spec) in [
-        ("policies", policy),
-        (
-            "policybindings",
-            json!({"policyName": "p", "validationActions": ["Audit"]}),
-        ),
-    ] {
-        let path = format!("{REGISTRATION}/validatingadmission{resource}");
-        let (code, answer) = client
-            .post(&path, &json!({"metadata": {"name": "p"}, "spec": spec}))
-            .await;
-        assert_eq!(code, StatusCode::CREATED, "{answer}");
+    for name in ["p", "q"] {
+        crate::policies::enforce(&client, "validating", name, policy.clone(), json!(["Audit"])).await;
     }
     assert_eq!(client.post(PODS, &pod("app")).await.0, StatusCode::CREATED);
     server.stop().await;
     let annotations = last_annotations(directory.path());
+    let failures = "validation.policy.admission.k8s.io/validation_failure";
     for (key, part) in [
         ("v.example.com/caller", "Bearer own"),
         ("m.example.com/caller", "anonymous"),
@@ -145,10 +135,9 @@ async fn webhooks_get_their_credentials_and_admission_is_audited() {
             "mutation.webhook.admission.k8s.io/round_0_index_0",
             "\"mutated\":true",
         ),
-        (
-            "validation.policy.admission.k8s.io/validation_failure",
-            "\"expressionIndex\":1",
-        ),
+        (failures, "\"expressionIndex\":1"),
+        (failures, "\"policy\":\"p\""),
+        (failures, "\"policy\":\"q\""),
         ("p/image", "app"),
         ("pod-security.kubernetes.io/enforce-policy", "privileged:latest"),
         ("pod-security.kubernetes.io/audit-violations", "hostPID=true"),

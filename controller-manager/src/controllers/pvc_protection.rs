@@ -208,6 +208,7 @@ mod tests {
         assert_eq!(unused["conditions"][1]["reason"], "NoPodsUsingPVC");
         assert_eq!(report(&unused, true), None);
         let used = report(&unused, false).unwrap();
+        assert_eq!(used["conditions"][1]["reason"], "PodUsingPVC");
         assert_eq!(
             (&used["conditions"][0], &used["conditions"][1]["status"]),
             (&resizing, &json!("False"))

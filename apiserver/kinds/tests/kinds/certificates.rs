@@ -58,6 +58,12 @@ fn bundle_holds_distinct_ca_certificates_under_its_signers_name() {
     let key = KeyPair::generate().unwrap();
     for (name, signer, content, expected) in [
         ("a.b:c:d", "a.b/c", format!("comment\n{anchor}"), ""),
+        (
+            "a",
+            "",
+            anchor.replacen("-\n", "-\nKey: value\n\n", 1),
+            "has PEM block headers",
+        ),
         ("d", "a.b/c", anchor.clone(), "must be named with prefix a.b:c:"),
         ("a.b:c:d", "", anchor.clone(), "must not have \":\" in its name"),
         (

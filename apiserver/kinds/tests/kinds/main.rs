@@ -14,3 +14,4 @@ mod samples;
 mod strategies;
 mod through;
 mod updates;
+mod v1_37;

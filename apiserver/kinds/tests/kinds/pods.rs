@@ -4,11 +4,11 @@ use keelson_kinds::{Kind, find};
 use keelson_machinery::Value;
 use serde_json::json;
 
-fn pods() -> &'static dyn Kind {
+pub fn pods() -> &'static dyn Kind {
     find("", "pods").unwrap()
 }
 
-fn pod(spec: Value) -> Value {
+pub fn pod(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "resourceVersion": "1"}, "spec": {
         "containers": [{"name": "a", "image": "b:1"}]}});
     for (key, value) in spec.as_object().unwrap() {
@@ -18,7 +18,7 @@ fn pod(spec: Value) -> Value {
 }
 
 /// A pod whose one container has these fields beside name and image.
-fn with(container: Value) -> Value {
+pub fn with(container: Value) -> Value {
     let mut all = json!({"name": "a", "image": "b:1"});
     for (key, value) in container.as_object().unwrap() {
         all[key] = value.clone();
@@ -26,7 +26,7 @@ fn with(container: Value) -> Value {
     pod(json!({"containers": [all]}))
 }
 
-fn created(mut obj: Value) -> Value {
+pub fn created(mut obj: Value) -> Value {
     pods().set_defaults(&mut obj);
     pods().prepare_create(&mut obj);
     obj

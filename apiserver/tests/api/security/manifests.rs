@@ -49,8 +49,8 @@ fn refusing(name: &str) -> Value {
 
 /// A webhook that fails, for Secrets and for reviews.
 fn failing_webhook(client: Value) -> Value {
-    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["secrets", "selfsubjectreviews"],
-        "operations": ["CREATE"]});
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
+        "resources": ["secrets", "selfsubjectreviews", "subjectaccessreviews"]});
     json!({"apiVersion": VERSION, "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "b.static.k8s.io"},
         "webhooks": [{"name": "a.b.c", "clientConfig": client, "rules": [rule], "sideEffects": "None",
             "admissionReviewVersions": ["v1"]}]})
@@ -85,6 +85,9 @@ async fn files_guard_objects_and_configurations_and_are_reloaded() {
         assert!(reply.code == code && reply.text.contains(part), "{}", reply.text);
     }
     assert_eq!(server.user_of("ann").await["username"], "ann");
+    let review = json!({"spec": {"user": "ann", "resourceAttributes": {"verb": "get", "resource": "pods"}}});
+    let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+    assert_eq!(server.post("root", reviews, review).await.code, 201);
 
     files.write("webhooks/b.yaml", "[");
     files.write("policies/a.json", refusing("second"));

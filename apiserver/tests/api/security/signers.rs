@@ -101,6 +101,16 @@ async fn node_requests_for_its_pods_and_only_the_signer_issues() {
         .get("node", &format!("{REQUESTS}?fieldSelector=spec.nodeName%3Dn1"))
         .await;
     assert_eq!(listed.json["items"][0]["metadata"]["name"], "own");
+    for (signer, count) in [("a.b/c", 1), ("a.b/d", 0)] {
+        let path = format!("{REQUESTS}?fieldSelector=spec.nodeName%3Dn1,spec.signerName%3D{signer}");
+        assert_eq!(
+            server.get("node", &path).await.json["items"]
+                .as_array()
+                .unwrap()
+                .len(),
+            count
+        );
+    }
 
     for (user, signer) in [("ann", "a.b/*"), ("ben", "a.b/d")] {
         let rules = json!([

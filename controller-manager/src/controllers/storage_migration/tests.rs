@@ -102,6 +102,22 @@ fn migrations_of_a_resource_run_in_turn() {
 }
 
 #[test]
+fn conditions_report_progress_and_failure() {
+    let migration = object(json!({"metadata": {"name": "m"}, "spec": {"resource": {"resource": "secrets"}}}));
+    for (state, expected) in [
+        (State::Running(7), ["Running", "7 objects processed"]),
+        (State::Failed("refused".to_owned()), ["Failed", "refused"]),
+    ] {
+        let body = status::plan(&migration, &state, at(5)).status.unwrap().body;
+        let all = body["status"]["conditions"].as_array().unwrap().iter();
+        let held = all
+            .filter(|one| one["status"] == "True")
+            .flat_map(|one| [&one["type"], &one["message"]]);
+        assert_eq!(Vec::from_iter(held), expected);
+    }
+}
+
+#[test]
 fn stored_versions_are_pruned_only_after_an_undisturbed_success() {
     let versions = json!([{"name": "v1"}, {"name": "v2", "storage": true}]);
     let mut crd = json!({"metadata": {"generation": 2}, "spec": {"versions": versions}});

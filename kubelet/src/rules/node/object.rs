@@ -302,6 +302,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ephemeral_storage_is_decimal() {
+        let mut facts = Facts {
+            isolates_storage: true,
+            ..Facts::default()
+        };
+        facts.fs.bytes = 1 << 30;
+        assert_eq!(capacity(&facts)["ephemeral-storage"].0, "1073741824");
+    }
+
+    #[test]
+    fn events_carry_the_uid_of_a_known_node() {
+        let mut node = Node::default();
+        node.metadata.uid = Some("uid".into());
+        assert_eq!(event_subject("name", Some(&node)).uid.unwrap(), "uid");
+        assert_eq!(event_subject("name", None).uid.unwrap(), "name");
+    }
+
+    #[test]
     fn huge_page_pools_are_allocatable_and_reduce_memory() {
         let machine = Machine {
             memory_bytes: 8 << 20,

@@ -7,16 +7,17 @@ use serde_json::json;
 /// Evaluates an expression whose `self` is the set `[a, b]`.
 fn holds(expression: &str) -> bool {
     let schema = json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});
-    let set = Declaration::new(&schema, "set", false, Untyped::Hidden).unwrap();
+    holds_for(&schema, &json!(["a", "b"]), expression)
+}
+
+fn holds_for(schema: &serde_json::Value, list: &serde_json::Value, expression: &str) -> bool {
+    let own = Declaration::new(schema, "list", false, Untyped::Hidden).unwrap();
     let program = compile(
         expression,
-        &Environment::default().with("self", set.cel_type().clone()),
+        &Environment::default().with("self", own.cel_type().clone()),
     )
     .unwrap();
-    let result = program.evaluate(
-        &vec![("self", set.read(&json!(["a", "b"])))],
-        &mut Budget::new(1000),
-    );
+    let result = program.evaluate(&vec![("self", own.read(list))], &mut Budget::new(1000));
     matches!(result.unwrap(), Value::Bool(true))
 }
 
@@ -25,6 +26,15 @@ fn set_does_not_equal_a_list_with_duplicates() {
     assert!(holds("self == ['b', 'a']"));
     assert!(!holds("self == ['a', 'a']"));
     assert!(holds("self + ['c', 'a', 'c'] + ['c'] == ['c', 'b', 'a']"));
+}
+
+#[test]
+fn map_list_does_not_equal_a_list_with_duplicates() {
+    let schema = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["key"],
+        "items": {"type": "object", "properties": {"key": {"type": "string"}}}});
+    let holds = |expression| holds_for(&schema, &json!([{"key": "a"}, {"key": "b"}]), expression);
+    assert!(holds("self == [self[1], self[0]] && self + self == self"));
+    assert!(!holds("self == [self[0], self[0]]"));
 }
 
 #[test]

@@ -1,0 +1,81 @@
+//! Rules that Kubernetes 1.37 added or changed for existing kinds.
+
+use keelson_kinds::{find, ratchet};
+use serde_json::json;
+
+use crate::certificates::assert_error;
+use crate::pods::{created, pod, pods, with};
+use crate::samples::sample;
+
+#[test]
+fn pod_certificate_lasts_from_an_hour_to_91_days() {
+    for (seconds, expected) in [
+        (3_599, ">= 3600"),
+        (3_600, ""),
+        (7_862_400, ""),
+        (7_862_401, "<= 7862400"),
+    ] {
+        let source = json!({"signerName": "a.b/c", "keyType": "ED25519", "credentialBundlePath": "a",
+            "maxExpirationSeconds": seconds});
+        let volume = json!({"name": "a", "projected": {"sources": [{"podCertificate": source}]}});
+        assert_error(
+            &pods().validate(&created(pod(json!({"volumes": [volume]}))), None),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn resize_defaults_pod_level_limits_to_the_containers_total() {
+    let old = created(with(json!({"resources": {"limits": {"cpu": "2"}}})));
+    let mut new = old.clone();
+    new["spec"]["resources"] = json!({"requests": {"cpu": "2"}});
+    pods().set_defaults(&mut new);
+    assert_eq!(new["spec"]["resources"].get("limits"), None);
+    pods()
+        .subresource("resize")
+        .unwrap()
+        .prepare_update(&mut new, &old);
+    assert_eq!(new["spec"]["resources"]["limits"], json!({"cpu": "2"}));
+}
+
+#[test]
+fn status_takes_every_linux_user_id() {
+    let (status, old) = (pods().subresource("status").unwrap(), created(pod(json!({}))));
+    for (uid, errors) in [((1_i64 << 32) - 1, 0), (1 << 32, 1)] {
+        let mut new = old.clone();
+        new["status"]["containerStatuses"] =
+            json!([{"name": "a", "user": {"linux": {"uid": uid, "gid": 0}}}]);
+        assert_eq!(status.validate(&new, &old).0.len(), errors, "{uid}");
+    }
+}
+
+#[test]
+fn stored_pod_keeps_sys_admin_without_privilege_escalation() {
+    let context = json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
+    let pod = created(with(json!({"securityContext": context})));
+    assert_error(&pods().validate(&pod, None), "CAP_SYS_ADMIN");
+    assert_error(
+        &ratchet::not_excused(pods(), pods().validate(&pod, Some(&pod)), &pod),
+        "",
+    );
+}
+
+#[test]
+fn stateful_set_refuses_recreate() {
+    let sets = find("apps", "statefulsets").unwrap();
+    let mut set = sample(sets);
+    set["spec"]["updateStrategy"] = json!({"type": "Recreate"});
+    let errors = sets.validate(&set, None).to_string();
+    assert!(
+        errors.contains("must be 'RollingUpdate' or 'OnDelete'"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn empty_pod_level_resources_do_not_decide_the_qos_class() {
+    let mut pod = with(json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}));
+    pod["spec"]["resources"] = json!({});
+    assert_eq!(created(pod)["status"]["qosClass"], "Guaranteed");
+}
