@@ -353,7 +353,7 @@ topologyManagerPolicy: single-numa-node"
 }
 
 cpu_period_and_log_query() {
-    reconfigure $'cpuCFSQuotaPeriod: 20ms\nenableSystemLogQuery: true'
+    reconfigure $'cpuCFSQuotaPeriod: 20ms\nenableSystemLogQuery: true\nfeatureGates: {CustomCPUCFSQuotaPeriod: true, NodeLogQuery: true}'
     pod period 'cd /sys/fs/cgroup; cat cpu.max cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us | xargs' "$bound" 'resources: {limits: {cpu: 500m}}' | create
     reports period '10000 20000'
     echo logged > /var/log/service.log
@@ -364,10 +364,10 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(two_exclusive_claims device_health pods_api cpu_period_and_log_query trust_bundles key_types refused_certificates mutual_tls)
+own=(two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
     refused_staging csi_driver_returns attachment_becomes_unnecessary vanished_dra_drivers dra_driver_returns \
-    recreated_claim attachment_limit "${own[@]}"
+    recreated_claim attachment_limit cpu_period_and_log_query "${own[@]}"
 run_steps "$@"
