@@ -21,6 +21,12 @@ run_steps() {
     say "$suite: passed"
 }
 
+# configure_systemd_cgroups NAME: takes effect at containerd's next start.
+configure_systemd_cgroups() {
+    printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
+        'options = {SystemdCgroup = true}' >> "$work/$1/etc/containerd/config.toml"
+}
+
 finish() {
     local code=$? file
     rm -f "$work/load"

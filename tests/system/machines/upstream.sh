@@ -70,8 +70,7 @@ upstream_machine() {
 }
 
 use_systemd_cgroups() {
-    printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
-        'options = {SystemdCgroup = true}' >> "$work/$1/etc/containerd/config.toml"
+    configure_systemd_cgroups "$1"
     machine "$1" sh -c 'systemctl daemon-reexec && systemctl restart containerd'
 }
 

@@ -17,10 +17,7 @@ suite=memory-qos bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on
 seed=${KEELSON_SEED:-1} mib=$((1 << 20))
 common=$'cgroupDriver: systemd\nsystemReserved: {memory: 300Mi}'
 
-use_systemd_driver() {
-    printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
-        'options = {SystemdCgroup = true}' >> "$work/vm/etc/containerd/config.toml"
-}
+use_systemd_driver() { configure_systemd_cgroups vm; }
 
 # container NAME RESOURCES
 container() { echo "{name: $1, image: 'keelson.local/web:1', command: [sleep, infinity], resources: $2}"; }
