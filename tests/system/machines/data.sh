@@ -128,5 +128,17 @@ restore_brings_the_files_back() {
     until_true 120 "a restored file still prunes on request" shows 'Namespace shop' events ManifestPruned
 }
 
+reset_warns_about_another_network_that_keeps_its_pods() {
+    local conf=$work/one/etc/cni/net.d
+    quietly k run stuck --image keelson.local/web:1 --overrides '{"spec": {"nodeName": "one"}}'
+    quietly k wait --for=condition=Ready pod/stuck --timeout=120s
+    sed -i 's/DEL) .*/DEL) false ;;/' "$work/one/usr/lib/cni/needs-api"
+    cp "$work/conf" "$conf/05-other.conflist"
+    machine one kubeadm reset --force > "$work/reset.log" 2>&1
+    shows 'stopped but not removed' cat "$work/reset.log"
+    shows '05-other.conflist stays' cat "$work/reset.log"
+}
+
 run_steps start_cluster partial_configuration_keeps_the_rest take_backups unmounted_directory_prunes_nothing \
-    blank_machine_is_restored_without_files reset_keeps_backups_and_releases_pods_through_the_api restore_brings_the_files_back
+    blank_machine_is_restored_without_files reset_keeps_backups_and_releases_pods_through_the_api restore_brings_the_files_back \
+    reset_warns_about_another_network_that_keeps_its_pods
