@@ -12,7 +12,7 @@ pub struct Plan {
     pub actions: Vec<Action>,
     /// Written after the actions, also when they failed.
     pub status: Option<Action>,
-    /// When to look again though nothing changed.
+    /// When to look again though nothing changed. The key's next plan replaces it.
     pub retry_after: Option<Duration>,
     /// Why.
     pub report: Report,

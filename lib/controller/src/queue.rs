@@ -5,8 +5,7 @@
 //!
 //! Example: `add(a)`, `next() = a`, `add(a)`, `add(a)`: nothing is ready until `done(a)`, then `next() = a` once.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +16,28 @@ use tokio::time::Instant;
 
 use crate::limits;
 
+/// Who asked for a delay.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    /// It lasts until it is due.
+    Event,
+    /// It also ends when the key is next worked on, because that work decides again. Otherwise the key of a deleted
+    /// object would stay until the object's deadline, which may be months away.
+    Work,
+}
+
+/// A time, and a serial number that makes it unique.
+type Due = (Instant, u64);
+
 struct State<K> {
     /// Keys to be worked on now, with the time they have waited since.
     ready: VecDeque<(K, Instant)>,
     /// Keys that have to be worked on: ready, or added again while in work.
     dirty: HashSet<K>,
     in_work: HashSet<K>,
-    delayed: BinaryHeap<Reverse<(Instant, u64)>>,
-    /// What each entry of `delayed` stands for, and the earliest entry per key.
-    delayed_keys: HashMap<u64, K>,
-    delayed_until: HashMap<K, (Instant, u64)>,
+    /// The earliest delay of each key, by time and by key.
+    delayed: BTreeMap<Due, K>,
+    delayed_until: HashMap<K, (Due, Origin)>,
     serial: u64,
     failures: HashMap<K, u32>,
     adds: u64,
@@ -38,8 +49,7 @@ impl<K: Clone + Eq + Hash> State<K> {
             ready: VecDeque::new(),
             dirty: HashSet::new(),
             in_work: HashSet::new(),
-            delayed: BinaryHeap::new(),
-            delayed_keys: HashMap::new(),
+            delayed: BTreeMap::new(),
             delayed_until: HashMap::new(),
             serial: 0,
             failures: HashMap::new(),
@@ -59,37 +69,40 @@ impl<K: Clone + Eq + Hash> State<K> {
         true
     }
 
-    fn add_at(&mut self, key: K, at: Instant) {
-        if let Some((earlier, serial)) = self.delayed_until.get(&key) {
-            if *earlier <= at {
-                return;
-            }
-            self.delayed_keys.remove(serial);
-        }
+    fn add_at(&mut self, key: K, at: Instant, mut origin: Origin) {
         self.serial += 1;
-        self.delayed.push(Reverse((at, self.serial)));
-        self.delayed_keys.insert(self.serial, key.clone());
-        self.delayed_until.insert(key, (at, self.serial));
+        let mut due = (at, self.serial);
+        if let Some((other, other_origin)) = self.delayed_until.get(&key) {
+            self.delayed.remove(other);
+            due = due.min(*other);
+            if *other_origin == Origin::Event {
+                origin = Origin::Event;
+            }
+        }
+        self.delayed.insert(due, key.clone());
+        self.delayed_until.insert(key, (due, origin));
     }
 
     /// Moves what is due to ready; when the next one is due.
     fn due(&mut self, now: Instant) -> Option<Instant> {
-        while let Some(Reverse((at, serial))) = self.delayed.peek().copied() {
+        loop {
+            let first = self.delayed.first_entry()?;
+            let (at, _) = *first.key();
             if at > now {
-                if self.delayed_keys.contains_key(&serial) {
-                    return Some(at);
-                }
-            } else if let Some(key) = self.delayed_keys.remove(&serial) {
-                self.delayed_until.remove(&key);
-                self.add(key);
+                return Some(at);
             }
-            self.delayed.pop();
+            let key = first.remove();
+            self.delayed_until.remove(&key);
+            self.add(key);
         }
-        None
     }
 
     fn take(&mut self) -> Option<(K, Instant)> {
         let (key, since) = self.ready.pop_front()?;
+        if let Some((due, Origin::Work)) = self.delayed_until.get(&key) {
+            self.delayed.remove(due);
+            self.delayed_until.remove(&key);
+        }
         self.dirty.remove(&key);
         self.in_work.insert(key.clone());
         Some((key, since))
@@ -147,21 +160,26 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 
     /// Has `key` worked on after a pause; an earlier time already set is kept.
     pub fn add_after(&self, key: K, pause: Duration) {
-        if pause.is_zero() {
-            return self.add(key);
-        }
-        self.state
-            .lock()
-            .add_at(key, Instant::now() + pause.min(limits::DELAY_MAX));
-        self.changed.notify_one();
+        self.delay(key, pause, Origin::Event);
+    }
+
+    /// As `add_after`, unless `key` is worked on before that.
+    pub(crate) fn revisit_after(&self, key: K, pause: Duration) {
+        self.delay(key, pause, Origin::Work);
     }
 
     /// Has `key` worked on again after a failure, later each time.
     pub fn retry(&self, key: K) {
-        let mut state = self.state.lock();
-        let pause = state.pause_after_failure(&key);
-        state.add_at(key, Instant::now() + pause);
-        drop(state);
+        let pause = self.state.lock().pause_after_failure(&key);
+        self.revisit_after(key, pause);
+    }
+
+    fn delay(&self, key: K, pause: Duration, origin: Origin) {
+        if pause.is_zero() {
+            return self.add(key);
+        }
+        let at = Instant::now() + pause.min(limits::DELAY_MAX);
+        self.state.lock().add_at(key, at, origin);
         self.changed.notify_one();
     }
 
@@ -249,16 +267,39 @@ mod tests {
         let start = Instant::now();
         let at = |s| start + Duration::from_secs(s);
         let mut state = State::new();
-        state.add_at('a', at(5));
-        state.add_at('a', at(3));
-        state.add_at('a', at(9));
-        state.add_at('b', at(7));
+        state.add_at('a', at(5), Origin::Event);
+        state.add_at('a', at(3), Origin::Event);
+        state.add_at('a', at(9), Origin::Event);
+        state.add_at('b', at(7), Origin::Event);
         assert_eq!(state.due(at(0)), Some(at(3)));
         assert_eq!(state.due(at(3)), Some(at(7)));
         assert_eq!(taken(&mut state), Some('a'));
         assert_eq!(state.due(at(7)), None);
         assert_eq!(taken(&mut state), Some('b'));
-        assert!(state.delayed.is_empty() && state.delayed_keys.is_empty());
+        assert!(state.delayed.is_empty() && state.delayed_until.is_empty());
+    }
+
+    #[test]
+    fn work_cancels_only_delays_that_no_event_asked_for() {
+        use Origin::{Event, Work};
+        let start = Instant::now();
+        let at = |s| start + Duration::from_secs(s);
+        for (delays, expected) in [
+            (&[(5, Work)][..], None),
+            (&[(5, Work), (3, Work)], None),
+            (&[(5, Event)], Some(at(5))),
+            (&[(5, Event), (3, Work)], Some(at(3))),
+            (&[(3, Work), (5, Event)], Some(at(3))),
+        ] {
+            let mut state = State::new();
+            for (second, origin) in delays {
+                state.add_at('a', at(*second), *origin);
+            }
+            state.add('a');
+            assert_eq!(taken(&mut state), Some('a'));
+            assert_eq!(state.due(start), expected);
+            assert_eq!(state.delayed_until.len(), usize::from(expected.is_some()));
+        }
     }
 
     #[test]

@@ -87,7 +87,7 @@ async fn work_on(
     }
     // Set at once: a deadline must fire even while failing writes are backed off.
     if let Some(pause) = plan.retry_after {
-        queue.add_after(key.clone(), pause);
+        queue.revisit_after(key.clone(), pause);
     }
     let outcome = executor.carry_out(plan, &mut memory.unseen).await;
     executor.wait(&mut memory.unseen).await;
@@ -133,6 +133,7 @@ impl From<Failure> for WorkError {
 }
 
 /// Works on a queue's keys until shutdown: `work` may ask for the key again after a pause, or fail and be retried.
+/// Each run replaces the pause that the previous one asked for.
 pub async fn drive<K, F, Fut>(
     name: &'static str,
     queue: Queue<K>,
@@ -171,7 +172,7 @@ pub async fn drive<K, F, Fut>(
                 Ok(again) => {
                     queue.forget(&key);
                     if let Some(pause) = again {
-                        queue.add_after(key.clone(), pause);
+                        queue.revisit_after(key.clone(), pause);
                     }
                 }
                 Err(failure) => {
@@ -212,5 +213,29 @@ mod tests {
         })
         .await;
         assert_eq!(tries.load(Ordering::SeqCst), 2);
+    }
+
+    /// The second run of the key asks for no third one, as when its object was deleted.
+    #[tokio::test]
+    async fn later_work_replaces_the_delay_of_earlier_work() {
+        const DELAY: Duration = Duration::from_millis(20);
+        let (queue, shutdown) = (Queue::default(), Shutdown::default());
+        queue.add("key");
+        let runs = AtomicUsize::new(0);
+        let metrics = Metrics::new(&keelson_base::metrics::Registry::default());
+        drive("test", queue.clone(), 1, metrics, shutdown.clone(), |key| {
+            let mut again = None;
+            if key == "end" {
+                shutdown.set();
+            } else if runs.fetch_add(1, Ordering::SeqCst) == 0 {
+                queue.add(key);
+                again = Some(DELAY);
+            } else {
+                queue.add_after("end", 2 * DELAY);
+            }
+            std::future::ready(Ok(again))
+        })
+        .await;
+        assert_eq!(runs.load(Ordering::SeqCst), 2);
     }
 }
