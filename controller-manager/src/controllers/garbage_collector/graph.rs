@@ -38,10 +38,14 @@ pub struct Place {
     pub name: String,
 }
 
+fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
 impl Place {
     /// The API group; empty for the core group.
     pub fn group(&self) -> &str {
-        self.api_version.split_once('/').map_or("", |(group, _)| group)
+        group_of(&self.api_version)
     }
 
     /// Whether `reference`, which has the namespace of its dependent, points to this location.
@@ -115,11 +119,11 @@ impl Graph {
         self.nodes.len()
     }
 
-    /// All seen objects of a kind.
+    /// All seen objects of a kind, in any version of its group.
     pub fn of_kind(&self, api_version: &str, kind: &str) -> Vec<Uid> {
-        let of_kind = |node: &Node| {
-            !node.virtual_ && *node.place.kind == *kind && *node.place.api_version == *api_version
-        };
+        let group = group_of(api_version);
+        let of_kind =
+            |node: &Node| !node.virtual_ && *node.place.kind == *kind && node.place.group() == group;
         self.nodes
             .iter()
             .filter(|(_, node)| of_kind(node))
@@ -220,6 +224,23 @@ impl Graph {
             self.unlink(&owner.uid, &uid, &mut work);
         }
         work.delete.extend(node.dependents);
+        work
+    }
+
+    /// Drops an object whose resource is no longer served. It may still exist, so its dependents stay.
+    pub(super) fn forget(&mut self, uid: &Uid) -> Work {
+        let mut work = Work::default();
+        let Some(node) = self.nodes.get_mut(uid) else {
+            return work;
+        };
+        let owners = std::mem::take(&mut node.owners);
+        (node.virtual_, node.deleting, node.foreground, node.orphaning) = (true, false, false, false);
+        if node.dependents.is_empty() {
+            self.nodes.remove(uid);
+        }
+        for owner in &owners {
+            self.unlink(&owner.uid, uid, &mut work);
+        }
         work
     }
 
@@ -345,6 +366,18 @@ mod tests {
         graph.apply(seen("q", &["r"]));
         assert_eq!(names(&graph.remove("r").delete), ["p", "q"]);
         assert!(graph.is_absent("r", &seen("r", &[]).place));
+    }
+
+    #[test]
+    fn forgotten_owner_is_not_absent_and_leaves_with_its_dependents() {
+        let mut graph = Graph::default();
+        graph.apply(seen("r", &[]));
+        graph.apply(seen("p", &["r"]));
+        assert_eq!(graph.forget(&"r".into()), Work::default());
+        assert!(!graph.is_absent("r", &seen("r", &[]).place));
+        assert_eq!(names(&graph.of_kind("v2", "Thing")), ["p"]);
+        assert_eq!(graph.forget(&"p".into()), Work::default());
+        assert_eq!(graph.size(), 0);
     }
 
     #[test]

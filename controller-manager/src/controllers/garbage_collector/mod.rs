@@ -4,6 +4,8 @@
 //! read live before a write, writes carry uid and resourceVersion preconditions, and unseen owners are looked up.
 
 pub mod graph;
+#[cfg(test)]
+mod tests;
 mod verdict;
 mod watches;
 
@@ -413,80 +415,4 @@ fn path(resources: &[Arc<Resource>], place: &Place) -> Option<String> {
         resource.path(Some(&place.namespace)),
         path_segment(&place.name)
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn owner_is_looked_up_in_the_served_version() {
-        let served = Resource {
-            group: "example.com".into(),
-            version: "v2".into(),
-            plural: "things".into(),
-            kind: "Thing".into(),
-            namespaced: true,
-            verbs: Vec::new(),
-        };
-        let place = Place {
-            api_version: "example.com/v1".into(),
-            kind: "Thing".into(),
-            namespace: "ns".into(),
-            name: "a b?".into(),
-        };
-        assert_eq!(
-            path(&[Arc::new(served)], &place).unwrap(),
-            "/apis/example.com/v2/namespaces/ns/things/a%20b%3F"
-        );
-    }
-
-    /// The owner is listed first. Releasing it before its dependents are known would get them deleted.
-    #[tokio::test]
-    async fn orphaning_waits_for_the_first_lists() {
-        let (patched, mut patches) = tokio::sync::mpsc::channel(8);
-        let client = crate::testing::client(move |request| {
-            if request.starts_with("PATCH") {
-                _ = patched.try_send(request.clone());
-            }
-            respond_with_slow_dependents(request)
-        });
-        let flags = <crate::Flags as clap::Parser>::parse_from(["kube-controller-manager"]);
-        let context = Context::new(
-            Arc::new(flags.try_into().unwrap()),
-            client.clone(),
-            keelson_client::Informers::new(client.clone()),
-            Recorder::new(client, NAME, None),
-            keelson_controller::Metrics::new(&Default::default()),
-            Default::default(),
-        );
-        start(&context);
-        assert_eq!(patches.recv().await.unwrap(), "PATCH /api/v1/dependents/d");
-        assert_eq!(patches.recv().await.unwrap(), "PATCH /api/v1/owners/o");
-    }
-
-    async fn respond_with_slow_dependents(request: String) -> Value {
-        if request.contains("watch=true") {
-            return std::future::pending().await;
-        }
-        let resource = |name: &str| {
-            json!({"resource": name, "responseKind": {"kind": name},
-                "verbs": ["list", "watch", "delete"]})
-        };
-        let metadata = if request.contains("/owners") {
-            json!({"name": "o", "uid": "o", "deletionTimestamp": crate::testing::at(0), "finalizers": [ORPHAN]})
-        } else if request.contains("/dependents") {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            json!({"name": "d", "uid": "d", "ownerReferences": [{"apiVersion": "v1", "kind": "owners", "name": "o",
-                "uid": "o"}]})
-        } else {
-            return json!({"items": [{"versions": [{"version": "v1",
-                "resources": [resource("owners"), resource("dependents")]}]}]});
-        };
-        if request.contains('?') {
-            json!({"metadata": {"resourceVersion": "1"}, "items": [{"metadata": metadata}]})
-        } else {
-            json!({"metadata": metadata})
-        }
-    }
 }

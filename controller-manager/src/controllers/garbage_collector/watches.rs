@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::Collector;
 use super::graph::{FOREGROUND, ORPHAN, Owner, Place, Seen, Uid};
-use crate::discovery::{self, Resource};
+use crate::discovery::{self, Found, Resource};
 
 /// How long the first lists may take before work starts without the missing ones.
 const FIRST_LISTS_WAIT: Duration = Duration::from_secs(30);
@@ -54,7 +54,8 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
     loop {
         match discovery::fetch(&client).await {
             Ok(found) => {
-                let resources: Vec<Arc<Resource>> = found.resources.into_iter().map(Arc::new).collect();
+                let before = collector.resources.read().clone();
+                let resources = next_resources(&before, found);
                 *collector.resources.write() = resources.clone();
                 let mut synced = Vec::new();
                 for resource in resources.iter().filter(|r| is_watched(r)) {
@@ -79,6 +80,11 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                     }
                     served
                 });
+                // An aborted watch may still be adding an object.
+                while tasks.len() > watches.len() {
+                    tasks.join_next().await;
+                }
+                forget_removed_kinds(&collector, &before, &resources);
                 let all = futures::future::join_all(synced);
                 if tokio::time::timeout(FIRST_LISTS_WAIT, all).await.is_err() {
                     tracing::warn!(
@@ -100,11 +106,37 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                 let _ = changed.try_send(());
             }
         }
-        while tasks.try_join_next().is_some() {}
         if changes.recv().await.is_none() {
             return;
         }
         tokio::time::sleep(DISCOVERY_DELAY).await;
+    }
+}
+
+/// Keeps the resources of groups that fail discovery: their objects still exist, and must be orphaned or waited for.
+fn next_resources(before: &[Arc<Resource>], found: Found) -> Vec<Arc<Resource>> {
+    let mut resources = Vec::from_iter(found.resources.into_iter().map(Arc::new));
+    for resource in before {
+        if found.failed.contains(&resource.api_version()) && !has_kind(&resources, resource) {
+            resources.push(resource.clone());
+        }
+    }
+    resources
+}
+
+fn has_kind(resources: &[Arc<Resource>], resource: &Resource) -> bool {
+    resources
+        .iter()
+        .any(|other| other.group == resource.group && other.kind == resource.kind)
+}
+
+/// A watch that ends with its resource may not have delivered the last deletions.
+fn forget_removed_kinds(collector: &Collector, before: &[Arc<Resource>], resources: &[Arc<Resource>]) {
+    for removed in before.iter().filter(|resource| !has_kind(resources, resource)) {
+        let mut graph = collector.graph.lock();
+        for uid in graph.of_kind(&removed.api_version(), &removed.kind) {
+            collector.enqueue(graph.forget(&uid));
+        }
     }
 }
 
