@@ -66,6 +66,8 @@ impl Proxy {
         registry: &Registry,
         shutdown: Shutdown,
     ) -> Result<Self> {
+        // Until its Node is seen, which may have been deleted.
+        health.set_eligible(false);
         let table = |family, nft_family| {
             let dialect = Dialect {
                 family,

@@ -129,6 +129,20 @@ fn exits_and_keeps_its_rules_when_its_node_changes_address_or_is_deleted() {
 }
 
 #[test]
+fn health_check_fails_while_the_node_does_not_exist() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let object = node.object(&host_ips(1));
+    bed.api.delete("nodes", object.clone());
+    let _proxy = node.proxy(&[]);
+    let status = |path| Some(bed.outside.get((host_ips(1)[0], 10256).into(), path)?.0);
+    eventually(Some(200), || status("/livez"));
+    assert_eq!(status("/healthz"), Some(503));
+    bed.api.apply("nodes", object);
+    eventually(Some(200), || status("/healthz"));
+}
+
+#[test]
 fn sleeps_while_an_initial_list_is_missing() {
     let bed = Bed::new();
     *bed.api.failing.lock() = Some(("endpointslices", 500));
