@@ -192,10 +192,10 @@ fn resolve(node: &mut Node, file: &Configuration) -> anyhow::Result<()> {
         node.cri_socket = format!("unix://{}", socket.trim_start_matches("unix://"));
     }
     if !registration.kubelet_extra_args.is_empty() {
-        let given = registration.kubelet_extra_args;
-        node.kubelet_extra_args
-            .retain(|old| !file.replaces() && given.iter().all(|new| new.name != old.name));
-        node.kubelet_extra_args.extend(given);
+        if file.replaces() {
+            node.kubelet_extra_args.clear();
+        }
+        configuration::merge_flags(&mut node.kubelet_extra_args, registration.kubelet_extra_args);
     }
     let node_ip = node
         .kubelet_extra_args

@@ -1,5 +1,6 @@
 //! The configuration file of `--config`. Unknown fields are errors; fields without effect produce a warning.
 
+mod args;
 mod migrate;
 mod types;
 pub mod validate;
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::merge;
 
+pub(crate) use args::{merge_flags, parse_flags, split_flags};
 pub use migrate::to_current;
 pub use types::*;
 

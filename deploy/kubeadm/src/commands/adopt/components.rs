@@ -7,10 +7,9 @@ use keelson_base::settings::CHECK_VARIABLE;
 use serde_json::Value;
 
 use super::findings::Findings;
-use super::installation::parse_flags;
 use crate::host::trial;
 use crate::io::files;
-use crate::model::configuration::{Arg, with_extra_args};
+use crate::model::configuration::{Arg, parse_flags, with_extra_args};
 use crate::model::settings::Settings;
 use crate::model::{encryption, layout};
 use crate::phases::services::files_of;

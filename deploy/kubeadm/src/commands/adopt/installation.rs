@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::host::{health, services};
 use crate::io::output::warn;
 use crate::io::{files, process, text, yaml};
-use crate::model::configuration::Arg;
+use crate::model::configuration::{Arg, parse_flags};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::phases::preflight;
@@ -170,23 +170,6 @@ pub(super) fn static_pods(layout: &Layout) -> anyhow::Result<BTreeMap<String, (P
     Ok(pods)
 }
 
-/// Reads `--name=value`, `--name value` and `--name`, also with one dash.
-pub(super) fn parse_flags(words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Arg> {
-    let (mut words, mut flags) = (words.into_iter().peekable(), Vec::new());
-    while let Some(word) = words.next() {
-        let word = word.as_ref().trim_start_matches('-');
-        let next = words.next_if(|next| !word.contains('=') && !next.as_ref().starts_with('-'));
-        let (name, value) = word
-            .split_once('=')
-            .unwrap_or((word, next.as_ref().map_or("true", AsRef::as_ref)));
-        flags.push(Arg {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        });
-    }
-    flags
-}
-
 pub(super) fn container_flags(container: &Container) -> Vec<Arg> {
     parse_flags(
         container
@@ -209,23 +192,6 @@ pub(super) fn flag<'a>(flags: &'a [Arg], name: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parses_each_form_of_a_flag() {
-        let flags = parse_flags(["--a=b=c", "--switch", "--d", "e", "-v=2", "--empty=", "--last"]);
-        let expected = [
-            "--a=b=c",
-            "--switch=true",
-            "--d=e",
-            "--v=2",
-            "--empty=",
-            "--last=true",
-        ];
-        assert_eq!(
-            crate::model::configuration::with_extra_args(Vec::new(), &flags),
-            expected
-        );
-    }
 
     #[test]
     fn finds_unit_settings_beyond_the_command() {

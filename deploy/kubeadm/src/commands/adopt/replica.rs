@@ -13,12 +13,11 @@ use keelson_base::fatal::{Cause, FILE_VARIABLE};
 use kube::Client;
 use serde_json::json;
 
-use super::installation::parse_flags;
 use crate::certificates::pki::{self, Leaf, Policy};
 use crate::host::scratch::Scratch;
 use crate::host::store_client;
 use crate::io::process;
-use crate::model::configuration::with_extra_args;
+use crate::model::configuration::{parse_flags, with_extra_args};
 use crate::model::layout;
 use crate::model::settings::Settings;
 use crate::model::store::Store;

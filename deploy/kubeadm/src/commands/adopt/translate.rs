@@ -12,8 +12,10 @@ use serde_json::{Map, Value};
 
 use super::ETCD;
 use super::findings::Findings;
-use super::installation::{Installation, container_flags, flag, parse_flags};
-use crate::model::configuration::{Arg, ClusterConfiguration, Component, Volume, with_extra_args};
+use super::installation::{Installation, container_flags, flag};
+use crate::model::configuration::{
+    Arg, ClusterConfiguration, Component, Volume, parse_flags, with_extra_args,
+};
 use crate::model::patches::Patch;
 use crate::model::settings::{Node, Settings};
 use crate::model::store;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::model::configuration::{Arg, take};
+use crate::model::configuration::{Arg, merge_flags, split_flags, take};
 
 pub(super) const TARGET: &str = "kubeproxydaemonset";
 const NAME: &str = "kube-proxy";
@@ -18,7 +18,7 @@ pub(super) enum Error {
     NoContainer,
     #[error("a patch for {TARGET} has a command or args that are not a list of strings")]
     NotStrings,
-    #[error("a patch for {TARGET} has the argument {0:?}: write flags as --name=value")]
+    #[error("a patch for {TARGET} has the argument {0:?}, which is not a flag")]
     NotAFlag(String),
     #[error(
         "a patch for {TARGET} uses a variable in --{0}, but kube-proxy runs in no pod: give the value itself"
@@ -74,27 +74,20 @@ pub(super) fn take_flags(mut patched: Value, extra: &mut Vec<Arg>) -> Result<boo
     container["command"] = json!(COMMAND);
     let words = lists[0].iter().skip(1).chain(&lists[1]).map(String::as_str);
     let (kept, added): (Vec<_>, Vec<_>) = words.partition(|word| COMMAND[1..].contains(word));
-    let added = added.into_iter().map(flag).collect::<Result<Vec<_>, _>>()?;
-    extra.retain(|old| added.iter().all(|new| new.name != old.name));
-    extra.extend(added);
+    let added = split_flags(added).into_iter().map(checked);
+    merge_flags(extra, added.collect::<Result<_, _>>()?);
     let keeps_command = lists[0].first().is_some_and(|program| program == COMMAND[0]) && kept == COMMAND[1..];
     Ok(keeps_command && patched == daemon_set())
 }
 
-fn flag(word: &str) -> Result<Arg, Error> {
-    let (name, value) = word.split_once('=').unwrap_or((word, "true"));
-    let name = name
-        .strip_prefix('-')
-        .map(|name| name.trim_start_matches('-'))
-        .filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| Error::NotAFlag(word.to_owned()))?.to_owned();
-    if value.contains("$(") {
-        return Err(Error::Variable(name));
+fn checked((word, flag): (&str, Arg)) -> Result<Arg, Error> {
+    if !word.starts_with('-') || flag.name.is_empty() {
+        Err(Error::NotAFlag(word.to_owned()))
+    } else if flag.value.contains("$(") {
+        Err(Error::Variable(flag.name))
+    } else {
+        Ok(flag)
     }
-    Ok(Arg {
-        name,
-        value: value.to_owned(),
-    })
 }
 
 #[cfg(test)]
@@ -109,7 +102,9 @@ mod tests {
             ("command", json!(COMMAND[..2]), Ok(false)),
             ("name", json!("other"), Err(Error::NoContainer)),
             ("args", json!("--v=2"), Err(Error::NotStrings)),
-            ("args", json!(["--v", "2"]), Err(Error::NotAFlag("2".into()))),
+            ("args", json!(["--v", "2"]), Ok(true)),
+            ("args", json!(["--v=2", "3"]), Err(Error::NotAFlag("3".into()))),
+            ("args", json!(["--"]), Err(Error::NotAFlag("--".into()))),
             (
                 "args",
                 json!(["--bind-address=$(IP)"]),
