@@ -6,7 +6,7 @@
 //!
 //! Example: `Scheduled` for pod a is created; `BackOff` with the same message again becomes a patch of count 2.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::LazyLock;
 
@@ -250,38 +250,40 @@ fn key_without_message(event: &Event) -> Key {
     ))
 }
 
-/// A map that forgets the least recently used beyond its bound.
+/// A map that forgets the least recently used beyond its bound. It is two lists in order of use: a search costs far less than
+/// writing the event, and trees took more than twice the memory.
 #[derive(Default)]
 struct Recent<V> {
-    values: BTreeMap<Key, (u64, V)>,
-    used: BTreeMap<u64, Key>,
-    clock: u64,
+    keys: VecDeque<Key>,
+    values: VecDeque<V>,
 }
 
 impl<V: Default> Recent<V> {
+    fn position(&self, key: Key) -> Option<usize> {
+        self.keys.iter().rposition(|other| *other == key)
+    }
+
+    fn remove(&mut self, position: usize) -> Option<V> {
+        self.keys.remove(position);
+        self.values.remove(position)
+    }
+
     fn entry(&mut self, key: Key) -> &mut V {
-        self.clock += 1;
-        let slot = self.values.entry(key).or_default();
-        self.used.remove(&slot.0);
-        slot.0 = self.clock;
-        self.used.insert(self.clock, key);
-        if self.values.len() > EVENT_KEYS_MAX
-            && let Some((_, oldest)) = self.used.pop_first()
-        {
-            self.values.remove(&oldest);
+        let value = self.position(key).and_then(|position| self.remove(position));
+        if self.keys.len() == EVENT_KEYS_MAX {
+            self.remove(0);
         }
-        &mut self.values.entry(key).or_default().1
+        self.keys.push_back(key);
+        self.values.push_back_mut(value.unwrap_or_default())
     }
 
     fn get(&mut self, key: Key) -> Option<&mut V> {
-        self.values.get_mut(&key).map(|(_, value)| value)
+        self.values.get_mut(self.position(key)?)
     }
 
     fn forget_oldest_while(&mut self, is_obsolete: impl Fn(&V) -> bool) {
-        while let Some(oldest) = self.used.first_entry()
-            && is_obsolete(&self.values[oldest.get()].1)
-        {
-            self.values.remove(&oldest.remove());
+        while self.values.front().is_some_and(&is_obsolete) {
+            self.remove(0);
         }
     }
 }
@@ -413,5 +415,15 @@ mod tests {
         (0..EVENT_KEYS_MAX as Key + 10).for_each(|n| *recent.entry(n) = n);
         assert_eq!(recent.values.len(), EVENT_KEYS_MAX);
         assert!(recent.get(0).is_none() && recent.get(20).is_some());
+    }
+
+    #[test]
+    fn evicts_the_least_recently_used_entry() {
+        let mut recent = Recent::default();
+        (0..EVENT_KEYS_MAX as Key).for_each(|n| *recent.entry(n) = n + 1);
+        assert_eq!(*recent.entry(0), 1);
+        assert_eq!(*recent.entry(Key::MAX), 0);
+        let values = [0, 1, 2].map(|key| recent.get(key).copied());
+        assert_eq!(values, [Some(1), None, Some(3)]);
     }
 }
