@@ -18,6 +18,7 @@ scrape_targets() {
 cloud-controller-manager https://127.0.0.1:10258
 cluster-dns http://$SCRAPE_NODE:9153
 keelson-ingress http://$SCRAPE_NODE:10254
+keelson-ingress-controller http://$SCRAPE_NODE:10270
 keelson-local-storage http://$SCRAPE_NODE:10263
 keelson-logs http://$SCRAPE_NODE:10264
 keelson-metrics https://127.0.0.1:10262
