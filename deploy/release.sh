@@ -8,6 +8,7 @@
 #     --cross ARCH      also compile and package for amd64 or arm64; no test runs those programs
 #     --only TEST,...   run only these tests: swaps, upgrade, upgrade-older, restore, stock-host, first-steps, download, rollouts,
 #                       minor-upgrade, offsite, adopt, edge, endurance, or none
+#     --resume          keep the packages in the output directory, and run only the tests that have no result for them
 #     --url URL         publish: the address under which users will reach the download site
 #     --key KEY         publish: the signing key in GnuPG's keyring
 #     --site DIR        publish: the site's directory, new or with earlier releases (default: target/site)
@@ -21,7 +22,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 fail() { echo "error: $*" >&2; exit 1; }
 
 all_tests=(swaps upgrade upgrade-older restore stock-host first-steps download rollouts minor-upgrade offsite adopt edge endurance)
-tests=("${all_tests[@]}") previous='' older='' cross='' bin=() out=$target/dist publish=()
+tests=("${all_tests[@]}") previous='' older='' cross='' bin=() out=$target/dist publish=() resume=no
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
@@ -33,7 +34,8 @@ while [ $# -gt 0 ]; do
         --bin-dir) bin=(--bin-dir "$(realpath -e "${2:?--bin-dir needs a directory}")"); shift ;;
         --out) out=$(realpath -m "${2:?--out needs a directory}"); shift ;;
         --only) IFS=, read -ra tests <<< "${2:?--only needs a list}"; shift ;;
-        -h | --help) sed -n '2,15s/^# //p' "$0"; exit 0 ;;
+        --resume) resume=yes ;;
+        -h | --help) sed -n '2,16s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -45,7 +47,19 @@ done
 cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"
 [ ${#bin[@]} != 0 ] || command -v rpmbuild > /dev/null || fail "rpmbuild is missing: install rpm"
-[ -z "$(ls -A "$out" 2> /dev/null)" ] || fail "$out is not empty"
+results=$out/.results
+# What the tests' results hold for.
+inputs() { git rev-parse HEAD 2> /dev/null || true; (cd "$out" && sha256sum -- *); }
+if [ $resume = no ]; then
+    [ -z "$(ls -A "$out" 2> /dev/null)" ] || fail "$out is not empty: remove it, or continue with --resume"
+else
+    [ ! -e "$out/SHA256SUMS" ] || fail "the release in $out is complete"
+    [ -e "$results/inputs" ] || fail "$out has no complete packages: remove it, and run without --resume"
+    inputs | cmp -s - "$results/inputs" || fail "the commit or the packages have changed since $out was built"
+    remaining=()
+    for name in "${tests[@]}"; do [ -e "$results/$name" ] || remaining+=("$name"); done
+    tests=("${remaining[@]}")
+fi
 command -v jq > /dev/null || fail "jq is missing: install jq"
 host=$(dpkg --print-architecture)
 case $cross in
@@ -74,6 +88,16 @@ list_dependencies() {
     printf 'crate\tversion\tlicence\n'
     cargo tree --locked --edges normal --prefix none --format '{p} {l}' "${shipped_packages[@]/#/--package=}" |
         sed 's/ (\*)$//; s/ (proc-macro)//' | grep -vF " ($repo/" | sed -E '/^$/d; s/ v([^ ]+) ?/\t\1\t/' | sort -u
+}
+
+build_packages() {
+    local unlicensed
+    deploy/package/build.sh --portable --out "$out" "${bin[@]:---pgo}"
+    [ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross"
+    list_dependencies > "$out/dependencies.tsv"
+    unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
+    [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"
+    inputs | install -D -m 644 /dev/stdin "$results/inputs"
 }
 
 # The packaged programs. Links become hard links, because some tests copy single programs.
@@ -130,21 +154,19 @@ run_group() {
         selects "$name" || continue
         began=$SECONDS result=passed
         run_test "$name" 2>&1 | sed -u "s/^/$name: /" || result=failed
-        echo "$name $result after $((SECONDS - began)) s" | tee "$work/$name.$result"
+        # After an interruption $work is gone, so the test gets no result.
+        echo "$name $result after $((SECONDS - began)) s" | tee "$work/result.$name"
+        mv "$work/result.$name" "$results/$name"
     done
 }
 
 mkdir -p "$out" "$target"
 work=$(mktemp -d "$target/release.XXXXXX")
 trap 'rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM
 chmod 755 "$work"
 shipped=$work/programs
-[ ${#bin[@]} != 0 ] || bin=(--pgo)
-deploy/package/build.sh --portable --out "$out" "${bin[@]}"
-[ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross"
-list_dependencies > "$out/dependencies.tsv"
-unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
-[ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"
+[ $resume = yes ] || build_packages
 unpack_programs
 
 [ ${#tests[@]} = 0 ] || prepare_tests
@@ -154,12 +176,16 @@ run_group rollouts minor-upgrade adopt offsite restore edge download
 wait
 # These check latencies or need an even pace, so they have the machine to themselves.
 run_group upgrade upgrade-older endurance
-failed=()
-for name in "${tests[@]}"; do [ -e "$work/$name.passed" ] || failed+=("$name"); done
-[ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
+failed=() missing=()
 for name in "${all_tests[@]}"; do
-    selects "$name" || { echo "not a release, because the test $name did not run"; exit 0; }
+    if [ ! -e "$results/$name" ] && ! selects "$name"; then
+        missing+=("$name")
+    elif ! grep -s "^$name passed" "$results/$name"; then
+        failed+=("$name")
+    fi
 done
+[ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
+[ ${#missing[@]} = 0 ] || { echo "not a release, because these tests have not run: ${missing[*]}"; exit 0; }
 (cd "$out" && sha256sum -- * > "$work/SHA256SUMS")
 mv "$work/SHA256SUMS" "$out/"
 echo "the release is in $out"

@@ -99,7 +99,7 @@ if selects long; then
     say "KEELSON_SEED=$KEELSON_SEED"
 fi
 
-in_turn rustfmt shellcheck workflows book kubectl-choice dependencies dashboard-checks python-lints
+in_turn rustfmt shellcheck workflows book kubectl-choice release-resume dependencies dashboard-checks python-lints
 stop_on_failure
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &

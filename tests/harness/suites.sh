@@ -49,6 +49,7 @@ run_suite() {
 
         clippy) lint_rust ;;
         kubectl-choice) deploy/kubectl/test.sh ;;
+        release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;
         integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" ;;
