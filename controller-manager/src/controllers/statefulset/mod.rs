@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::selector;
 
 use crate::context::Context;
@@ -266,10 +266,24 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
     let set = seen.set;
     let before = set.status.clone().unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
-    let of_revision = |name: &str| {
-        let live = seen.pods.iter().filter(|pod| !is_terminating(pod));
-        live.filter(|pod| revision_of(pod) == Some(name)).count() as i32
+    // Without a partition, the stored count decides a new pod's revision, and a deleted pod may never be seen terminating.
+    let deletions = plan.actions.iter().filter(|action| action.verb == Verb::Delete);
+    let deleted: HashSet<&str> = deletions.map(|action| action.uid.as_str()).collect();
+    let is_replaced = |pod: &CachedPod| {
+        revision_of(pod) != Some(revisions.update.as_str())
+            && pod
+                .identity
+                .uid
+                .as_deref()
+                .is_some_and(|uid| deleted.contains(uid))
     };
+    let [current, updated] = [&revisions.current, &revisions.update].map(|name| {
+        let live = seen
+            .pods
+            .iter()
+            .filter(|pod| !is_terminating(pod) && !is_replaced(pod));
+        live.filter(|pod| revision_of(pod) == Some(name.as_str())).count() as i32
+    });
     let ready: Vec<&Arc<CachedPod>> = seen.pods.iter().filter(|pod| is_running_and_ready(pod)).collect();
     let mut available = 0;
     for pod in &ready {
@@ -284,8 +298,8 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
         replicas: seen.pods.len() as i32,
         ready_replicas: some(ready.len() as i32),
         available_replicas: Some(available),
-        current_replicas: some(of_revision(&revisions.current)),
-        updated_replicas: some(of_revision(&revisions.update)),
+        current_replicas: some(current),
+        updated_replicas: some(updated),
         current_revision: Some(revisions.current.clone()),
         update_revision: Some(revisions.update.clone()),
         collision_count: before.collision_count.or(Some(0)),

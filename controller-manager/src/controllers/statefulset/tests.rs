@@ -4,7 +4,6 @@ use super::*;
 use crate::testing::{cached, object};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use keelson_controller::Verb;
 use serde_json::json;
 
 fn set(replicas: i32, policy: &str) -> StatefulSet {
@@ -135,6 +134,21 @@ fn updates_one_pod_at_a_time_from_the_highest_ordinal() {
     assert!(writes(&decide(&set, &[old(0), old(1), top], all)).is_empty());
     let top = pod(2, &name, "Running", true);
     assert_eq!(writes(&decide(&set, &[old(0), old(1), top], all)), ["-db-1"]);
+}
+
+/// Otherwise a pod without a grace period would be created again from the old revision.
+#[test]
+fn current_replicas_exclude_the_pod_that_an_update_deletes() {
+    let mut set = set(2, "OrderedReady");
+    let update = revision(&set);
+    let mut current = ControllerRevision::clone(&update);
+    (current.metadata.name, current.metadata.labels) = (Some("old".into()), None);
+    (current.data, current.revision) = (None, Default::default());
+    set.status.get_or_insert_default().current_revision = Some("old".into());
+    let pods = [0, 1].map(|n| pod(n, "old", "Running", true));
+    let plan = decide(&set, &pods, &[Arc::new(current), update]);
+    assert_eq!(writes(&plan), ["-db-1"]);
+    assert_eq!(plan.status.unwrap().body["status"]["currentReplicas"], 1);
 }
 
 #[test]
