@@ -241,7 +241,7 @@ impl<L: Log> Node<L> {
     }
 
     /// Asks up to which index a linearizable read must wait; the answer comes in `Ready::reads` with this context, or
-    /// never (there was no leader): ask again.
+    /// never (there was no leader): ask again, with a new context.
     pub fn read_index(&mut self, context: u64) {
         self.raw.read_index(context.to_be_bytes().to_vec());
     }

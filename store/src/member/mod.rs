@@ -189,9 +189,11 @@ pub struct Member {
     changes: Vec<(MemberChange, u64)>,
     reads: VecDeque<ReadBatch>,
     new_reads: Vec<Read>,
-    /// Context of the next batch. It starts at random: an answer to the same member before it was restarted must not
-    /// be taken for one to a later question.
+    /// Context of the next request for the read index. It starts at random, so that an answer from before a restart
+    /// matches no request.
     next_read: u64,
+    /// When the read index was last requested.
+    read_requested_ms: u64,
     lessor: Lessor,
     /// The leader that told of the highest commit index so far, and that index.
     led_by: (u64, u64),
@@ -437,11 +439,11 @@ impl Member {
             ApiError::Timeout
         };
         for id in late {
-            self.unproposed.retain(|(waiting, _)| *waiting != id);
             if let Some(pending) = self.pending.remove(&id) {
                 let _ = pending.answer.send(Err(error));
             }
         }
+        self.unproposed.retain(|(id, _)| self.pending.contains_key(id));
         while self.reads.front().is_some_and(|batch| batch.deadline_ms <= now) {
             for read in self.reads.pop_front().into_iter().flat_map(|batch| batch.reads) {
                 read.refuse(error);

@@ -4,6 +4,9 @@ use keelson_store_mvcc::ApiError;
 
 use super::{LeaseAnswer, Member, ReadAnswer};
 
+/// Ticks after which an unanswered request for the read index is sent again.
+const RETRY_TICKS: u64 = 5;
+
 /// What waits for that.
 pub(super) enum Read {
     State(ReadAnswer),
@@ -24,11 +27,11 @@ impl Read {
 }
 
 pub(super) struct ReadBatch {
-    pub context: u64,
+    /// The context of the first request that was sent after its reads arrived.
+    context: u64,
     pub reads: Vec<Read>,
     /// The index to wait for, once known.
-    pub index: Option<u64>,
-    asked_ms: u64,
+    index: Option<u64>,
     pub deadline_ms: u64,
 }
 
@@ -49,33 +52,45 @@ impl Member {
         if self.new_reads.is_empty() {
             return;
         }
-        let context = self.next_read;
-        self.next_read = self.next_read.wrapping_add(1);
+        let context = self.request_read_index();
         self.reads.push_back(ReadBatch {
             context,
             reads: std::mem::take(&mut self.new_reads),
             index: None,
-            asked_ms: self.now_ms,
             deadline_ms: self.now_ms + self.request_timeout_ms(),
         });
-        self.node.read_index(context);
     }
 
-    /// A request for the read index may be lost or come too early for a new leader.
+    /// A context is never used twice. The leader would take a delayed acknowledgement of the first request for one of
+    /// the second, and answer the reads between them without a quorum.
+    fn request_read_index(&mut self) -> u64 {
+        let context = self.next_read;
+        self.next_read = context.wrapping_add(1);
+        self.read_requested_ms = self.now_ms;
+        self.node.read_index(context);
+        context
+    }
+
+    /// A request may be lost or come too early for a new leader. One retry serves all waiting batches.
     pub(super) fn retry_reads(&mut self) {
-        if self.stalled.is_some() {
-            return;
+        let is_waiting = self.reads.back().is_some_and(|batch| batch.index.is_none());
+        let is_due = self.now_ms >= self.read_requested_ms + RETRY_TICKS * self.settings.tick_ms;
+        if is_waiting && is_due && self.stalled.is_none() {
+            self.request_read_index();
         }
-        let (now, after) = (self.now_ms, 5 * self.settings.tick_ms);
-        let mut again = Vec::new();
-        for batch in &mut self.reads {
-            if batch.index.is_none() && now >= batch.asked_ms + after {
-                batch.asked_ms = now;
-                again.push(batch.context);
-            }
-        }
-        for context in again {
-            self.node.read_index(context);
+    }
+
+    /// The index holds for every batch that arrived before its request was sent.
+    pub(super) fn set_read_index(&mut self, context: u64, index: u64) {
+        let newest = self.next_read.wrapping_sub(1);
+        // A context from before a restart is older than any batch.
+        let age = |context: u64| newest.wrapping_sub(context);
+        let end = self
+            .reads
+            .partition_point(|batch| age(batch.context) >= age(context));
+        let earlier = self.reads.range_mut(..end).rev();
+        for batch in earlier.take_while(|batch| batch.index.is_none()) {
+            batch.index = Some(index);
         }
     }
 

@@ -1,5 +1,7 @@
 //! A member with a keeper that does nothing.
 
+mod reads;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -120,6 +122,14 @@ fn one_of(members: u64, dir: &Path, keeper: &Idle, outbox: Outbox) -> Member {
         0,
     );
     member.unwrap()
+}
+
+/// A message to the first member.
+fn message(kind: MessageType, from: u64) -> Message {
+    let mut message = Message::default();
+    message.set_msg_type(kind);
+    (message.from, message.to) = (from, 1);
+    message
 }
 
 /// Writes a value of `VALUE_BYTES`.
@@ -336,12 +346,6 @@ fn commands_that_others_forward_wait_for_the_next_leader() {
     let (dir, outbox) = (tempfile::tempdir().unwrap(), Outbox::default());
     let mut member = one_of(3, dir.path(), &Idle::default(), outbox.clone());
     member.process().unwrap();
-    let message = |kind, from| {
-        let mut message = Message::default();
-        message.set_msg_type(kind);
-        (message.from, message.to) = (from, 1);
-        message
-    };
     let mut proposal = message(MessageType::MsgPropose, 2);
     proposal.entries.push(Entry::default());
     for _ in 0..FORWARDED_MESSAGES_MAX + BEYOND {

@@ -49,6 +49,7 @@ impl Member {
             reads: Default::default(),
             new_reads: Vec::new(),
             next_read,
+            read_requested_ms: 0,
             lessor: Default::default(),
             led_by: (0, 0),
             led_term: None,
@@ -269,9 +270,7 @@ impl Member {
         let mut messages = std::mem::take(&mut ready.after);
         let mut committed = std::mem::take(&mut ready.committed);
         for (context, index) in std::mem::take(&mut ready.reads) {
-            if let Some(batch) = self.reads.iter_mut().find(|batch| batch.context == context) {
-                batch.index.get_or_insert(index);
-            }
+            self.set_read_index(context, index);
         }
         let installed = ready.snapshot.is_some();
         let light = self.node.persisted(ready);
