@@ -13,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
 use http::{HeaderValue, Request, Response, Uri};
+use hyper::rt::Timer;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
@@ -270,6 +271,13 @@ fn modified(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
 }
 
 fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
+    pool_with_clock(config, TokioTimer::new())
+}
+
+fn pool_with_clock(
+    config: &kube::Config,
+    clock: impl Timer + Clone + Send + Sync + 'static,
+) -> Result<Pool, ConnectError> {
     let mut http = HttpConnector::new();
     http.enforce_http(false);
     http.set_nodelay(true);
@@ -297,10 +305,11 @@ fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
     let mut client = HyperClient::builder(TokioExecutor::new());
     client
         .timer(TokioTimer::new())
-        .pool_timer(TokioTimer::new())
+        .pool_timer(clock)
         .pool_idle_timeout(Duration::from_secs(90));
     if is_https(&config.cluster_url) {
         client
+            .pool_idle_timeout(limits::HTTP2_POOL_TIMEOUT)
             .http2_keep_alive_interval(limits::PING_AFTER_IDLE)
             .http2_keep_alive_timeout(limits::PING_TIMEOUT)
             .http2_max_send_buf_size(64 * 1024);
@@ -314,7 +323,72 @@ fn is_https(url: &Uri) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use hyper::rt::Sleep;
+    use hyper::server::conn::http2;
+    use hyper_util::client::legacy::connect::HttpInfo;
+    use hyper_util::rt::TokioIo;
+    use tokio::net::TcpListener;
+    use tokio_rustls::rustls::ServerConfig;
+
     use super::*;
+
+    #[derive(Clone)]
+    struct ManualClock(Arc<Mutex<Instant>>);
+
+    impl Timer for ManualClock {
+        fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+            TokioTimer::new().sleep(duration)
+        }
+
+        fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+            TokioTimer::new().sleep_until(deadline)
+        }
+
+        fn now(&self) -> Instant {
+            *self.0.lock()
+        }
+    }
+
+    async fn serve_http2(listener: TcpListener) {
+        let identity = rcgen::generate_simple_self_signed([]).unwrap();
+        let mut tls = ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(vec![identity.cert.into()], identity.signing_key.into())
+            .unwrap();
+        tls.alpn_protocols.push(b"h2".into());
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
+        while let Ok((tcp, _)) = listener.accept().await {
+            let stream = TokioIo::new(acceptor.accept(tcp).await.unwrap());
+            let respond = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
+            let service = hyper::service::service_fn(respond);
+            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
+        }
+    }
+
+    #[tokio::test]
+    async fn renews_a_watch_on_the_same_connection() {
+        const WATCH_TIMEOUT: Duration = Duration::from_secs(295);
+        keelson_base::tls::install_provider();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let mut config = kube::Config::new(url.parse().unwrap());
+        config.accept_invalid_certs = true;
+        let clock = ManualClock(Arc::new(Mutex::new(Instant::now())));
+        let pool = pool_with_clock(&config, clock.clone()).unwrap();
+        tokio::spawn(serve_http2(listener));
+        let local_address = async || {
+            let request = Request::get(&url).body(Body::empty()).unwrap();
+            let response = pool.request(request).await.unwrap();
+            response.extensions().get::<HttpInfo>().unwrap().local_addr()
+        };
+        let first = local_address().await;
+        for _ in 0..5 {
+            *clock.0.lock() += WATCH_TIMEOUT;
+            assert_eq!(local_address().await, first);
+        }
+    }
 
     /// Runs itself again in a process that finds no system CA.
     #[tokio::test]

@@ -30,6 +30,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PING_AFTER_IDLE: Duration = Duration::from_secs(30);
 /// How long the answer to a ping may take (client-go: 15 s).
 pub const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an HTTP/2 connection is reused after its last request began. The pool ignores open streams, so this must
+/// outlast a watch. The server closes connections that are really idle.
+pub(crate) const HTTP2_POOL_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often, at most, certificate files are checked for a change.
 pub const CERTIFICATE_CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// First pause after a try to take a lease that failed; it doubles up to the retry period.
