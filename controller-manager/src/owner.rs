@@ -3,6 +3,7 @@
 //! A matching orphan is adopted, and an owned object that no longer matches is released. Before an adoption the owner
 //! is read live, so that an owner being deleted adopts nothing.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
@@ -37,6 +38,12 @@ impl Dependent for Job {}
 impl Dependent for PersistentVolumeClaim {}
 impl Dependent for ReplicaSet {}
 impl Dependent for ResourceClaim {}
+
+/// The dependents that these actions delete. Their owner's status need not wait for the watch to report that.
+pub(crate) fn deleted_uids(actions: &[Action]) -> HashSet<&str> {
+    let deletions = actions.iter().filter(|action| action.verb == Verb::Delete);
+    deletions.map(|action| action.uid.as_str()).collect()
+}
 
 impl Dependent for CachedPod {
     fn labels(&self) -> Option<&Labels> {

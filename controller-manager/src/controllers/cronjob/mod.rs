@@ -14,7 +14,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::cron::{self as schedule, CronError};
 use serde_json::json;
 
@@ -110,12 +110,8 @@ fn reconcile(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     }
     // A replaced Job must not be reported as missing by the next plan.
     status.active.take_if(|active| {
-        active.retain(|job| {
-            !plan
-                .actions
-                .iter()
-                .any(|action| action.verb == Verb::Delete && job.uid.as_ref() == Some(&action.uid))
-        });
+        let deleted = owner::deleted_uids(&plan.actions);
+        active.retain(|job| job.uid.as_deref().is_none_or(|uid| !deleted.contains(uid)));
         active.is_empty()
     });
     if cron.status.as_ref().unwrap_or(&CronJobStatus::default()) != &status {

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
 
 use crate::context::Context;
@@ -267,8 +267,7 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
     let before = set.status.clone().unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
     // Without a partition, the stored count decides a new pod's revision, and a deleted pod may never be seen terminating.
-    let deletions = plan.actions.iter().filter(|action| action.verb == Verb::Delete);
-    let deleted: HashSet<&str> = deletions.map(|action| action.uid.as_str()).collect();
+    let deleted = owner::deleted_uids(&plan.actions);
     let is_replaced = |pod: &CachedPod| {
         revision_of(pod) != Some(revisions.update.as_str())
             && pod

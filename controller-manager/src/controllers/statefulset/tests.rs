@@ -4,6 +4,7 @@ use super::*;
 use crate::testing::{cached, object};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use keelson_controller::Verb;
 use serde_json::json;
 
 fn set(replicas: i32, policy: &str) -> StatefulSet {
