@@ -1,5 +1,7 @@
 //! Jobs and CronJobs.
 
+use std::sync::LazyLock;
+
 use serde_json::{Value, json};
 
 use super::Script;
@@ -141,6 +143,15 @@ fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     script.step(finish_deletions());
 }
 
+/// A schedule for 1 January or 1 July, whichever is further away, so that it never fires during a run.
+fn yearly(hour: u32) -> String {
+    static MONTH: LazyLock<u32> = LazyLock::new(|| match jiff::Zoned::now().month() {
+        4..=9 => 1,
+        _ => 7,
+    });
+    format!("0 {hour} 1 {} *", *MONTH)
+}
+
 /// Schedules fire once a year. Moving `lastScheduleTime` into the past makes the latest occurrence due.
 pub fn cron_job(script: &mut Script) {
     const KIND: &str = "CronJob";
@@ -149,7 +160,7 @@ pub fn cron_job(script: &mut Script) {
     template["spec"]["restartPolicy"] = "Never".into();
     template["spec"]["terminationGracePeriodSeconds"] = 30.into();
     let spec = json!({
-        "schedule": "0 0 1 1 *",
+        "schedule": yearly(0),
         "timeZone": random.one_of(json!([null, "Etc/UTC", "Asia/Tokyo", "America/New_York"])),
         "concurrencyPolicy": random.pick(&["Allow", "Forbid", "Replace"]),
         "startingDeadlineSeconds": random.one_of(json!([null, null, null, 400 * 86_400, 10])),
@@ -172,7 +183,7 @@ pub fn cron_job(script: &mut Script) {
         0..=3 => {
             hour += 1;
             let touch = json!({"metadata": {"annotations": {"hour": hour.to_string()}}});
-            let mut operations = patch_spec(KIND, json!({"schedule": format!("0 {hour} 1 1 *")}));
+            let mut operations = patch_spec(KIND, json!({"schedule": yearly(hour)}));
             operations.push(Operation::patch(KIND, "web", touch));
             operations
         }
@@ -186,7 +197,7 @@ pub fn cron_job(script: &mut Script) {
             one_pod(random, PodState::Active, exit)
         }
     });
-    script.step(patch_spec(KIND, json!({"schedule": "0 23 1 1 *"})));
+    script.step(patch_spec(KIND, json!({"schedule": yearly(23)})));
     let delete = delete_workload(KIND, &mut script.random);
     script.step(delete);
 }
