@@ -109,26 +109,12 @@ unpack_programs() {
     for program in "$work"/package/usr/lib/keelson/bin/*; do ln -L "$program" "$shipped/"; done
 }
 
-# build_earlier_release COMMIT: prints the directory of its programs.
-# It reuses the libraries of the tests' build. The wrapper gives its own crates other file names than this commit's.
-build_earlier_release() {
-    local dir=$target/previous/$1
-    if [ ! -e "$dir/debug/.done" ]; then
-        mkdir -p "$work/$1" "$dir" && git archive "$1" | tar -x -C "$work/$1" &&
-            printf '#!/bin/sh\nexec "$@"\n' | install /dev/stdin "$dir/wrapper" &&
-            CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=$dir/wrapper \
-                cargo build --locked --workspace --bins --manifest-path "$work/$1/Cargo.toml" --target-dir "$dir" >&2 &&
-            touch "$dir/debug/.done" || return
-    fi
-    echo "$dir/debug"
-}
-
 # Compiling beside the tests would make them miss their timeouts.
 prepare_tests() {
     local bench=${bin[1]:-$target/optimized}/bench
     PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
-    if selects upgrade rollouts minor-upgrade edge; then previous=${previous:-$(build_earlier_release "$last_release")}; fi
-    if selects upgrade-older; then older=${older:-$(build_earlier_release "$older_release")}; fi
+    if selects upgrade rollouts minor-upgrade edge; then previous=${previous:-$(deploy/release/build-earlier.sh "$last_release")}; fi
+    if selects upgrade-older; then older=${older:-$(deploy/release/build-earlier.sh "$older_release")}; fi
     # The tests expect their clients beside the programs. An unoptimized bench only makes them slower.
     [ -x "$bench" ] || bench=$target/debug/bench
     cp "$bench" "$target/debug/false-worker" "$shipped/"
