@@ -19,6 +19,8 @@ repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 # shellcheck source=deploy/lib/build.sh
 . "$repo/deploy/lib/build.sh"
+# shellcheck source=deploy/lib/needs.sh
+. "$repo/deploy/lib/needs.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
 all_tests=(swaps upgrade upgrade-older restore stock-host first-steps download rollouts minor-upgrade offsite adopt edge endurance)
@@ -46,7 +48,7 @@ for name in "${tests[@]}"; do
 done
 cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"
-[ ${#bin[@]} != 0 ] || command -v rpmbuild > /dev/null || fail "rpmbuild is missing: install rpm"
+[ ${#bin[@]} != 0 ] || need rpmbuild rpm
 results=$out/.results
 # What the tests' results hold for.
 inputs() { git rev-parse HEAD 2> /dev/null || true; (cd "$out" && sha256sum -- *); }
@@ -60,7 +62,7 @@ else
     for name in "${tests[@]}"; do [ -e "$results/$name" ] || remaining+=("$name"); done
     tests=("${remaining[@]}")
 fi
-command -v jq > /dev/null || fail "jq is missing: install jq"
+need jq jq
 host=$(dpkg --print-architecture)
 case $cross in
     '') ;;
@@ -80,8 +82,22 @@ selects() {
     return 1
 }
 
-[ ${#tests[@]} = 0 ] || [ -x "$target/debug/false-worker" ] || fail "the tests' programs are missing: run tests/run.sh"
-! selects stock-host first-steps || command -v qemu-system-x86_64 > /dev/null || fail "qemu is missing: install qemu-system-x86"
+# A test's failure is final, so a missing program or a failed download must not cause one.
+check_test_needs() {
+    local name references=(kubernetes etcd)
+    [ -x "$target/debug/false-worker" ] || fail "the tests' programs are missing: run tests/run.sh"
+    if selects stock-host first-steps; then need qemu-system-x86_64 qemu-system-x86; fi
+    if selects download; then need_publishing_tools; fi
+    if selects edge && [ ! -d "${KEELSON_SPEC:-../shared/spec}/gateway-api" ]; then
+        fail "the Gateway API's CRDs are missing: see tests/differential/edge/README.md"
+    fi
+    if selects upgrade upgrade-older && [ -z "${OPENSEARCH:-}" ]; then references+=(opensearch); fi
+    if selects offsite; then references+=(age seaweedfs); fi
+    if selects adopt; then references+=(coredns); fi
+    for name in "${references[@]}"; do
+        tests/harness/reference/fetch.sh "$name" > /dev/null || fail "cannot fetch $name"
+    done
+}
 
 # Prints the name, version and licence of each third-party crate in the programs.
 list_dependencies() {
@@ -146,6 +162,7 @@ run_group() {
     done
 }
 
+[ ${#tests[@]} = 0 ] || check_test_needs
 mkdir -p "$out" "$target"
 work=$(mktemp -d "$target/release.XXXXXX")
 trap 'rm -rf "$work"' EXIT

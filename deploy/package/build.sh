@@ -20,6 +20,8 @@ export CARGO_TARGET_DIR=$target
 . "$repo/deploy/lib/build.sh"
 # shellcheck source=deploy/lib/pgo.sh
 . "$repo/deploy/lib/pgo.sh"
+# shellcheck source=deploy/lib/needs.sh
+. "$repo/deploy/lib/needs.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
@@ -57,7 +59,6 @@ for name in $(addon_programs); do
     if [ -z "$bin" ] || [ -e "$bin/$name" ]; then programs+=("$name"); else echo "warning: packaging without $name" >&2; fi
 done
 
-need() { command -v "$1" > /dev/null || fail "$1 is missing: install $2"; }
 [ "$format" != rpm ] || need rpmbuild rpm
 if [ "$arch" = "$host" ]; then
     need "$tools-gcc" build-essential

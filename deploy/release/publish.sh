@@ -13,6 +13,8 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=deploy/release/site.sh
 . "$here/site.sh"
+# shellcheck source=deploy/lib/needs.sh
+. "$here/../lib/needs.sh"
 
 site='' url='' key='' valid_days=30 check=no packages=()
 while [ $# -gt 0 ]; do
@@ -35,9 +37,7 @@ url=${url%/}
 [[ $url =~ ^https?://[][A-Za-z0-9._~:/%+-]+$ ]] || fail "--url must be an http or https address without a login or a query"
 [[ $url = https:* ]] || echo "warning: over http, users must check the install script's signature themselves" >&2
 [[ $valid_days =~ ^[1-9][0-9]{0,3}$ ]] || fail "--valid-days must be between 1 and 9999"
-for need in gpg:gnupg gpgv:gpgv apt-ftparchive:apt-utils rpmsign:rpm createrepo_c:createrepo-c; do
-    command -v "${need%:*}" > /dev/null || fail "${need%:*} is missing: install ${need#*:}"
-done
+need_publishing_tools
 
 # One run at a time. The lock and the unfinished files lie beside the site, where no web server shows them.
 mkdir -p "$site"

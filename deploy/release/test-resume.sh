@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 repo=$work/repo out=$work/out
-export WORK=$work CARGO_TARGET_DIR=$work/target PATH=$work/path:$PATH
+export WORK=$work KEELSON_SPEC=$work/spec CARGO_TARGET_DIR=$work/target PATH=$work/path:$PATH
 
 # mock FILE: a script with the body on standard input.
 mock() { { echo '#!/usr/bin/env bash' && cat; } | install -D /dev/stdin "$1"; }
@@ -15,11 +15,15 @@ mock() { { echo '#!/usr/bin/env bash' && cat; } | install -D /dev/stdin "$1"; }
 create_repository() {
     local script
     install -D "$here/../release.sh" "$repo/deploy/release.sh"
-    install -D "$here/../lib/build.sh" "$repo/deploy/lib/build.sh"
-    for script in "$work"/target/debug/{bench,false-worker} "$work/path/qemu-system-x86_64" \
-        "$work/deb/usr"/{lib/keelson/bin/kubeadm,share/doc/keelson/sbom.cdx.json} "$repo/tests/harness/reference/fetch.sh"; do
+    install -D -t "$repo/deploy/lib" "$here"/../lib/{build,needs}.sh
+    for script in "$work"/target/debug/{bench,false-worker} "$work"/path/{qemu-system-x86_64,gpg,gpgv,apt-ftparchive,rpmsign,createrepo_c} \
+        "$work/deb/usr"/{lib/keelson/bin/kubeadm,share/doc/keelson/sbom.cdx.json}; do
         mock "$script" <<< 'echo /usr/bin'
     done
+    mock "$repo/tests/harness/reference/fetch.sh" << 'END'
+[ "$1" != "${FAIL:-}" ] && echo /usr/bin
+END
+    mkdir -p "$KEELSON_SPEC/gateway-api"
     mock "$work/path/cargo" <<< 'echo serde v1 MIT'
     printf 'Package: keelson\nVersion: 1\nArchitecture: all\n' | install -D -m 644 /dev/stdin "$work/deb/DEBIAN/control"
     mock "$repo/deploy/package/build.sh" << 'END'
@@ -79,8 +83,17 @@ refuses_other_packages_or_another_commit() {
     fails_with 'have changed' release --resume
 }
 
+reports_missing_needs_before_the_build() {
+    FAIL=opensearch fails_with 'cannot fetch opensearch' release
+    equals '' ran
+    KEELSON_SPEC=$work/none fails_with 'CRDs are missing' release
+    equals '' ran
+    FAIL=opensearch KEELSON_SPEC=$work/none shows 'swaps passed' release --only swaps
+}
+
 create_repository
-for test in completes_an_interrupted_run keeps_a_failure refuses_other_packages_or_another_commit; do
+for test in completes_an_interrupted_run keeps_a_failure refuses_other_packages_or_another_commit \
+    reports_missing_needs_before_the_build; do
     rm -rf "$out"
     $test
     say "$test"
