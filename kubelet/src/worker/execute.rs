@@ -120,8 +120,7 @@ impl Worker {
         // Repeats would use up the pod's event budget.
         if let Some(problem) = problem.as_ref().filter(|_| !self.network_wait_noted) {
             let message = format!("network is not ready: {problem}");
-            self.host
-                .pod_event(&self.pod, EventType::Warning, "NetworkNotReady", message);
+            self.report_setup_failure("NetworkNotReady", message);
         }
         self.network_wait_noted = problem.is_some();
         problem.is_none()
@@ -250,8 +249,7 @@ impl Worker {
 
     /// Reports why the sandbox cannot be created and schedules a retry. Always returns false.
     fn hold_back(&mut self, reason: &str, message: String) -> bool {
-        self.host
-            .pod_event(&self.pod, EventType::Warning, reason, message);
+        self.report_setup_failure(reason, message);
         self.sandbox_failures += 1;
         let delay = (1i64 << self.sandbox_failures.min(6)).min(SANDBOX_RETRY_MAX_S);
         self.seen.sandbox_retry_at = Timestamp::now()
@@ -260,6 +258,13 @@ impl Worker {
         // A failed attempt may have left a sandbox: the next attempt number depends on it.
         self.mailbox.put_relist();
         false
+    }
+
+    /// Also logs it, because events expire and are lost while the API server is down.
+    fn report_setup_failure(&self, reason: &str, message: String) {
+        tracing::warn!(pod = %pod::full_name(&self.pod), reason, error = message, "failed to set up the pod; retrying");
+        self.host
+            .pod_event(&self.pod, EventType::Warning, reason, message);
     }
 
     fn render_sandbox(&self, attempt: u32) -> PodSandboxConfig {
@@ -377,8 +382,7 @@ impl Worker {
                         );
                         return false;
                     }
-                    self.host
-                        .pod_event(&self.pod, EventType::Warning, "FailedMount", error.to_string());
+                    self.report_setup_failure("FailedMount", error.to_string());
                 }
                 self.volumes.failed(Timestamp::now());
                 false

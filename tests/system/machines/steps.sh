@@ -6,7 +6,10 @@ show_machines() {
         printf '\n--- %s\n' "$name"
         machine "$name" journalctl --no-pager -o short-precise -p warning -n 30 || true
         machine "$name" journalctl --no-pager -o short-precise -u kubelet -u kube-apiserver -n 30 || true
+        machine "$name" journalctl --no-pager -o short-precise -u containerd -u keelson-network -n 30 || true
+        machine "$name" ps -eo pid,stat,etimes,wchan:20,comm || true
     done
+    k events -A --types Warning || true
     k get nodes,pods -A -o wide || true
 }
 
@@ -273,6 +276,7 @@ pod_network_is_replaced() {
     equals 0 ready_nodes
     k run early --image keelson.local/web:1 --overrides '{"spec": {"nodeName": "two"}}' > /dev/null
     until_true 60 "a pod waits for the network" shows NetworkNotReady k events --for pod/early
+    until_true 10 "the kubelet logs why" shows NetworkNotReady machine two journalctl -u kubelet
     for name in one two; do
         test ! -e "$work/$name/etc/systemd/system/keelson-network.service"
         test ! -e "$work/$name/etc/cni/net.d/10-keelson.conflist"
