@@ -295,20 +295,26 @@ fn print_memory() -> anyhow::Result<usize> {
     for row in rows.filter(|line| line.starts_with("| `")) {
         let cells = Vec::from_iter(row.split('|').map(|cell| cell.trim_matches([' ', '`'])));
         let (unit, bound): (_, u64) = (cells[1], cells[2].trim_end_matches(" MiB").parse()?);
-        let process = running
+        // The ingress's proxy and controller are one program, and each has this bound.
+        let own = running
             .iter()
-            .find(|(_, command)| command[0].ends_with(&format!("/{unit}")));
-        let (pid, _) = process.with_context(|| format!("{unit} does not run"))?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let peak = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
-        let peak = peak
-            .context("the process has no peak memory")?
-            .parse::<u64>()?
-            .div_ceil(1024);
+            .filter(|(_, command)| command[0].ends_with(&format!("/{unit}")));
+        let peaks: Vec<u64> = own.map(|(pid, _)| peak_mib(*pid)).collect::<Result<_, _>>()?;
+        let peak = peaks
+            .into_iter()
+            .max()
+            .with_context(|| format!("{unit} does not run"))?;
         println!("{unit:26}{peak:>10}{bound:>10}");
         excessive += usize::from(peak > bound);
     }
     Ok(excessive)
+}
+
+fn peak_mib(pid: u32) -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let peak = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+    let kib: u64 = peak.context("the process has no peak memory")?.parse()?;
+    Ok(kib.div_ceil(1024))
 }
