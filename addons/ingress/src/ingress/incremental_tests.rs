@@ -54,6 +54,7 @@ struct Cluster {
     ingresses: BTreeMap<Key, Arc<Ingress>>,
     /// By namespace: whether the Ingresses that are not in memory restrict access.
     overflows: BTreeMap<&'static str, bool>,
+    newest_omitted: Vec<Arc<Ingress>>,
     record: BTreeMap<String, Arc<ConfigMap>>,
     configuration: Arc<Configuration>,
 }
@@ -80,6 +81,12 @@ impl Cluster {
         self.ingresses.insert(Key::of(&ingress), Arc::new(ingress));
     }
 
+    fn exceed_limit(&mut self, key: &Key) {
+        if let Some(ingress) = self.ingresses.get_mut(key) {
+            Arc::make_mut(ingress).spec.as_mut().unwrap().tls = Some(vec![Default::default(); PATHS + 1]);
+        }
+    }
+
     fn record_owners(&mut self, table: &Table) {
         let named = table.owners.iter().filter(|(_, owner)| owner.is_named);
         let owners = named.map(|(host, owner)| (record::key(host), owner.namespace.clone()));
@@ -99,7 +106,7 @@ impl Cluster {
             let overflow = self.overflows.get(name).map(|&restricts_access| Overflow {
                 exceeded: Exceeded::new(1, "bytes"),
                 oldest: Arc::new(from_value(ingress(&format!("{name}/omitted"), "", &[])).unwrap()),
-                newest: Vec::new(),
+                newest: self.newest_omitted.clone(),
                 restricts_access,
             });
             let exists = !objects.is_empty() || overflow.is_some();
@@ -128,13 +135,7 @@ impl Cluster {
             32..35 => _ = self.record.remove(pick(random, &[&own_record, record::SUMMARY])),
             35 => _ = self.overflows.insert(namespace, random.random()),
             36 | 37 => self.overflows.clear(),
-            38 => {
-                // Beyond the namespace's limit.
-                if let Some(ingress) = self.ingresses.get_mut(&key) {
-                    Arc::make_mut(ingress).spec.as_mut().unwrap().tls =
-                        Some(vec![Default::default(); PATHS + 1]);
-                }
-            }
+            38 => self.exceed_limit(&key),
             _ => {
                 let settings = [
                     (
@@ -243,6 +244,17 @@ fn describe(table: &Table) -> BTreeSet<String> {
     lines
 }
 
+fn rebuilt_sites(before: &Table, after: &Table) -> String {
+    let is_reused = |host: &str| {
+        before
+            .site(host)
+            .is_some_and(|site| std::ptr::eq(site, &after.sites[host]))
+    };
+    let mut rebuilt = Vec::from_iter(after.sites.keys().filter(|host| !is_reused(host)).cloned());
+    rebuilt.sort();
+    rebuilt.join(" ")
+}
+
 #[test]
 fn updated_table_equals_a_full_compile_after_random_changes() {
     for seed in 0..100 {
@@ -294,20 +306,47 @@ fn change_leaves_other_sites_and_the_previous_table_untouched() {
         cluster.put(change);
         cluster.record_owners(&cluster.compile(&mut compilers));
         let after = cluster.compile(&mut compilers);
-        let is_reused = |host: &str| {
-            before
-                .site(host)
-                .is_some_and(|site| std::ptr::eq(site, &after.sites[host]))
-        };
-        let mut rebuilt = Vec::from_iter(after.sites.keys().filter(|host| !is_reused(host)).cloned());
-        rebuilt.sort();
-        assert_eq!(rebuilt.join(" "), expected);
+        assert_eq!(rebuilt_sites(&before, &after), expected);
         let parsed = after
             .admitted()
             .filter(|one| !before.admitted().any(|old| std::ptr::eq(*one, old)));
         assert_eq!(parsed.count(), 1);
         assert_eq!(describe(&before), description);
     }
+}
+
+/// The sites that `change` rebuilds in a namespace that has two, and more Ingresses than fit in memory.
+fn rebuilt_over_limit(change: impl FnOnce(&mut Cluster)) -> String {
+    let (mut cluster, mut compilers) = (Cluster::new(), Compilers::default());
+    cluster.put(ingress("a/one", "one.test", &["/"]));
+    cluster.put(ingress("a/two", "two.test", &["/"]));
+    cluster.overflows.insert("a", false);
+    cluster.record_owners(&cluster.compile(&mut compilers));
+    let before = cluster.compile(&mut compilers);
+    change(&mut cluster);
+    rebuilt_sites(&before, &cluster.compile(&mut compilers))
+}
+
+#[test]
+fn refused_ingress_rebuilds_only_its_hosts() {
+    let rebuilt = rebuilt_over_limit(|cluster| {
+        cluster.put(ingress("a/refused", "two.test", &["/more"]));
+        cluster.exceed_limit(&Key::new("a", "refused"));
+    });
+    assert_eq!(rebuilt, "two.test");
+}
+
+#[test]
+fn omitted_ingress_rebuilds_hosts_only_if_it_restricts_access() {
+    let omitted = Arc::new(from_value(ingress("a/newest", "", &[])).unwrap());
+    assert_eq!(
+        rebuilt_over_limit(|cluster| cluster.newest_omitted.push(omitted)),
+        ""
+    );
+    assert_eq!(
+        rebuilt_over_limit(|cluster| _ = cluster.overflows.insert("a", true)),
+        "one.test two.test"
+    );
 }
 
 #[test]

@@ -105,8 +105,24 @@ impl Index {
             for one in only_in(&old, &new).chain(only_in(&new, &old)) {
                 one.wildcards.iter().for_each(|(wildcard, _)| self.mark(wildcard));
             }
-            if !before.has_same_refusals(after) {
-                self.mark_where(|entry| entry.claimants().chain(entry.owners()).any(|user| user == name));
+            self.update_refusals(name, before, after);
+        }
+    }
+
+    /// A refused Ingress affects only hosts that its namespace already uses.
+    fn update_refusals(&mut self, namespace: &str, before: &Tenant, after: &Tenant) {
+        let is_used = |entry: &Entry| {
+            entry
+                .claimants()
+                .chain(entry.owners())
+                .any(|user| user == namespace)
+        };
+        if before.overflow_effect() != after.overflow_effect() {
+            return self.mark_where(is_used);
+        }
+        for host in before.refusals_beyond(after).chain(after.refusals_beyond(before)) {
+            if self.get(host).is_some_and(is_used) {
+                self.mark(host);
             }
         }
     }

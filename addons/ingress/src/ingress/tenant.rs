@@ -108,17 +108,22 @@ impl Tenant {
         self.warnings.notes.iter().chain(of_admitted)
     }
 
-    pub(super) fn has_same_refusals(&self, other: &Self) -> bool {
-        let is_shared = |(host, ingress): (&String, &Arc<Ingress>)| {
-            other
+    /// What the Ingresses that the cache does not hold mean for every host of the namespace.
+    pub(super) fn overflow_effect(&self) -> Option<(&Ingress, bool)> {
+        let overflow = self.overflow.as_ref()?;
+        Some((&overflow.oldest, overflow.restricts_access))
+    }
+
+    /// The hosts of the refusals that `other` does not have.
+    pub(super) fn refusals_beyond<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
+        let refused = self.refused_hosts.iter().filter_map(|(host, ingress)| {
+            let is_shared = other
                 .refused_hosts
                 .get(host)
-                .is_some_and(|other| Arc::ptr_eq(ingress, other))
-        };
-        self.overflow == other.overflow
-            && self.restricted_hosts == other.restricted_hosts
-            && self.refused_hosts.len() == other.refused_hosts.len()
-            && self.refused_hosts.iter().all(is_shared)
+                .is_some_and(|other| Arc::ptr_eq(ingress, other));
+            (!is_shared).then_some(host)
+        });
+        refused.chain(self.restricted_hosts.difference(&other.restricted_hosts))
     }
 
     /// An Ingress that is not served, and that may name `host`. Those that the cache does not hold may name any.
