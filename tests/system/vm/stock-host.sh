@@ -104,7 +104,9 @@ volumes_have_quotas() {
     [ "$(du -sk "$data"/pvc-* | cut -f 1)" -le 8192 ]
     say "$name stops the write at the claim's size"
     kubectl delete "pod/$name" "pvc/$name" > /dev/null
-    until_true 180 "its directory is deleted" equals "" find "$data" -name 'pvc-*'
+    # The add-on has the file system open until it has synced the deletion.
+    until_true 180 "its volume is deleted" equals "" kubectl get persistentvolumes -o name
+    equals "" find "$data" -name 'pvc-*'
     umount "$data"
 }
 
