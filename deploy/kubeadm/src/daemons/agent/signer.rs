@@ -1,21 +1,24 @@
 //! Approves and signs workers' requests for add-on certificates. Every control node does; the first write wins.
 
+mod dispatch;
 mod queue;
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use futures::{FutureExt, TryStreamExt};
+use futures::TryStreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
 use k8s_openapi::api::core::v1::Node;
+use keelson_client::path_segment;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
-use self::queue::SigningQueue;
+use self::dispatch::Retries;
 use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
@@ -23,6 +26,10 @@ use crate::operations::{expulsion, rights};
 
 /// How long the admission policies of an add-on are taken to exist after they were written.
 const CONFINEMENT_LIFETIME: Duration = Duration::from_secs(60);
+const RETRIES: Retries = Retries {
+    delay: Duration::from_secs(1),
+    window: credentials::SIGNING_TIMEOUT,
+};
 
 /// The certificate that a request gets, or why it gets none.
 type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
@@ -31,27 +38,13 @@ type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
 pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let api: Api<Csr> = Api::all(client.clone());
     let ours = watcher::Config::default().fields(&format!("spec.signerName={}", credentials::SIGNER));
-    let mut requests = std::pin::pin!(watcher(api, ours).applied_objects());
-    let (mut queue, mut confined) = (SigningQueue::default(), HashMap::new());
-    loop {
-        // Everything that has arrived enters the queue before the next turn.
-        let arrived = match requests.try_next().now_or_never() {
-            Some(arrived) => arrived?,
-            None => match queue.pop() {
-                Some(csr) => {
-                    handle(client, settings, &csr, &mut confined).await?;
-                    continue;
-                }
-                None => requests.try_next().await?,
-            },
-        };
-        match arrived {
-            Some(csr) if credentials::certificate(&csr).is_some() || credentials::refusal(&csr).is_some() => {
-            }
-            Some(csr) => queue.push(csr),
-            None => return Ok(()),
-        }
-    }
+    let is_open = |csr: &Csr| credentials::certificate(csr).is_none() && credentials::refusal(csr).is_none();
+    let requests = watcher(api, ours)
+        .applied_objects()
+        .try_filter(|csr| ready(is_open(csr)));
+    let mut confined = HashMap::new();
+    let step = async |csr: &Csr| handle(client, settings, csr, &mut confined).await;
+    Ok(dispatch::run(requests, RETRIES, step).await?)
 }
 
 /// Takes one step: approves or denies a new request, or signs an approved one.
@@ -96,7 +89,12 @@ async fn handle(
     let patch =
         Patch::Merge(json!({"metadata": {"resourceVersion": csr.resource_version()}, "status": status}));
     match Api::<Csr>::all(client.clone())
-        .patch_subresource(subresource, &csr.name_any(), &PatchParams::default(), &patch)
+        .patch_subresource(
+            subresource,
+            &path_segment(&csr.name_any()),
+            &PatchParams::default(),
+            &patch,
+        )
         .await
     {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
@@ -105,7 +103,7 @@ async fn handle(
     Ok(())
 }
 
-/// Fails only if the API does, so that no request can stop the signer.
+/// Fails only if the API does.
 async fn review(client: &Client, csr: &Csr) -> anyhow::Result<Review> {
     let (node, leaf, key) = match parse(csr) {
         Ok(parsed) => parsed,

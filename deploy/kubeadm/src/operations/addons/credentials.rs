@@ -23,7 +23,8 @@ use crate::model::settings::{Settings, split_endpoint};
 pub const SIGNER: &str = "keelson.io/node-addon";
 
 const KUBELET_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a worker waits before it replaces a request.
+pub(crate) const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The policy for the certificates of add-ons on workers. They can be short-lived only if agents renew them.

@@ -25,6 +25,10 @@ impl SigningQueue {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn pop(&mut self) -> Option<Csr> {
         let mut requests = self.0.pop_front()?;
         let newest = requests.pop_front();

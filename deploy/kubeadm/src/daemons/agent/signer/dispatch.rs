@@ -1,0 +1,114 @@
+//! Passes signing requests to a handler in turn. One that fails is retried after the others, so it cannot block them.
+
+use std::time::Duration;
+
+use futures::{FutureExt, Stream, StreamExt};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
+use tokio::time::{Instant, timeout};
+
+use super::queue::SigningQueue;
+use crate::io::text::printable;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// An error may quote a name of any length.
+const ERROR_BYTES_MAX: usize = 500;
+
+pub(super) struct Retries {
+    pub(super) delay: Duration,
+    /// They stop this long after the last request has arrived.
+    pub(super) window: Duration,
+}
+
+/// Runs until `requests` ends or fails.
+pub(super) async fn run<E>(
+    requests: impl Stream<Item = Result<Csr, E>>,
+    retries: Retries,
+    mut handle: impl AsyncFnMut(&Csr) -> anyhow::Result<()>,
+) -> Result<(), E> {
+    let mut requests = std::pin::pin!(requests);
+    let (mut queue, mut failed) = (SigningQueue::default(), SigningQueue::default());
+    let (mut last_arrival, mut last_warning) = (Instant::now(), None);
+    loop {
+        // Everything that has arrived enters the queue before the next turn.
+        let arrived = if let Some(arrived) = requests.next().now_or_never() {
+            arrived
+        } else if let Some(csr) = queue.pop() {
+            if let Err(error) = handle(&csr).await {
+                warn(&csr, &error, &mut last_warning);
+                if last_arrival.elapsed() < retries.window {
+                    failed.push(csr);
+                }
+            }
+            continue;
+        } else if failed.is_empty() {
+            requests.next().await
+        } else if let Ok(arrived) = timeout(retries.delay, requests.next()).await {
+            arrived
+        } else {
+            queue = std::mem::take(&mut failed);
+            continue;
+        };
+        let Some(csr) = arrived else { return Ok(()) };
+        queue.push(csr?);
+        last_arrival = Instant::now();
+    }
+}
+
+/// Limits the rate, because workers can cause any number of failures.
+fn warn(csr: &Csr, error: &anyhow::Error, last_warning: &mut Option<Instant>) {
+    if last_warning.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
+        let error = printable(&format!("{error:#}"), ERROR_BYTES_MAX);
+        tracing::warn!(
+            requester = csr.spec.username,
+            error,
+            "failed to sign an add-on certificate"
+        );
+        *last_warning = Some(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::ensure;
+    use futures::stream;
+    use kube::ResourceExt;
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    /// The attempts for two workers' requests: `a`, which fails twice, and `b`. Ends once `a` succeeds, or after `limit`.
+    async fn attempts(window: Duration, limit: Duration) -> String {
+        let requests = ["a", "b"].map(|name| {
+            let mut csr = Csr::default();
+            csr.metadata.name = Some(name.to_owned());
+            csr.spec.username = Some(name.to_owned());
+            anyhow::Ok(csr)
+        });
+        let (mut attempts, succeeded) = (String::new(), Notify::new());
+        let idle = stream::pending().take_until(async { timeout(limit, succeeded.notified()).await });
+        let retries = Retries {
+            delay: Duration::ZERO,
+            window,
+        };
+        let running = run(stream::iter(requests).chain(idle), retries, async |csr| {
+            attempts.push_str(&csr.name_any());
+            if csr.name_any() == "a" {
+                ensure!(attempts.matches('a').count() > 2);
+                succeeded.notify_one();
+            }
+            Ok(())
+        });
+        running.await.unwrap();
+        attempts
+    }
+
+    #[tokio::test]
+    async fn retries_a_failed_request_after_the_others() {
+        assert_eq!(attempts(Duration::MAX, Duration::from_secs(60)).await, "abaa");
+    }
+
+    #[tokio::test]
+    async fn does_not_retry_after_the_window() {
+        assert_eq!(attempts(Duration::ZERO, Duration::from_millis(100)).await, "ab");
+    }
+}
