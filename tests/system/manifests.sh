@@ -58,6 +58,11 @@ until_true 60 "the status has no failure" no_failure
 rm a.prune.yaml moved.yaml
 until_true 60 "deleting the files prunes only on request" equals 'b=2 d=1 ' widgets
 
+echo '{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: "Team #1?"}}' > role.prune.yaml
+until_true 60 "a name that needs escaping is applied" kubectl get clusterrole 'Team #1?'
+rm role.prune.yaml
+until_true 60 "and pruned" fails_with NotFound kubectl get clusterrole 'Team #1?'
+
 cd ..
 widget e 1 f 1 > "$dir/a.prune.yaml"
 until_true 60 "a new file is applied" equals 'b=2 d=1 e=1 f=1 ' widgets

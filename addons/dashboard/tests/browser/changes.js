@@ -195,6 +195,7 @@ async function signInFromKubeadm(t, harness) {
   await button(page, "Edit").waitFor();
   await visit(page, "deployments?namespace=default", "You do not have access");
   await assert.rejects(kubeadm("dashboard --role absent"), /there is no ClusterRole "absent"/);
+  await assert.rejects(kubeadm("dashboard --role view#1"), /there is no ClusterRole "view#1"/);
   await kubeadm("dashboard --revoke");
   await see(page, "Your token has expired or was revoked");
   assert.equal(await kubectl("get serviceaccounts,rolebindings -A -l keelson.io/dashboard-sign-in"), "");

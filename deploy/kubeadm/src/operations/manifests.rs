@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use keelson_client::path_segment;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::discovery::{Scope, pinned_kind};
@@ -126,7 +127,10 @@ impl<'a> Writer<'a> {
             if key.namespace.is_empty() {
                 "default".clone_into(&mut key.namespace);
             }
-            (Api::namespaced_with(client, &key.namespace, resource), key)
+            (
+                Api::namespaced_with(client, &path_segment(&key.namespace), resource),
+                key,
+            )
         }))
     }
 
@@ -145,7 +149,8 @@ impl<'a> Writer<'a> {
             PatchParams::apply(FIELD_MANAGER).force().validation_strict(),
             Patch::Apply(&object.body),
         );
-        let stored = tokio::time::timeout(REQUEST_LIMIT, api.patch(&key.name, &params, &patch))
+        let name = path_segment(&key.name);
+        let stored = tokio::time::timeout(REQUEST_LIMIT, api.patch(&name, &params, &patch))
             .await
             .context("no response")??;
         ensure!(
@@ -173,7 +178,7 @@ impl<'a> Writer<'a> {
             uid: Some(object.uid.clone()),
             resource_version: None,
         });
-        match tokio::time::timeout(REQUEST_LIMIT, api.delete(&key.name, &params))
+        match tokio::time::timeout(REQUEST_LIMIT, api.delete(&path_segment(&key.name), &params))
             .await
             .context("no response")?
         {

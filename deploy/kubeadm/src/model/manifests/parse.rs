@@ -1,5 +1,6 @@
 //! Reads a manifest file as people save it, and finds the line at which each object begins.
 
+use keelson_machinery::names::is_valid_path_segment_name;
 use keelson_machinery::yaml;
 use serde_json::Value;
 
@@ -114,9 +115,12 @@ fn object(line: usize, mut body: Value) -> Result<Object, Mistake> {
         let field = pointer[1..].replace('/', ".");
         let problem = match body.pointer(pointer).unwrap_or(&Value::Null) {
             Value::String(text) if !text.is_empty() || !is_required => {
-                // These become parts of a URL.
+                // These become parts of a URL, in which the name is escaped.
                 let slashes = usize::from(field == "apiVersion");
-                let is_segment = |part: &str| ![".", ".."].contains(&part) && !part.contains(['%', '?', '#']);
+                let is_segment = |part: &str| {
+                    is_valid_path_segment_name(part).is_empty()
+                        && (field == "metadata.name" || !part.contains(['?', '#']))
+                };
                 if text.matches('/').count() <= slashes && text.split('/').all(is_segment) {
                     return Ok(text.clone());
                 }
