@@ -99,7 +99,10 @@ if selects long; then
     say "KEELSON_SEED=$KEELSON_SEED"
 fi
 
-in_turn rustfmt shellcheck workflows book kubectl-choice release-resume dependencies dashboard-checks python-lints
+# Each of these uses one core.
+in_turn rustfmt shellcheck dashboard-checks &
+in_turn workflows book kubectl-choice release-resume dependencies python-lints
+wait
 stop_on_failure
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &
