@@ -14,9 +14,18 @@ lint_scripts() {
         xargs shellcheck --external-sources --source-path=SCRIPTDIR
 }
 
+# A new directory for clippy starts with the build's macros, build scripts and C libraries, which it would compile again.
+seed_lint_directory() {
+    [ ! -e "$target/lint" ] && [ -d "$target/debug/deps" ] || return 0
+    mkdir -p "$target/lint/debug/deps" &&
+        find "$target/debug/deps" -maxdepth 1 -type f -name 'lib*' -exec ln -t "$target/lint/debug/deps" {} + &&
+        cp -a "$target/debug"/{build,.fingerprint} "$target/lint/debug/"
+}
+
 # Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
 # Test hosts have their own cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
 lint_rust() {
+    seed_lint_directory || return
     setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
         cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
 }
