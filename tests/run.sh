@@ -112,8 +112,8 @@ in_turn kubelet &
 in_turn controllers
 wait $!
 # These mostly wait, and each has its own namespaces, so two groups run side by side.
-in_turn two-machines down addons dashboard manual &
-in_turn scenarios first-steps gateway nginx
+in_turn two-machines down addons dashboard nginx &
+in_turn scenarios first-steps gateway manual
 wait
 mapfile -t others < <(cut -d' ' -f1 <<< "$selected")
 in_turn "${others[@]}"
