@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::queue::SigningQueue;
-use crate::io::text::printable;
+use crate::io::text::{describe, printable};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// An error may quote a name of any length.
 const ERROR_BYTES_MAX: usize = 500;
 
 pub(super) struct Retries {
+    /// From the oldest failure that has not been retried.
     pub(super) delay: Duration,
     /// They stop this long after the last request has arrived.
     pub(super) window: Duration,
@@ -28,7 +29,11 @@ pub(super) async fn run<E>(
     let mut requests = std::pin::pin!(requests);
     let (mut queue, mut failed) = (SigningQueue::default(), SigningQueue::default());
     let (mut last_arrival, mut last_warning) = (Instant::now(), None);
+    let mut retry_at = None;
     loop {
+        if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
+            queue.append(std::mem::take(&mut failed));
+        }
         // Everything that has arrived enters the queue before the next turn.
         let arrived = if let Some(arrived) = requests.next().now_or_never() {
             arrived
@@ -37,16 +42,17 @@ pub(super) async fn run<E>(
                 warn(&csr, &error, &mut last_warning);
                 if last_arrival.elapsed() < retries.window {
                     failed.push(csr);
+                    retry_at.get_or_insert(Instant::now() + retries.delay);
                 }
             }
             continue;
-        } else if failed.is_empty() {
-            requests.next().await
-        } else if let Ok(arrived) = timeout(retries.delay, requests.next()).await {
+        } else if let Some(at) = retry_at {
+            let Ok(arrived) = timeout_at(at, requests.next()).await else {
+                continue;
+            };
             arrived
         } else {
-            queue = std::mem::take(&mut failed);
-            continue;
+            requests.next().await
         };
         let Some(csr) = arrived else { return Ok(()) };
         queue.push(csr?);
@@ -57,7 +63,7 @@ pub(super) async fn run<E>(
 /// Limits the rate, because workers can cause any number of failures.
 fn warn(csr: &Csr, error: &anyhow::Error, last_warning: &mut Option<Instant>) {
     if last_warning.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
-        let error = printable(&format!("{error:#}"), ERROR_BYTES_MAX);
+        let error = printable(&describe(error), ERROR_BYTES_MAX);
         tracing::warn!(
             requester = csr.spec.username,
             error,
@@ -73,17 +79,14 @@ mod tests {
     use futures::stream;
     use kube::ResourceExt;
     use tokio::sync::Notify;
+    use tokio::time::timeout;
 
+    use super::super::queue::tests::request;
     use super::*;
 
     /// The attempts for two workers' requests: `a`, which fails twice, and `b`. Ends once `a` succeeds, or after `limit`.
     async fn attempts(window: Duration, limit: Duration) -> String {
-        let requests = ["a", "b"].map(|name| {
-            let mut csr = Csr::default();
-            csr.metadata.name = Some(name.to_owned());
-            csr.spec.username = Some(name.to_owned());
-            anyhow::Ok(csr)
-        });
+        let requests = ["a", "b"].map(|name| anyhow::Ok(request(name, name)));
         let (mut attempts, succeeded) = (String::new(), Notify::new());
         let idle = stream::pending().take_until(async { timeout(limit, succeeded.notified()).await });
         let retries = Retries {
@@ -105,6 +108,32 @@ mod tests {
     #[tokio::test]
     async fn retries_a_failed_request_after_the_others() {
         assert_eq!(attempts(Duration::MAX, Duration::from_secs(60)).await, "abaa");
+    }
+
+    /// Each turn of another worker brings a new request, so the queue is never idle.
+    #[tokio::test]
+    async fn retries_while_other_requests_keep_arriving() {
+        const TURNS_MAX: usize = 100;
+        let (sender, requests) = futures::channel::mpsc::unbounded();
+        let send = |name| sender.unbounded_send(anyhow::Ok(request(name, name))).unwrap();
+        send("a");
+        let retries = Retries {
+            delay: Duration::ZERO,
+            window: Duration::MAX,
+        };
+        let mut attempts = String::new();
+        let running = run(requests, retries, async |csr| {
+            attempts.push_str(&csr.name_any());
+            if attempts.matches('a').count() == 2 || attempts.len() == TURNS_MAX {
+                sender.close_channel();
+            } else {
+                send("b");
+            }
+            ensure!(csr.name_any() == "b");
+            Ok(())
+        });
+        running.await.unwrap();
+        assert_eq!(attempts.matches('a').count(), 2, "{attempts}");
     }
 
     #[tokio::test]
