@@ -26,6 +26,8 @@ pub const HTTP2_STREAMS_MAX: u32 = 1_000;
 pub const HTTP2_STREAM_WINDOW: u32 = 256 << 10;
 /// Bytes of header a request may carry.
 pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
+/// Longest name of a new object. Escaping can triple it, and a request for the object must still fit the header.
+pub(crate) const NAME_BYTES_MAX: usize = HEADER_BYTES_MAX as usize / 4;
 /// Watches and other long-running requests at one time: fifty of each of five thousand nodes. One that is idle costs a few
 /// KiB.
 pub const LONG_RUNNING_MAX: usize = 250_000;

@@ -27,6 +27,7 @@ mod history;
 mod hook;
 mod hostile;
 mod kms_plugin;
+mod long_names;
 mod lost_history;
 mod metrics;
 mod mixed_versions;

@@ -2,14 +2,14 @@
 
 use http::StatusCode;
 use keelson_admission::Operation;
-use keelson_machinery::{Status, Value, meta};
+use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
 use super::{Target, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::authorization::may_create;
 use crate::handlers::encoding::object;
-use crate::limits::GENERATE_NAME_ATTEMPTS;
+use crate::limits::{GENERATE_NAME_ATTEMPTS, NAME_BYTES_MAX};
 use crate::registry::hooks::{self, Reservation};
 use crate::registry::transaction::{Done, Outcome, Transaction, encode_defaulted};
 use crate::request::context::Context;
@@ -157,6 +157,10 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
     let mut errors = served.validate(object, None);
     if !api.options.allow_privileged {
         privileged::refuse(&mut errors, object, &served.hub.def);
+    }
+    // Most kinds have a lower limit, and report it themselves.
+    if errors.is_empty() && meta::name(object).len() > NAME_BYTES_MAX {
+        errors.too_long(&Path::new("metadata").child("name"), NAME_BYTES_MAX);
     }
     if !errors.is_empty() {
         return Err(Status::invalid(
