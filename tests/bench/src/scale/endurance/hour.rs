@@ -42,14 +42,12 @@ pub async fn replay(bench: &Bench, number: u32, renewals: usize) -> anyhow::Resu
         let (path, patch) = nodes::renewal(index % SIMULATED_NODES);
         connection.merge(&path, &patch).await
     });
-    futures::try_join!(
-        heartbeats,
-        hour.application(),
-        hour.cron_job(),
-        hour.custom_resource()
-    )?;
-    futures::try_join!(hour.delete(&namespace), hour.delete(&crd), hour.delete(&node))?;
-    Ok(())
+    // The deletions do not wait for the heartbeats, because the server closes an idle connection.
+    let objects = async {
+        futures::try_join!(hour.application(), hour.cron_job(), hour.custom_resource())?;
+        futures::try_join!(hour.delete(&namespace), hour.delete(&crd), hour.delete(&node))
+    };
+    futures::try_join!(heartbeats, objects).map(drop)
 }
 
 struct Hour {
