@@ -88,9 +88,7 @@ check_test_needs() {
     [ -x "$target/debug/false-worker" ] || fail "the tests' programs are missing: run tests/run.sh"
     if selects stock-host first-steps; then need qemu-system-x86_64 qemu-system-x86; fi
     if selects download; then need_publishing_tools; fi
-    if selects edge && [ ! -d "${KEELSON_SPEC:-../shared/spec}/gateway-api" ]; then
-        fail "the Gateway API's CRDs are missing: see tests/differential/edge/README.md"
-    fi
+    if selects edge; then find_route_crd > /dev/null; fi
     if selects upgrade upgrade-older && [ -z "${OPENSEARCH:-}" ]; then references+=(opensearch); fi
     if selects offsite; then references+=(age seaweedfs); fi
     if selects adopt; then references+=(coredns); fi

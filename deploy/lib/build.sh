@@ -14,6 +14,13 @@ older_release=08b4fc4
 # Prints the name of each program under addons/, which is also its crate's name.
 addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'"' -f2; }
 
+# Prints the CRD of HTTPRoute. The Gateway API's others are beside it.
+find_route_crd() {
+    find "${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit 2> /dev/null | grep . && return
+    echo "error: the Gateway API's CRDs are missing: see tests/differential/edge/README.md" >&2
+    return 1
+}
+
 # build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.
 build_programs() {
     (cd "$repo" && name_the_build && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"

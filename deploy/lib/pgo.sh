@@ -16,12 +16,6 @@ find_profdata() {
     return 1
 }
 
-find_route_crd() {
-    find "${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit | grep . && return
-    echo "error: the CRD of HTTPRoute is missing: see tests/differential/edge/README.md" >&2
-    return 1
-}
-
 # build_servers FLAG: compiles them in $target/pgo. Cargo does not see the flag, so it would reuse what it has built.
 build_servers() (
     cd "$repo" && name_the_build

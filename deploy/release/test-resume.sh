@@ -23,7 +23,7 @@ create_repository() {
     mock "$repo/tests/harness/reference/fetch.sh" << 'END'
 [ "$1" != "${FAIL:-}" ] && echo /usr/bin
 END
-    mkdir -p "$KEELSON_SPEC/gateway-api"
+    install -D /dev/null "$KEELSON_SPEC/gateway-api/httproutes.yaml"
     mock "$work/path/cargo" <<< 'echo serde v1 MIT'
     printf 'Package: keelson\nVersion: 1\nArchitecture: all\n' | install -D -m 644 /dev/stdin "$work/deb/DEBIAN/control"
     mock "$repo/deploy/package/build.sh" << 'END'
