@@ -78,7 +78,9 @@ prepare() {
     fetch > "$logs/fetch.log" 2>&1 &
     local fetching=$!
     stage build build
-    if selects optimized && [ -z "${KEELSON_OPTIMIZED_BIN:-}" ]; then stage optimized-build build_release "$optimized"; fi
+    if selects optimized && [ -z "${KEELSON_OPTIMIZED_BIN:-}" ]; then
+        stage optimized-build build_release "$optimized" --package keelson-bench
+    fi
     wait $fetching || { cat "$logs/fetch.log"; exit 1; }
     stop_on_failure
     mkdir -p "$target/path"
