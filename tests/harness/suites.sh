@@ -86,6 +86,7 @@ run_suite() {
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
         kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
+        controllers-bugs) isolated "$bin/keelson-controller-differential" --directed ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
         gateway-long) $edge/gateway.sh differential --long ;;
         nginx-long) $edge/nginx.sh --rounds 100 ;;

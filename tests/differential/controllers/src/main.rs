@@ -32,6 +32,9 @@ struct Options {
     /// Number of generated cases per seed. They run at the same time.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=400))]
     cases: u16,
+    /// Run the cases that show what the generators avoid, instead of generated ones.
+    #[arg(long, conflicts_with = "cases")]
+    directed: bool,
     /// Run only the cases whose name matches this regular expression.
     #[arg(long, default_value = "")]
     only: regex::Regex,
@@ -101,12 +104,19 @@ async fn main() -> Result<()> {
     run_seeds(&Options::parse()).await
 }
 
+fn load_deviations() -> Result<Vec<Deviation>> {
+    keelson_deviations::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deviations.yaml"))
+}
+
 async fn run_seeds(options: &Options) -> Result<()> {
-    let deviations =
-        keelson_deviations::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deviations.yaml"))?;
+    let deviations = load_deviations()?;
     let mut failed = 0;
     for &seed in &options.seed {
-        let mut cases = generators::cases(seed, options.cases.into());
+        let mut cases = if options.directed {
+            generators::directed_cases()
+        } else {
+            generators::cases(seed, options.cases.into())
+        };
         cases.retain(|case| options.only.is_match(&case.name));
         ensure!(!cases.is_empty(), "no case matches --only");
         if options.print {
@@ -135,9 +145,8 @@ async fn run_seeds(options: &Options) -> Result<()> {
             failed += report(seed, &cases, &outcomes, &deviations);
             if let Implementation::Keelson = options.against {
                 keelson_deviations::check_shown(&deviations, |entry, name| {
-                    let mut directed = cases.iter().zip(&outcomes).filter(|(case, _)| case.name == name);
-                    let is_left_out = !options.only.is_match(name);
-                    is_left_out || directed.any(|(_, outcome)| outcome.deviations.contains(&entry))
+                    let ran = cases.iter().position(|case| case.name == name);
+                    ran.is_none_or(|index| outcomes[index].deviations.contains(&entry))
                 })?;
             }
         }
@@ -175,10 +184,13 @@ fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviati
             );
         }
     }
-    for (index, deviation) in deviations.iter().enumerate() {
+    // Neighbouring entries can describe one cause.
+    for entries in deviations.chunk_by(|one, other| one.why == other.why) {
+        let deviation = &entries[0];
+        let is_cause = |index: &usize| deviations[*index].why == deviation.why;
         let count = outcomes
             .iter()
-            .filter(|outcome| outcome.deviations.contains(&index))
+            .filter(|outcome| outcome.deviations.iter().any(is_cause))
             .count();
         if count > 0 {
             println!(
@@ -201,4 +213,20 @@ fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviati
         cases.len()
     );
     failed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A run checks only the bugs whose cases it has, so a misspelled name would never be checked.
+    #[test]
+    fn deviations_name_existing_cases() {
+        let cases = [generators::cases(1, 0), generators::directed_cases()].concat();
+        for entry in load_deviations().unwrap() {
+            for name in [entry.shown_by, entry.conditions.only_in].into_iter().flatten() {
+                assert!(cases.iter().any(|case| case.name == name), "{name}");
+            }
+        }
+    }
 }

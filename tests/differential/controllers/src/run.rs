@@ -13,7 +13,15 @@ use crate::cluster::Cluster;
 use crate::compare::{Difference, Observation, differences};
 use crate::control_plane::Programs;
 
-pub type Deviation = keelson_deviations::Deviation<keelson_deviations::NoConditions>;
+pub type Deviation = keelson_deviations::Deviation<Conditions>;
+
+/// The keys of `deviations.yaml` that only this suite has.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Conditions {
+    /// The only test case in which the entry applies.
+    pub only_in: Option<String>,
+}
 
 /// Longer than the one second for which upstream batches pod updates, backs off, and waits between resyncs.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -170,6 +178,15 @@ pub async fn compare(
     Ok(outcomes)
 }
 
+/// The position of the first entry that explains the difference.
+fn explanation(deviations: &[Deviation], case: &Case, found: &Difference) -> Option<usize> {
+    deviations.iter().position(|one| {
+        let only_in = one.conditions.only_in.as_ref();
+        only_in.is_none_or(|name| *name == case.name)
+            && one.explains(&found.object, &found.at, [&found.upstream, &found.keelson])
+    })
+}
+
 /// Also returns the second side's observations, by step and case.
 async fn compare_sides(
     (mut upstream, mut keelson): (Side, Side),
@@ -178,11 +195,6 @@ async fn compare_sides(
 ) -> Result<(Vec<Outcome>, Vec<Vec<Observation>>)> {
     let mut observations = vec![Vec::new(); step_count(cases)];
     let mut outcomes: Vec<Outcome> = cases.iter().map(|_| Outcome::default()).collect();
-    let explanation = |found: &Difference| {
-        deviations
-            .iter()
-            .position(|one| one.explains(&found.object, &found.at, [&found.upstream, &found.keelson]))
-    };
     for (step, observed) in observations.iter_mut().enumerate() {
         tokio::try_join!(
             upstream.perform_step(cases, step),
@@ -200,19 +212,19 @@ async fn compare_sides(
                 .map(|(left, right)| differences(left, right))
                 .collect();
             *observed = right;
-            let is_decided = |(outcome, found): (&Outcome, &Vec<Difference>)| {
+            let is_decided = |((case, outcome), found): ((&Case, &Outcome), &Vec<Difference>)| {
                 found
                     .iter()
-                    .all(|one| explanation(one).is_some() || outcome.has_reported(one))
+                    .all(|one| explanation(deviations, case, one).is_some() || outcome.has_reported(one))
             };
-            if outcomes.iter().zip(&found).all(is_decided) {
+            if cases.iter().zip(&outcomes).zip(&found).all(is_decided) {
                 break;
             }
         }
         eprintln!("compared step {step}");
-        for (outcome, found) in outcomes.iter_mut().zip(found) {
+        for ((case, outcome), found) in cases.iter().zip(&mut outcomes).zip(found) {
             for difference in found {
-                match explanation(&difference) {
+                match explanation(deviations, case, &difference) {
                     Some(index) => drop(outcome.deviations.insert(index)),
                     None if outcome.has_reported(&difference) => {}
                     None => outcome.unexplained.push((step, difference)),

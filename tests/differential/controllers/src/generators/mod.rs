@@ -4,6 +4,7 @@
 //! order of arrival does not matter, and no outcome depends on a timer or on a random choice.
 
 mod autoscaler;
+mod avoided;
 mod bugs;
 mod daemonset;
 mod disruption;
@@ -87,28 +88,31 @@ impl Script {
 }
 
 pub fn cases(seed: u64, count: usize) -> Vec<Case> {
-    let generate = |(number, (family, generator)): (usize, &(&str, Generator))| {
-        let name = format!("{family}-{number}");
-        let namespace = Operation::create("Namespace", json!({"metadata": {"name": name}}));
-        let mut script = Script {
-            case: Case {
-                name,
-                interchangeable_nodes: false,
-                steps: vec![vec![namespace]],
-            },
-            random: Random::new(seed, number),
-        };
-        generator(&mut script);
-        script.case
-    };
-    FAMILIES
-        .iter()
-        .cycle()
-        .take(count)
-        .enumerate()
-        .chain(FIXED.iter().enumerate())
-        .map(generate)
+    let families = FAMILIES.iter().cycle().take(count).enumerate();
+    let all = families.chain(FIXED.iter().enumerate());
+    all.map(|(number, family)| generate(seed, number, family))
         .collect()
+}
+
+/// The cases that show what the generators avoid. They take no seed.
+pub fn directed_cases() -> Vec<Case> {
+    let all = avoided::CASES.iter().enumerate();
+    all.map(|(number, family)| generate(0, number, family)).collect()
+}
+
+fn generate(seed: u64, number: usize, (family, generator): &(&str, Generator)) -> Case {
+    let name = format!("{family}-{number}");
+    let namespace = Operation::create("Namespace", json!({"metadata": {"name": name}}));
+    let mut script = Script {
+        case: Case {
+            name,
+            interchangeable_nodes: false,
+            steps: vec![vec![namespace]],
+        },
+        random: Random::new(seed, number),
+    };
+    generator(&mut script);
+    script.case
 }
 
 #[cfg(test)]
