@@ -113,6 +113,15 @@ impl Cri {
 
     /// The runtime's own configuration from its verbose status; null if it has none.
     pub async fn verbose_config(&self) -> Result<serde_json::Value, Status> {
+        self.verbose_info("config").await
+    }
+
+    /// The CNI networks that containerd has loaded; null for other runtimes.
+    pub(crate) async fn loaded_networks(&self) -> Result<serde_json::Value, Status> {
+        self.verbose_info("cniconfig").await
+    }
+
+    async fn verbose_info(&self, key: &str) -> Result<serde_json::Value, Status> {
         let answer = call!(
             self,
             runtime.status,
@@ -121,7 +130,7 @@ impl Cri {
         )?;
         Ok(answer
             .info
-            .get("config")
+            .get(key)
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default())
     }

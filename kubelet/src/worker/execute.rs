@@ -5,6 +5,7 @@ use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::volumes::MountError;
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
+use crate::rules::node::pod_range;
 use crate::rules::plan::actions::{KillReason, PodAction};
 use crate::rules::pod;
 use crate::rules::runtime::{dns, labels, resources, sandbox_config};
@@ -116,7 +117,10 @@ impl Worker {
         if pod::host_network(&self.pod) {
             return true;
         }
-        let problem = self.host.cri.network_problem().await;
+        let problem = match self.host.cri.network_problem().await {
+            None => self.pod_range_problem().await,
+            problem => problem,
+        };
         // Repeats would use up the pod's event budget.
         if let Some(problem) = problem.as_ref().filter(|_| !self.network_wait_noted) {
             let message = format!("network is not ready: {problem}");
@@ -124,6 +128,16 @@ impl Worker {
         }
         self.network_wait_noted = problem.is_some();
         problem.is_none()
+    }
+
+    /// A pod would keep an address from an earlier range, which another node may have by now.
+    async fn pod_range_problem(&self) -> Option<String> {
+        let node = self.host.node.get("", &self.host.settings.node_name)?;
+        let loaded = self.host.cri.loaded_networks().await.ok()?;
+        let range = pod_range::stale_network_range(&loaded, &node)?;
+        Some(format!(
+            "keelson-network has not yet replaced the node's earlier pod range {range}"
+        ))
     }
 
     async fn kill_sandbox(&mut self, changed: bool) -> bool {

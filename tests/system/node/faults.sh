@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Disturbs the runtime, the API server and the disk of an isolated one-node cluster: pods keep running and status catches up.
+# Disturbs the runtime, the API server, the disk and the pod range of an isolated one-node cluster: pods and status catch up.
 #   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
 # shellcheck disable=SC2317
 set -uo pipefail
@@ -123,5 +123,25 @@ disk_is_full() {
     caught_up bystander
 }
 
-[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full
+was_attempted() { kubectl get events --field-selector "involvedObject.name=$1" | grep -qE 'Started|NetworkNotReady'; }
+
+# The pod network is late, as when its certificate has expired while the machine was off.
+node_returns_with_another_range() {
+    local range name
+    range=$(field node/node1 '{.spec.podCIDR}')
+    signal STOP keelson-network
+    delete node node1
+    create <<< "{apiVersion: v1, kind: Node, metadata: {name: other}, spec: {podCIDR: $range}}"
+    signal TERM kubelet
+    until_true "$limit" "the Node is back with a range" shows / field node/node1 '{.spec.podCIDR}'
+    range=$(field node/node1 '{.spec.podCIDR}')
+    pod early true 'nodeName: node1' | create
+    until_true "$limit" "the kubelet has tried to start the pod" was_attempted early
+    signal CONT keelson-network
+    for name in early steady; do
+        until_true "$limit" "$name has an address in $range" shows "${range%.*}." field "pod/$name" '{.status.podIP}'
+    done
+}
+
+[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full node_returns_with_another_range
 run_steps start_cluster "$@"

@@ -1,9 +1,13 @@
-//! Chooses a pod's addresses, and finds sandboxes whose addresses are from an earlier pod range of the node. Pure.
+//! Chooses a pod's addresses, and finds sandboxes and networks that still use an earlier pod range of the node. Pure.
 
 use crate::rules::runtime::state::{self, SandboxSeen};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use serde_json::Value;
 use std::net::IpAddr;
+
+/// The CNI network of `keelson-network`. Others may manage addresses without regard to the Node's ranges.
+const OWN_NETWORK: &str = "keelson";
 
 /// The node's `spec.podCIDRs`.
 pub(crate) fn ranges(node: &Node) -> &[String] {
@@ -11,6 +15,13 @@ pub(crate) fn ranges(node: &Node) -> &[String] {
         .as_ref()
         .and_then(|spec| spec.pod_cidrs.as_deref())
         .unwrap_or_default()
+}
+
+fn parsed_ranges(node: &Node) -> Vec<IpNet> {
+    let parsed = ranges(node)
+        .iter()
+        .filter_map(|range| range.parse::<IpNet>().ok());
+    parsed.map(|range| range.trunc()).collect()
 }
 
 /// The first address of each family, starting with the node's primary one. The API server accepts no more.
@@ -31,10 +42,7 @@ pub(crate) fn pod_ips(of_sandbox: &[String], of_node: &[String]) -> Vec<String> 
 /// A network with its own address management ignores the ranges; the age keeps its new sandboxes from being replaced.
 pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
     let registered = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    let ranges: Vec<IpNet> = ranges(node)
-        .iter()
-        .filter_map(|range| range.parse().ok())
-        .collect();
+    let ranges = parsed_ranges(node);
     let is_outside = |ip: IpAddr| {
         let mut family = ranges
             .iter()
@@ -53,6 +61,22 @@ pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
             .any(is_outside)
 }
 
+/// A range from which the pod network would assign addresses although the Node does not have it.
+///
+/// `loaded` is containerd's `cniconfig`. The network's file outlives the Node object, and its service may be late.
+pub(crate) fn stale_network_range(loaded: &Value, node: &Node) -> Option<IpNet> {
+    fn items(list: &Value) -> impl Iterator<Item = &Value> {
+        list.as_array().into_iter().flatten()
+    }
+    let own = items(&loaded["Networks"]).find(|network| network["Config"]["Name"] == OWN_NETWORK)?;
+    let list: Value = serde_json::from_str(own["Config"]["Source"].as_str()?).ok()?;
+    let assigned = parsed_ranges(node);
+    items(&list["plugins"])
+        .flat_map(|plugin| items(&plugin["ipam"]["ranges"]))
+        .filter_map(|set| set[0]["subnet"].as_str()?.parse::<IpNet>().ok())
+        .find(|range| !assigned.contains(&range.trunc()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,6 +90,25 @@ mod tests {
             ["fd00::1", "10.0.0.1"]
         );
         assert_eq!(pod_ips(&sandbox[..2], &["2001:db8::1".into()]), ["10.0.0.1"]);
+    }
+
+    #[test]
+    fn reports_only_our_network_with_a_range_that_the_node_lacks() {
+        let ipam = serde_json::json!({"ranges": [[{"subnet": "10.0.1.0/24"}], [{"subnet": "fd01::/64"}]]});
+        let source = serde_json::json!({"plugins": [{"type": "portmap"}, {"ipam": ipam}]}).to_string();
+        for (network, ranges, expected) in [
+            ("keelson", &["fd01::/64", "10.0.1.0/24"][..], None),
+            ("keelson", &["10.0.2.0/24", "fd01::/64"], Some("10.0.1.0/24")),
+            ("keelson", &["10.0.1.0/24"], Some("fd01::/64")),
+            ("keelson", &[], Some("10.0.1.0/24")),
+            ("other", &["10.0.2.0/24"], None),
+        ] {
+            let loaded = serde_json::json!({"Networks": [{"Config": {"Name": network, "Source": source}}]});
+            let node = serde_json::from_value(serde_json::json!({"spec": {"podCIDRs": ranges}})).unwrap();
+            let stale = stale_network_range(&loaded, &node).map(|range| range.to_string());
+            assert_eq!(stale.as_deref(), expected, "{network} with {ranges:?}");
+        }
+        assert_eq!(stale_network_range(&Value::Null, &Node::default()), None);
     }
 
     #[test]
