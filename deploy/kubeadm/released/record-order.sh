@@ -20,13 +20,18 @@ init() {
     healthy one
 }
 
+save_order() { k get node one -o 'jsonpath={.metadata.annotations.keelson\.io/order}' > "$out/order.json" && [ -s "$out/order.json" ]; }
+
 record() {
     cat "$work/one/etc/kubernetes/pki/ca.crt" > "$out/order-ca.crt"
     cat "$orders/state.json" > "$out/order-state-before.json"
     printf '#!/bin/sh\ntouch /root/started\nsleep 10\n' > "$work/one/root/hook"
+    # The order is withdrawn as soon as the agent has accepted it.
+    machine one systemctl kill --signal STOP keelson-agent
     machine one kubeadm maintain --node one --hook /root/hook --allow-api-outage --yes &
+    until_true 60 "the order is posted" save_order
+    machine one systemctl kill --signal CONT keelson-agent
     until_true 120 "the hook runs" test -e "$work/one/root/started"
-    k get node one -o 'jsonpath={.metadata.annotations.keelson\.io/order}' > "$out/order.json"
     cat "$orders/state.json" > "$out/order-state-during.json"
     wait $!
 }

@@ -64,16 +64,25 @@ mod tests {
 
     #[test]
     fn reads_the_records_of_0_3() {
-        const UID: &str = "45530840-c67b-4aa0-857c-5451d2f230c2";
-        let [ports, hosts]: [ConfigMap; 2] =
-            serde_json::from_str(include_str!("../../released/0.3.0.json")).unwrap();
+        let text = include_str!("../../released/0.3.0.json");
+        assert_reads(text, "45530840-c67b-4aa0-857c-5451d2f230c2", 61728);
+    }
+
+    #[test]
+    fn reads_the_records_of_0_4() {
+        let text = include_str!("../../released/0.4.0.json");
+        assert_reads(text, "a246e52a-fca0-4155-a8f8-2ee8f2789228", 63737);
+    }
+
+    fn assert_reads(text: &str, uid: &str, port: u16) {
+        let [ports, hosts]: [ConfigMap; 2] = serde_json::from_str(text).unwrap();
         assert_eq!(ports.metadata.name.as_deref(), Some(PORTS));
         assert_eq!(hosts.metadata.name, Some(hosts_name("default")));
         assert_eq!(
             read_ports(Some(&ports)),
-            PortRecord::from([(format!("{UID}/TCP/80"), 61728)])
+            PortRecord::from([(format!("{uid}/TCP/80"), port)])
         );
-        let owned = (UID.to_owned(), "shop.example.com".to_owned());
+        let owned = (uid.to_owned(), "shop.example.com".to_owned());
         assert_eq!(read_hosts(Some(&hosts)), HostRecord::from([(owned, None)]));
         // After a rollback, that release reads what this one has written.
         assert_eq!(Some(render_hosts(read_hosts(Some(&hosts)))), hosts.data);

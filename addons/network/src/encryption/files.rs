@@ -115,4 +115,24 @@ mod tests {
             assert_eq!(files.key.metadata().unwrap().mode() & 0o777, 0o600);
         }
     }
+
+    /// The key is a throwaway one. A changed proof would make nodes of the two releases refuse each other.
+    #[test]
+    fn keeps_the_key_record_and_proof_of_0_4() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new(dir.path(), dir.path());
+        let stored = include_str!("../../released/0.4.0/encryption-record.json");
+        std::fs::write(
+            &files.key,
+            include_bytes!("../../released/0.4.0/keelson-wireguard.key"),
+        )
+        .unwrap();
+        std::fs::write(&files.record, stored).unwrap();
+        let key = super::super::Key::new(&files.seed().unwrap(), "one");
+        assert_eq!(key.proof, include_str!("../../released/0.4.0/proof.txt"));
+        let record = files.record();
+        files.remove().unwrap();
+        files.save(&record).unwrap();
+        assert_eq!(std::fs::read_to_string(&files.record).unwrap(), stored);
+    }
 }

@@ -180,4 +180,9 @@ mod tests {
             assert_eq!(settings.cluster.service_cidr(), expected);
         }
     }
+
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("init");
+    }
 }

@@ -230,4 +230,9 @@ mod tests {
             assert_eq!(settings.endpoint(), expected);
         }
     }
+
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("repair");
+    }
 }

@@ -251,3 +251,11 @@ pub async fn reconnect(mut settings: Settings, endpoint: &str) -> anyhow::Result
     say("reconnect", format!("This node now uses {}", settings.endpoint()));
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("restore");
+    }
+}

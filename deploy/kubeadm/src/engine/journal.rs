@@ -113,3 +113,17 @@ pub(crate) fn position(host: &impl Host, path: &Path) -> Option<Position> {
 pub(crate) fn remove(host: &impl Host, layout: &Layout, name: &str) -> anyhow::Result<()> {
     host.remove(&path(layout, name))
 }
+
+/// Checks that no step is lost from the journal that `released/record-procedures.sh` recorded for a procedure.
+#[cfg(test)]
+pub(crate) fn assert_opens_released<S: Serialize + DeserializeOwned>(name: &str) {
+    let path = format!(
+        "{}/released/0.4.0/journal-{name}.json",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let stored: serde_json::Value = serde_json::from_str(&files::read(path.as_ref()).unwrap()).unwrap();
+    assert_eq!(
+        serde_json::to_value(Journal::<S>::deserialize(&stored).unwrap()).unwrap(),
+        stored
+    );
+}

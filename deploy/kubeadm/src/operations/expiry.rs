@@ -387,4 +387,9 @@ mod tests {
         let error = repair(&settings, None, false).await.unwrap_err();
         assert!(error.to_string().contains("ca.key is missing or damaged"));
     }
+
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("renewal");
+    }
 }

@@ -239,3 +239,11 @@ impl Procedure<Machine> for Change<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("firewall");
+    }
+}

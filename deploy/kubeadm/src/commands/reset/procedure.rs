@@ -172,3 +172,11 @@ impl Procedure<Machine> for Resetting<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("reset");
+    }
+}

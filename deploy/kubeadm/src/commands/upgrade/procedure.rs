@@ -216,3 +216,11 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("upgrade");
+    }
+}

@@ -156,3 +156,11 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
         .context("the node stays cordoned")?;
     set_cordon(false).await.map(|()| "done")
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Batch>("maintenance");
+    }
+}

@@ -426,4 +426,9 @@ mod tests {
         assert!(!gets_keys(own, true, current) && !gets_keys("worker", false, current));
         assert!(gets_keys(own, true, "earlier") && gets_keys("other", true, current));
     }
+
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Step>("rotation");
+    }
 }

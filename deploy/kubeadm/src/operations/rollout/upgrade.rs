@@ -331,4 +331,9 @@ mod tests {
         assert_eq!(pending(node, "front-proxy-ca"), None);
         assert_eq!(pending(with_new_ticket, "ca"), None);
     }
+
+    #[test]
+    fn opens_a_released_journal() {
+        crate::engine::journal::assert_opens_released::<super::Batch>("rollout");
+    }
 }

@@ -1,0 +1,61 @@
+#!/usr/bin/env bash
+# Records the journals of a release's procedures and its firewall permission, from two throwaway machines.
+#   record-procedures.sh VERSION RELEASE_BINARIES
+# shellcheck disable=SC2317
+set -euo pipefail
+out=$(dirname "$(realpath "$0")")/${1:?usage: record-procedures.sh VERSION RELEASE_BINARIES}
+here=$out/../../../../tests/system/machines suite=record-procedures bin=${2:?name the programs}
+export KEELSON_PROFILES=ufw
+mkdir -p "$out"
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+
+# journaled COMMAND...: runs a command, and keeps the last state that was seen of each journal.
+journaled() {
+    local file text running
+    quietly "$@" &
+    running=$!
+    while kill -0 $running 2> /dev/null; do
+        for file in "$work"/{one,two}/etc/kubernetes/keelson-journal-*.json; do
+            ! text=$(cat "$file" 2> /dev/null) || echo "$text" > "$out/${file##*/keelson-}"
+        done
+        sleep 0.05
+    done
+    wait $running
+}
+
+create() {
+    prepare_machines
+    mkdir -p "$programs"
+    cp -a "$bin/." "$programs/"
+    new_machine one 1
+    new_machine two 2
+    journaled machine one kubeadm init --addons none --token $token
+    use_admin_of one
+    journaled join two 10.98.7.1
+    journaled machine one kubeadm firewall open --node-networks 10.98.0.0/16
+    cat "$work/one/etc/kubernetes/keelson-firewall.json" > "$out/keelson-firewall.json"
+    healthy one
+}
+
+change() {
+    echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration,
+        scheduler: {extraArgs: [{name: v, value: '2'}]}}" > "$work/one/root/cluster.yaml"
+    journaled machine one kubeadm upgrade cluster --yes --config /root/cluster.yaml
+    echo '#!/bin/sh' > "$work/one/root/hook"
+    journaled machine one kubeadm maintain --node one --hook /root/hook --allow-api-outage --yes
+    journaled machine one kubeadm certs rotate-ca --yes --grace-period 1s
+}
+
+recover() {
+    journaled machine two kubeadm reset --force
+    quietly machine one kubeadm backup /root/backup.tar
+    : > "$work/one/etc/kubernetes/pki/apiserver.crt"
+    journaled machine one kubeadm repair certificates
+    machine one ip address add 10.98.7.11/24 dev host0
+    journaled machine one kubeadm repair address --address 10.98.7.11
+    quietly machine one kubeadm reset --force
+    journaled machine one kubeadm restore /root/backup.tar
+}
+
+run_steps create change recover
