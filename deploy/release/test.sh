@@ -11,20 +11,6 @@ export GNUPGHOME=$work/gnupg no_proxy='*'
 . "$here/../../tests/system/machines/assert.sh"
 # shellcheck source=deploy/release/testing.sh
 . "$here/testing.sh"
-declare -A cpus=([amd64]=x86_64 [arm64]=aarch64)
-
-# packages VERSION ARCH: writes them to $work/VERSION-ARCH. The tarball's installer prints its version.
-packages() {
-    local out=$work/$1-$2 name=keelson-$1-linux-$2 file
-    for file in copyright sbom.cdx.json {third-party,dashboard}-licenses.txt; do
-        install -D /dev/null "$out/$name/usr/share/doc/keelson/$file"
-    done
-    install /dev/stdin "$out/$name/install.sh" <<< "echo installed $1 $2"
-    tar -C "$out" -czf "$out/$name.tar.gz" "$name"
-    printf 'Package: keelson\nVersion: %s\nArchitecture: %s\n' "$1" "$2" | install -D /dev/stdin "$out/deb/DEBIAN/control"
-    dpkg-deb --build "$out/deb" "$out/keelson_$1_$2.deb" > /dev/null 2>&1
-    empty_rpm "$out" keelson "$1" "${cpus[$2]}"
-}
 
 publish() { "$here/publish.sh" --site "$site" --url $url --key ours "$@"; }
 publishes() { shows 'is ready' publish "$@"; }
@@ -148,12 +134,32 @@ END
     shows 0.12.0 dnf_packages
 }
 
+# A site that a release wrote takes a later version, and the install script that users kept still installs from it.
+continues_released_sites() {
+    local archive version
+    packages 99.0.0 "$host"
+    for archive in "$here"/released/*.tar.gz; do
+        version=$(basename "$archive" .tar.gz)
+        rm -rf "${site:?}"/* "${work:?}"/{lib/*,apt-*,dnf}
+        tar -C "$work" -xf "$archive"
+        gpg --batch --quiet --import "$work/throwaway-key.asc"
+        cp "$site/install.sh" "$work/kept.sh"
+        contents "$site/releases/$version" > "$work/before"
+        publishes --key "throwaway-$version" "$work/99.0.0-$host"
+        same "the files of $version are unchanged" "$work/before" <(contents "$site/releases/$version")
+        shows "installed 99.0.0 $host" run_script "$work/kept.sh"
+        shows "installed $version $host" installer --version "$version"
+        equals "99.0.0 $version" apt_versions "$host"
+        shows "$version.x86_64 99.0.0" dnf_packages
+    done
+}
+
 mkdir "$site" "$work/lib"
 busybox httpd -p 127.0.0.1:8080 -h "$site"
 new_key ours
 new_key theirs
 for step in adds_releases_and_architectures publisher_refuses_mistakes installer_refuses_false_downloads \
-    truncated_script_runs_nothing survives_interruptions; do
+    truncated_script_runs_nothing survives_interruptions continues_released_sites; do
     say "== $step"
     $step
 done

@@ -45,3 +45,17 @@ empty_rpm() {
     rpmbuild --quiet -bb --target "$4-linux" --dbpath "$work/rpmbuild/db" -D "_topdir $work/rpmbuild" "$work/empty.spec" > /dev/null
     mv "$work/rpmbuild/RPMS/$4"/*.rpm "$1/"
 }
+
+# packages VERSION ARCH: writes them to $work/VERSION-ARCH. The tarball's installer prints its version.
+packages() {
+    local out=$work/$1-$2 name=keelson-$1-linux-$2 file
+    local -A cpus=([amd64]=x86_64 [arm64]=aarch64)
+    for file in copyright sbom.cdx.json {third-party,dashboard}-licenses.txt; do
+        install -D /dev/null "$out/$name/usr/share/doc/keelson/$file"
+    done
+    install /dev/stdin "$out/$name/install.sh" <<< "echo installed $1 $2"
+    tar -C "$out" -czf "$out/$name.tar.gz" "$name"
+    printf 'Package: keelson\nVersion: %s\nArchitecture: %s\n' "$1" "$2" | install -D /dev/stdin "$out/deb/DEBIAN/control"
+    dpkg-deb --build "$out/deb" "$out/keelson_$1_$2.deb" > /dev/null 2>&1
+    empty_rpm "$out" keelson "$1" "${cpus[$2]}"
+}
