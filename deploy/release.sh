@@ -2,7 +2,7 @@
 # Builds a release and runs the long tests on the programs that it ships. Needs root, and one run of tests/run.sh.
 #   deploy/release.sh [OPTION...]
 #     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
-#     --older DIR       those of the release before it, for the test upgrade-older (default: build them)
+#     --older DIR       those of the release before it, for upgrade-older and minor-upgrade (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --out DIR         output directory (default: target/dist)
 #     --cross ARCH      also compile and package for amd64 or arm64; no test runs those programs
@@ -127,8 +127,8 @@ unpack_programs() {
 prepare_tests() {
     local bench=${bin[1]:-$target/optimized}/bench
     PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
-    if selects upgrade rollouts minor-upgrade edge; then previous=${previous:-$(deploy/release/build-earlier.sh "$last_release")}; fi
-    if selects upgrade-older; then older=${older:-$(deploy/release/build-earlier.sh "$older_release")}; fi
+    if selects upgrade rollouts edge; then previous=${previous:-$(deploy/release/build-earlier.sh "$last_release")}; fi
+    if selects upgrade-older minor-upgrade; then older=${older:-$(deploy/release/build-earlier.sh "$older_release")}; fi
     # The tests expect their clients beside the programs. An unoptimized bench only makes them slower.
     [ -x "$bench" ] || bench=$target/debug/bench
     cp "$bench" "$target/debug/false-worker" "$shipped/"
@@ -137,8 +137,10 @@ prepare_tests() {
 run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/differential/swaps.sh ;;
-        upgrade | rollouts | minor-upgrade | edge) "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
+        upgrade | rollouts | edge) "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
         upgrade-older) tests/system/machines/upgrade.sh "$older" "$shipped" ;;
+        # The last release already has this Kubernetes version.
+        minor-upgrade) tests/system/machines/minor-upgrade.sh "$older" "$shipped" ;;
         offsite | adopt | download) "tests/system/machines/$1.sh" "$shipped" ;;
         endurance) KEELSON_BIN=$shipped tests/cluster.sh --addons all tests/system/endurance/run.sh "$shipped/bench" ;;
         restore) tests/system/machines/ha.sh "$shipped" ;;

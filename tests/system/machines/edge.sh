@@ -84,7 +84,9 @@ sites_are_unchanged() {
 }
 
 failed_upgrade_rolls_back() {
-    local name drop_in=$work/e1/etc/systemd/system/keelson-ingress-controller.service.d names=()
+    local name drop_in=$work/e1/etc/systemd/system/keelson-ingress-controller.service.d names=() had_controller=no
+    # Before 0.4.0 the controller was part of the proxy.
+    [ ! -e "${drop_in%.d}" ] || had_controller=yes
     for name in "$programs"/old/*; do names+=("$bin/${name##*/}"); done
     cp -a "${names[@]}" "$programs/"
     # The controller starts, and so takes its kubeconfig, but does not stay up.
@@ -92,7 +94,8 @@ failed_upgrade_rolls_back() {
     printf '[Service]\nRuntimeMaxSec=4\n' > "$drop_in/fail.conf"
     fails_with 'rolled back: keelson-ingress-controller' machine e1 kubeadm upgrade apply --yes
     rm -r "$drop_in"
-    fails_with '' machine e1 pgrep -u keelson-ingress-controller
+    machine e1 systemctl daemon-reload
+    [ $had_controller = yes ] || fails_with '' machine e1 pgrep -u keelson-ingress-controller
     sites_are_unchanged
 }
 

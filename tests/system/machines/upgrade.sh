@@ -110,18 +110,21 @@ old_weaknesses_are_repaired() {
     until_true 120 "the agent replaces a long-lived certificate" is_short_lived kube-proxy
 }
 
+stored_version() { k get -n kube-system configmap kubeadm-config -o yaml | grep -o 'kubernetesVersion: .*'; }
+
 nodes_are_upgraded() {
+    local before
+    before=$(stored_version)
     install_deb u1
     quietly machine worker sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'
     ! is_from_first_release || fails_with 'on the control node first' machine worker kubeadm upgrade node
     shows 'Units to restart on u1: kube-store' machine u1 kubeadm upgrade plan
     timed "upgrade apply" machine u1 kubeadm upgrade apply v1.36.0 --yes
     ! is_from_first_release || quietly k --as system:node:worker --as-group system:nodes get endpointslices
-    shows 'kubernetesVersion: v1.36.0' k get -n kube-system configmap kubeadm-config -o yaml
+    equals "$before" stored_version
     timed "upgrade node" machine worker kubeadm upgrade node
     healthy u1
-    until_true 60 "the stored version follows the last node" \
-        shows 'kubernetesVersion: v1.37.0' k get -n kube-system configmap kubeadm-config -o yaml
+    until_true 60 "the stored version follows the last node" equals 'kubernetesVersion: v1.37.0' stored_version
     until_true 60 "kubelets have lost the add-ons' rights" \
         fails_with Forbidden k --as system:node:worker --as-group system:nodes get endpointslices
     if is_from_first_release; then
