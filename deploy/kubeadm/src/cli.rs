@@ -306,7 +306,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         kubeadm(dir.path(), "certs generate-csr").await.unwrap();
         let request = std::fs::read_to_string(dir.path().join("pki/etcd/peer.csr")).unwrap();
-        assert!(rcgen::CertificateSigningRequestParams::from_pem(&request).is_ok());
+        let request = keelson_identity::certificates::SigningRequest::from_pem(request.as_bytes());
+        assert_eq!(request.unwrap().verify_signature(), Ok(()));
         let error = kubeadm(dir.path(), "certs generate-csr").await.unwrap_err();
         assert!(error.to_string().contains("already exists"));
     }

@@ -100,7 +100,7 @@ impl Access {
                 Ok(Some(user)) => return Some(with_group(user)),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "client certificate rejected");
+                    tracing::info!(%error, "client certificate rejected");
                     anonymous = false;
                 }
             }

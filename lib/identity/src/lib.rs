@@ -5,6 +5,7 @@
 pub mod authn;
 pub mod authz;
 pub mod cache;
+pub mod certificates;
 pub mod jws;
 pub mod keys;
 pub mod limits;

@@ -285,8 +285,8 @@ async fn serve_one(
 
 /// The common name of a client's certificate.
 fn common_name(certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>) -> Option<String> {
-    let first = certificates?.first()?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(first).ok()?;
-    let name = parsed.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_owned)
+    let subject = keelson_identity::certificates::Subject::of_certificate(certificates?.first()?)
+        .inspect_err(|error| tracing::warn!(%error, "a client's certificate names no user"))
+        .ok()?;
+    Some(subject.common_name().to_owned()).filter(|name| !name.is_empty())
 }

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use keelson_identity::certificates::Subject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -98,14 +99,8 @@ impl Names {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
         let has = match self {
             Self::Any => true,
-            Self::Common(allowed) => {
-                let parsed = parse(certificate)?;
-                let mut names = parsed.subject().iter_common_name();
-                names.any(|name| {
-                    name.as_str()
-                        .is_ok_and(|name| allowed.iter().any(|one| one == name))
-                })
-            }
+            Self::Common(allowed) => Subject::of_certificate(certificate)
+                .is_ok_and(|subject| allowed.iter().any(|name| name == subject.common_name())),
             Self::Hosts(allowed) => allowed.iter().any(|host| is_for(certificate, host)),
         };
         if has {

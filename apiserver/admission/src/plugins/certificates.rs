@@ -6,7 +6,7 @@ use keelson_auth::{Attributes, Decision};
 use keelson_machinery::{ObjectReader, Status};
 use serde_json::Value;
 
-use crate::certificate_request::subject;
+use crate::certificate_request::request_of;
 use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
@@ -148,15 +148,14 @@ impl Admission for CertificateSubjectRestriction {
         if request["spec"]["signerName"] != API_SERVER_CLIENT {
             return Ok(());
         }
-        match subject(str_of(&request["spec"]["request"])) {
-            // Validation refuses what cannot be read with the field's path.
-            None => Ok(()),
-            Some(subject) if subject.organizations.iter().any(|own| own == MASTERS) => {
-                let why = format!("use of {API_SERVER_CLIENT} signer with {MASTERS} group is not allowed");
-                Err(a.forbidden(request, &why))
+        let why = match request_of(request) {
+            Err(error) => format!("failed to parse CSR: {error}"),
+            Ok(parsed) if parsed.subject().is_in(MASTERS) => {
+                format!("use of {API_SERVER_CLIENT} signer with {MASTERS} group is not allowed")
             }
-            Some(_) => Ok(()),
-        }
+            Ok(_) => return Ok(()),
+        };
+        Err(a.forbidden(request, &why))
     }
 }
 
@@ -217,5 +216,19 @@ mod tests {
                            kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
             assert_eq!(done.message(), if refused { message } else { "" });
         }
+    }
+
+    #[test]
+    fn refuses_a_request_that_it_cannot_read() {
+        let request = json!({
+            "metadata": {"name": "r"},
+            "spec": {"signerName": API_SERVER_CLIENT, "request": STANDARD.encode("no PEM")},
+        });
+        let done = Case::new(Operation::Create, REQUEST, request).run(&CertificateSubjectRestriction, &[]);
+        let message = done.message();
+        assert!(
+            message.ends_with("failed to parse CSR: PEM block type must be CERTIFICATE REQUEST"),
+            "{message}"
+        );
     }
 }

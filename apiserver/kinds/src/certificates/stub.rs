@@ -1,5 +1,10 @@
 //! The PKCS #10 request with which a PodCertificateRequest proves that its author holds the key.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "only the key is read, and it names nobody"
+)]
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::{Cursor, FieldErrors};

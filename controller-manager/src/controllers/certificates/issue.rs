@@ -1,22 +1,18 @@
 //! Builds an X.509 certificate from a request.
 //!
-//! The subject and the alternative names come from the request. All other requested extensions are ignored.
+//! The subject and the alternative names are encoded anew from the values that were checked. Of the request's own bytes, only
+//! the public key is copied.
 
+use keelson_identity::certificates::{AlternativeName, SigningRequest};
 use rcgen::{
     CertificateParams, DistinguishedName, Issuer, KeyPair, SanType, SigningKey, SubjectPublicKeyInfo,
 };
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::error::X509Error;
-use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::prelude::FromDer;
 
 /// Position of the subject among the fields of a version 3 `TBSCertificate` (RFC 5280).
 const SUBJECT_FIELD: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IssueError {
-    #[error("invalid certificate request: {0}")]
-    Request(#[from] X509Error),
     #[error("cannot use the signing CA: {0}")]
     Authority(rcgen::Error),
     #[error("cannot sign the certificate: {0}")]
@@ -25,44 +21,32 @@ pub(super) enum IssueError {
     Encoding(yasna::ASN1Error),
 }
 
-/// Returns the certificate as PEM. `params` holds its validity and usages.
+/// Returns the certificate as PEM. `params` holds its validity and usages. The caller has verified the request's signature.
 pub(super) fn certificate(
-    request_der: &[u8],
+    request: &SigningRequest,
     mut params: CertificateParams,
     ca_cert: &str,
     ca_key: &str,
 ) -> Result<String, IssueError> {
     let key = KeyPair::from_pem(ca_key).map_err(IssueError::Authority)?;
     let issuer = Issuer::from_ca_cert_pem(ca_cert, &key).map_err(IssueError::Authority)?;
-    let (_, request) = X509CertificationRequest::from_der(request_der).map_err(X509Error::from)?;
-    request.verify_signature()?;
-    for extension in request.requested_extensions().into_iter().flatten() {
-        if let ParsedExtension::SubjectAlternativeName(names) = extension {
-            params
-                .subject_alt_names
-                .extend(names.general_names.iter().filter_map(alternative_name));
-        }
+    for name in request.alternative_names() {
+        params.subject_alt_names.push(match name {
+            AlternativeName::Dns(name) => SanType::DnsName(name.as_str().try_into()?),
+            AlternativeName::Email(name) => SanType::Rfc822Name(name.as_str().try_into()?),
+            AlternativeName::Uri(name) => SanType::URI(name.as_str().try_into()?),
+            AlternativeName::Ip(address) => SanType::IpAddress(*address),
+            _ => continue,
+        });
     }
-    let info = &request.certification_request_info;
-    if info.subject.iter().next().is_none() {
+    if request.subject().is_empty() {
         // Makes the alternative names critical.
         params.distinguished_name = DistinguishedName::new();
     }
-    let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(info.subject_pki.raw)?, &issuer)?;
-    let der = with_subject(draft.der(), info.subject.as_raw(), &key)?;
+    let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(request.public_key())?, &issuer)?;
+    let der = with_subject(draft.der(), &request.subject().to_der(), &key)?;
     let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", der), format))
-}
-
-fn alternative_name(name: &GeneralName) -> Option<SanType> {
-    Some(match *name {
-        GeneralName::DNSName(name) => SanType::DnsName(name.try_into().ok()?),
-        GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into().ok()?),
-        GeneralName::URI(name) => SanType::URI(name.try_into().ok()?),
-        GeneralName::IPAddress(&[a, b, c, d]) => SanType::IpAddress([a, b, c, d].into()),
-        GeneralName::IPAddress(bytes) => SanType::IpAddress(<[u8; 16]>::try_from(bytes).ok()?.into()),
-        _ => return None,
-    })
 }
 
 /// Replaces the subject and signs again. rcgen cannot repeat an attribute, which a user in several groups needs.

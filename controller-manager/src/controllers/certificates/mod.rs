@@ -6,10 +6,8 @@ mod issue;
 pub mod signing;
 
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use keelson_identity::certificates::{AlternativeName, SigningRequest};
 use keelson_identity::user::{NODE_USER_PREFIX, NODES};
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::prelude::FromDer;
 
 /// Signer of kubelets' client certificates.
 pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -20,7 +18,7 @@ pub const APISERVER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 /// The signer of requests made through the beta API.
 pub const LEGACY_UNKNOWN: &str = "kubernetes.io/legacy-unknown";
 
-/// A parsed certificate request.
+/// The facts about a certificate request that decide whether it is a kubelet's.
 #[derive(Debug, Default, PartialEq)]
 pub struct Request {
     /// DER of the request.
@@ -39,36 +37,21 @@ pub struct Request {
 impl Request {
     /// Reads a PEM certificate request.
     pub fn parse(pem_bytes: &[u8]) -> Result<Self, String> {
-        let block =
-            pem::parse(pem_bytes).map_err(|_| "PEM block type must be CERTIFICATE REQUEST".to_owned())?;
-        if block.tag() != "CERTIFICATE REQUEST" {
-            return Err("PEM block type must be CERTIFICATE REQUEST".to_owned());
+        let request = SigningRequest::from_pem(pem_bytes).map_err(|error| error.to_string())?;
+        Ok(Self::of(&request))
+    }
+
+    fn of(request: &SigningRequest) -> Self {
+        let has = |is_kind: fn(&AlternativeName) -> bool| request.alternative_names().iter().any(is_kind);
+        Self {
+            der: request.der().to_vec(),
+            common_name: request.subject().common_name().to_owned(),
+            organizations: request.subject().organizations().map(str::to_owned).collect(),
+            dns: has(|name| matches!(name, AlternativeName::Dns(_))),
+            ips: has(|name| matches!(name, AlternativeName::Ip(_))),
+            emails: has(|name| matches!(name, AlternativeName::Email(_))),
+            uris: has(|name| matches!(name, AlternativeName::Uri(_))),
         }
-        let der = block.into_contents();
-        let (_, parsed) =
-            X509CertificationRequest::from_der(&der).map_err(|e| format!("unable to parse csr: {e}"))?;
-        let subject = &parsed.certification_request_info.subject;
-        let text =
-            |value: &x509_parser::x509::AttributeTypeAndValue| value.as_str().unwrap_or_default().to_owned();
-        let mut request = Self {
-            common_name: subject.iter_common_name().next().map(text).unwrap_or_default(),
-            organizations: subject.iter_organization().map(text).collect(),
-            ..Self::default()
-        };
-        for extension in parsed.requested_extensions().into_iter().flatten() {
-            if let ParsedExtension::SubjectAlternativeName(names) = extension {
-                for name in &names.general_names {
-                    match name {
-                        GeneralName::DNSName(_) => request.dns = true,
-                        GeneralName::IPAddress(_) => request.ips = true,
-                        GeneralName::RFC822Name(_) => request.emails = true,
-                        _ => request.uris = true,
-                    }
-                }
-            }
-        }
-        request.der = der;
-        Ok(request)
     }
 
     /// Why this is not a valid request for a kubelet's client certificate, if it is not.

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Informer, Key};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
+use keelson_identity::certificates::SigningRequest;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 
 use super::{
@@ -115,9 +116,13 @@ fn reconcile(
 ) -> Result<Plan, String> {
     let mut updated = csr.clone();
     let status = updated.status.get_or_insert_default();
-    match Request::parse(&csr.spec.request.0)
-        .and_then(|request| refusal(csr, &request).map_or(Ok(request), |reason| Err(reason.to_owned())))
-    {
+    let checked = SigningRequest::from_pem(&csr.spec.request.0)
+        .and_then(|request| request.verify_signature().map(|()| request))
+        .map_err(|error| error.to_string())
+        .and_then(|request| {
+            refusal(csr, &Request::of(&request)).map_or(Ok(request), |why| Err(why.to_owned()))
+        });
+    match checked {
         Ok(request) => {
             let pem = sign(csr, &request, ca, longest, now)?;
             status.certificate = Some(ByteString(pem.into_bytes()));
@@ -155,7 +160,7 @@ fn refusal(csr: &CertificateSigningRequest, request: &Request) -> Option<&'stati
 
 fn sign(
     csr: &CertificateSigningRequest,
-    request: &Request,
+    request: &SigningRequest,
     ca: &Authority,
     longest: Duration,
     now: Timestamp,
@@ -186,7 +191,7 @@ fn sign(
     let usages = csr.spec.usages.as_deref().unwrap_or_default();
     params.key_usages = usages.iter().filter_map(|u| key_usage(u)).collect();
     params.extended_key_usages = usages.iter().filter_map(|u| extended_key_usage(u)).collect();
-    super::issue::certificate(&request.der, params, &ca.cert, &ca.key).map_err(|error| error.to_string())
+    super::issue::certificate(request, params, &ca.cert, &ca.key).map_err(|error| error.to_string())
 }
 
 fn ca_end(cert: &str) -> Result<i64, String> {
@@ -283,15 +288,7 @@ mod tests {
         let pem = signed.status.unwrap().certificate.unwrap().0;
         let der = pem::parse(pem).unwrap().into_contents();
         let (_, cert) = x509_parser::parse_x509_certificate(&der).unwrap();
-        assert_eq!(
-            cert.subject()
-                .iter_common_name()
-                .next()
-                .unwrap()
-                .as_str()
-                .unwrap(),
-            "system:node:n1"
-        );
+        assert_eq!(cert.subject().to_string(), "CN=system:node:n1, O=system:nodes");
         assert_eq!(cert.validity().not_before.timestamp(), 1_800_000_000 - 300);
         assert_eq!(cert.validity().not_after.timestamp(), 1_800_000_000 + 3600);
         assert!(cert.extended_key_usage().unwrap().unwrap().value.client_auth);
@@ -340,11 +337,9 @@ mod tests {
         asked.spec.request = ByteString(request.pem().unwrap().into());
         let issued = pem::parse(result(&asked).status.unwrap().certificate.unwrap().0).unwrap();
         let (_, cert) = x509_parser::parse_x509_certificate(issued.contents()).unwrap();
-        assert!(
-            cert.subject()
-                .iter_organization()
-                .map(|o| o.as_str().unwrap())
-                .eq(["dev", "ops"])
+        assert_eq!(
+            cert.subject().to_string(),
+            "CN=rcgen self signed cert, O=dev, O=ops"
         );
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use keelson_identity::certificates::Subject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Error};
 
@@ -34,12 +35,12 @@ pub(crate) fn require_api_server(chain: &str, bundle: &str) -> anyhow::Result<()
     let (leaf, intermediates) = chain.split_first().context("there is no certificate")?;
     let mut issued_s = 0;
     for certificate in &chain {
+        let subject = Subject::of_certificate(certificate)?;
         let (_, certificate) = X509Certificate::from_der(certificate)?;
         issued_s = certificate.validity().not_before.timestamp().max(issued_s);
         // These are the only serving certificates that the CSR API issues.
-        let mut names = certificate.subject().iter_common_name();
         ensure!(
-            names.all(|name| name.as_str().is_ok_and(|name| !name.starts_with("system:node:"))),
+            !subject.common_name().starts_with("system:node:"),
             "it is a kubelet's certificate"
         );
     }

@@ -448,15 +448,8 @@ mod tests {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
             let text = fs::read(dir.path().join(format!("{}.crt", leaf.file))).unwrap();
             let der = pem::parse(text).unwrap();
-            let (_, cert) = x509_parser::parse_x509_certificate(der.contents()).unwrap();
-            let name = cert
-                .subject()
-                .iter_common_name()
-                .next()
-                .unwrap()
-                .as_str()
-                .unwrap();
-            assert_eq!(name, leaf.subject.common_name);
+            let subject = keelson_identity::certificates::Subject::of_certificate(der.contents()).unwrap();
+            assert_eq!(subject.common_name(), leaf.subject.common_name);
         }
     }
 

@@ -551,10 +551,11 @@ fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyho
 fn leaf_like(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
     let der = pem::parse(old).context("not PEM")?;
     let (_, cert) = X509Certificate::from_der(der.contents()).context("not a certificate")?;
-    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().map(str::to_owned);
-    let mut names = cert.subject().iter_common_name();
-    let common_name = names.next().context("the certificate has no common name")?;
-    let organizations: Result<Vec<String>, _> = cert.subject().iter_organization().map(text).collect();
+    let subject = keelson_identity::certificates::Subject::of_certificate(der.contents())?;
+    anyhow::ensure!(
+        !subject.common_name().is_empty(),
+        "the certificate has no common name"
+    );
     let usage = cert.extended_key_usage().context("invalid key usages")?;
     let alternative = cert
         .subject_alternative_name()
@@ -567,8 +568,8 @@ fn leaf_like(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
         file: entry.file.unwrap_or(entry.name),
         ca: entry.ca,
         subject: Subject {
-            common_name: text(common_name).context("invalid common name")?,
-            organizations: organizations.context("invalid organization")?,
+            common_name: subject.common_name().to_owned(),
+            organizations: subject.organizations().map(str::to_owned).collect(),
         },
         server: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
         client: usage.as_ref().is_some_and(|usage| usage.value.client_auth),

@@ -59,12 +59,10 @@ pub(crate) async fn accept(
 
 /// The node that a kubelet's client certificate belongs to.
 fn node_of(der: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let subject = certificate.subject();
-    let mut groups = subject.iter_organization();
-    groups.find(|group| group.as_str().is_ok_and(|group| group == "system:nodes"))?;
-    let user = subject.iter_common_name().next()?.as_str().ok()?;
-    Some(user.strip_prefix("system:node:")?.to_owned())
+    let subject = keelson_identity::certificates::Subject::of_certificate(der)
+        .inspect_err(|error| tracing::warn!(%error, "client certificate rejected"))
+        .ok()?;
+    subject.node_name().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -101,13 +101,10 @@ impl Held {
         let first = certs.first().context("no certificate")?.clone();
         let life = Life::of(&first).context("no valid certificate found")?;
         let (_, parsed) = X509Certificate::from_der(&first)?;
-        let name = parsed.subject().iter_common_name().next();
+        let subject = keelson_identity::certificates::Subject::of_certificate(&first)?;
         Ok(Self {
             pair: Arc::new(CertifiedKey::from_der(certs, key, &tls::provider())?),
-            node: name
-                .and_then(|name| name.as_str().ok())
-                .unwrap_or_default()
-                .to_owned(),
+            node: subject.common_name().to_owned(),
             names: Names::of_certificate(&parsed),
             life,
         })

@@ -1,5 +1,10 @@
 //! A fake API server that signs certificate requests.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "the mock signer is independent of the real one"
+)]
+
 use super::Purpose;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;

@@ -90,6 +90,10 @@ fn has_name(key: &CertifiedKey, pattern: &str) -> bool {
             GeneralName::DNSName(name) => Some(*name),
             _ => None,
         });
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this only chooses among the server's own certificates"
+    )]
     let common_names = certificate
         .subject()
         .iter_common_name()

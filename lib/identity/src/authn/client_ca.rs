@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{AuthError, legacy_certificate};
+use crate::certificates;
 use crate::limits::{VERIFIED_CERTIFICATE_S, VERIFIED_CERTIFICATES_MAX};
 
 /// What a verified certificate says about its holder.
@@ -27,9 +28,6 @@ pub struct Subject {
     /// Lower-case hex.
     pub sha256: String,
 }
-
-/// The subject attribute a user's uid may stand in.
-const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 
 /// A subject, and until when (Unix seconds) it counts.
 type Verified = (Arc<Subject>, i64);
@@ -89,13 +87,12 @@ impl ClientCa {
         {
             return Err(AuthError::Certificate(error.to_string()));
         }
-        let (subject, not_after_s) = read(leaf)?;
-        let subject = Arc::new(subject);
+        let subject = Arc::new(read(leaf)?);
         let mut verified = bundle.verified.lock();
         if verified.len() >= VERIFIED_CERTIFICATES_MAX {
             verified.clear();
         }
-        let until_s = (now_s + VERIFIED_CERTIFICATE_S).min(not_after_s);
+        let until_s = (now_s + VERIFIED_CERTIFICATE_S).min(not_after_s(leaf).unwrap_or(now_s));
         verified.insert(leaf.as_ref().into(), (subject.clone(), until_s));
         Ok(subject)
     }
@@ -127,22 +124,15 @@ fn bundle(pem: &[u8]) -> Result<Arc<Bundle>, AuthError> {
     }))
 }
 
-fn read(leaf: &CertificateDer<'_>) -> Result<(Subject, i64), AuthError> {
-    let unreadable = |_| AuthError::Certificate("the certificate cannot be read".to_owned());
-    let (_, cert) = X509Certificate::from_der(leaf).map_err(unreadable)?;
-    let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
-        attribute.as_str().map(str::to_owned).unwrap_or_default()
-    };
-    let name = cert.subject();
-    let uid = name
-        .iter_attributes()
-        .find(|attribute| attribute.attr_type().to_id_string() == UID_ATTRIBUTE);
-    let subject = Subject {
-        // Go keeps the last of several common names.
-        common_name: name.iter_common_name().last().map(text).unwrap_or_default(),
-        organizations: name.iter_organization().map(text).collect(),
-        uid: uid.map(text).unwrap_or_default(),
-        sha256: format!("{:x}", Sha256::digest(leaf)),
-    };
-    Ok((subject, cert.validity().not_after.timestamp()))
+/// Callers log the error, so it identifies the certificate.
+fn read(leaf: &CertificateDer<'_>) -> Result<Subject, AuthError> {
+    let sha256 = format!("{:x}", Sha256::digest(leaf));
+    let subject = certificates::Subject::of_certificate(leaf)
+        .map_err(|error| AuthError::Certificate(format!("{error} (X509SHA256={sha256})")))?;
+    Ok(Subject {
+        common_name: subject.common_name().to_owned(),
+        organizations: subject.organizations().map(str::to_owned).collect(),
+        uid: subject.uid().to_owned(),
+        sha256,
+    })
 }

@@ -8,11 +8,10 @@ mod pod;
 mod pod_certificate;
 mod token;
 
-use keelson_auth::user::NODE_USER_PREFIX;
 use keelson_machinery::{ObjectReader, Status, meta};
 use serde_json::Value;
 
-use crate::certificate_request::subject;
+use crate::certificate_request::request_of;
 use crate::value::str_of;
 use crate::{Admission, AdmissionAttributes, Operation};
 
@@ -124,12 +123,9 @@ impl Request<'_> {
         if self.a.operation != Operation::Create || !of_kubelets.contains(&signer) {
             return Ok(());
         }
-        let Some(subject) = subject(str_of(&self.object["spec"]["request"])) else {
-            return Err("unable to parse csr".to_owned().into());
-        };
+        let request = request_of(self.object).map_err(|error| format!("unable to parse csr: {error}"))?;
         let own = &self.a.user.name;
-        let name = &subject.common_name;
-        ensure(!name.starts_with(NODE_USER_PREFIX) || name == own, || {
+        ensure(request.subject().common_name() == own, || {
             format!("can only create a node CSR with CN={own}")
         })
     }

@@ -228,7 +228,11 @@ fn tokens_are_for_pods_of_the_node() {
 #[test]
 fn certificates_are_for_its_own_name() {
     use base64::Engine;
-    for (name, allowed) in [("system:node:n1", true), ("system:node:n2", false)] {
+    for (name, allowed) in [
+        ("system:node:n1", true),
+        ("system:node:n2", false),
+        ("admin", false),
+    ] {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let pem = params

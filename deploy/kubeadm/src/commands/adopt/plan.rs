@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::Node;
 use keelson_base::kubeconfig::Kubeconfig;
+use keelson_identity::certificates::Subject;
 use kube::{Api, Client};
-use x509_parser::pem::parse_x509_pem;
 
 use super::findings::Findings;
 use super::installation::Installation;
@@ -111,12 +111,9 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
 /// The name in the kubelet's certificate.
 fn node_name(layout: &Layout) -> anyhow::Result<String> {
     let text = certs::embedded_certificate(&layout.conf("kubelet"))?;
-    let (_, block) = parse_x509_pem(text.as_bytes()).context("parse the kubelet's certificate")?;
-    let certificate = block.parse_x509().context("parse the kubelet's certificate")?;
-    let name = certificate
-        .subject()
-        .iter_common_name()
-        .find_map(|name| name.as_str().ok()?.strip_prefix("system:node:"));
+    let block = pem::parse(text).context("parse the kubelet's certificate")?;
+    let subject = Subject::of_certificate(block.contents()).context("parse the kubelet's certificate")?;
+    let name = subject.common_name().strip_prefix("system:node:");
     Ok(name
         .context("the kubelet's certificate names no node")?
         .to_owned())

@@ -13,6 +13,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::path_segment;
+use keelson_identity::certificates::SigningRequest;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
@@ -32,7 +33,7 @@ const RETRIES: Retries = Retries {
 };
 
 /// The certificate that a request gets, or why it gets none.
-type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
+type Review = anyhow::Result<(Leaf, rcgen::SubjectPublicKeyInfo)>;
 
 /// Handles requests until the watch fails.
 pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
@@ -124,8 +125,9 @@ async fn review(client: &Client, csr: &Csr) -> anyhow::Result<Review> {
     })
 }
 
-fn parse(csr: &Csr) -> anyhow::Result<(&str, Leaf, rcgen::PublicKey)> {
-    let leaf = credentials::entitlement(&csr.spec)?;
+fn parse(csr: &Csr) -> anyhow::Result<(&str, Leaf, rcgen::SubjectPublicKeyInfo)> {
+    let request = SigningRequest::from_pem(&csr.spec.request.0)?;
+    let leaf = credentials::entitlement_for(&csr.spec, &request)?;
     let node = csr
         .spec
         .username
@@ -134,6 +136,10 @@ fn parse(csr: &Csr) -> anyhow::Result<(&str, Leaf, rcgen::PublicKey)> {
     let node = node
         .filter(|node| keelson_machinery::names::is_dns1123_subdomain(node).is_empty())
         .context("the requester's node name is invalid")?;
-    let request = rcgen::CertificateSigningRequestParams::from_pem(str::from_utf8(&csr.spec.request.0)?)?;
-    Ok((node, leaf, request.public_key))
+    request.verify_signature()?;
+    Ok((
+        node,
+        leaf,
+        rcgen::SubjectPublicKeyInfo::from_der(request.public_key())?,
+    ))
 }

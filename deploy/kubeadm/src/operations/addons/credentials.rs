@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest as Csr, CertificateSigningRequestSpec};
+use keelson_identity::certificates::SigningRequest;
 use kube::api::{Api, PostParams};
 use kube::{Client, ResourceExt};
 
@@ -239,7 +240,14 @@ pub(crate) fn refusal(csr: &Csr) -> Option<&str> {
 
 /// The certificate a requester is entitled to: a node gets add-on identities for its own name only.
 pub fn entitlement(spec: &CertificateSigningRequestSpec) -> anyhow::Result<Leaf> {
-    use x509_parser::prelude::{FromDer, X509CertificationRequest};
+    entitlement_for(spec, &SigningRequest::from_pem(&spec.request.0)?)
+}
+
+/// As [`entitlement`], where `request` is the parsed `spec.request`.
+pub(crate) fn entitlement_for(
+    spec: &CertificateSigningRequestSpec,
+    request: &SigningRequest,
+) -> anyhow::Result<Leaf> {
     ensure!(spec.signer_name == SIGNER, "the request names another signer");
     let in_group = spec.groups.iter().flatten().any(|group| group == "system:nodes");
     let node = spec
@@ -249,19 +257,11 @@ pub fn entitlement(spec: &CertificateSigningRequestSpec) -> anyhow::Result<Leaf>
     let node = node
         .filter(|node| in_group && !node.contains(':'))
         .context("the requester is not a node")?;
-    let der = pem::parse(&spec.request.0)?;
-    let (_, request) = X509CertificationRequest::from_der(der.contents())?;
-    let asked = request
-        .certification_request_info
-        .subject
-        .iter_common_name()
-        .next()
-        .and_then(|name| name.as_str().ok());
     crate::model::addons::ALL
         .into_iter()
         .chain(optional_on_workers())
         .map(|addon| addon.leaf(node))
-        .find(|leaf| asked == Some(&leaf.subject.common_name))
+        .find(|leaf| request.subject().common_name() == leaf.subject.common_name)
         .context("the subject is not an add-on of the requesting node")
 }
 

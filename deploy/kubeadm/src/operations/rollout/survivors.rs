@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use keelson_identity::certificates::Subject;
 use kube::{Api, ResourceExt};
 
 use super::Rollout;
@@ -59,11 +60,12 @@ fn warnings(requests: &[CertificateSigningRequest], id: i64, members: &[Member])
 fn user_of(request: &CertificateSigningRequest, id: i64) -> Option<String> {
     let pem = pem::parse(&request.status.as_ref()?.certificate.as_ref()?.0).ok()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).ok()?;
-    let [issuer, subject] = [certificate.issuer(), certificate.subject()]
-        .map(|name| name.iter_common_name().next()?.as_str().ok());
-    issuer?
-        .ends_with(&format!("-{id}"))
-        .then(|| subject.unwrap_or("no name").to_owned())
+    let is_new = certificate.issuer().to_string().ends_with(&format!("-{id}"));
+    is_new.then(|| match Subject::of_certificate(pem.contents()) {
+        Ok(subject) if subject.common_name().is_empty() => "no name".to_owned(),
+        Ok(subject) => subject.common_name().to_owned(),
+        Err(error) => format!("an invalid subject ({error})"),
+    })
 }
 
 /// Counts the certificates beyond one for each identity of each worker. Control nodes request none.

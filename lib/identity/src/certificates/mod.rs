@@ -1,0 +1,10 @@
+//! The only readers of certificate subjects and signing requests.
+//!
+//! Validation, admission, approvers, signers and authenticators must agree on whom a certificate names. They all take the types
+//! of this module, and `clippy.toml` forbids the libraries' own accessors elsewhere.
+
+mod request;
+mod subject;
+
+pub use request::{AlternativeName, RequestError, SigningRequest};
+pub use subject::{Subject, SubjectError};
