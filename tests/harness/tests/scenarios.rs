@@ -67,6 +67,10 @@ fn scenario(name: &str, text: &str) -> anyhow::Result<()> {
         ("DIR", dir),
         ("NS", namespace.clone()),
         ("REPO", concat!(env!("CARGO_MANIFEST_DIR"), "/../..").to_owned()),
+        (
+            "CERTIFICATE_REQUESTS",
+            env!("CARGO_BIN_EXE_certificate-requests").to_owned(),
+        ),
         ("CLIENTS", built("clients")),
         ("CLIENT_KUBE_RS", env!("CARGO_BIN_EXE_client-kube-rs").to_owned()),
         ("CSI_DRIVER", env!("CARGO_BIN_EXE_csi-driver").to_owned()),
