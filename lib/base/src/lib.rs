@@ -26,6 +26,7 @@ pub mod shutdown;
 pub mod socket;
 pub mod static_pods;
 pub mod tls;
+pub mod untrusted;
 pub mod version;
 pub mod zpages;
 
