@@ -42,10 +42,7 @@ pub fn execute(
     fs::set_permissions(data_dir, Permissions::from_mode(0o700))?;
     match task {
         Task::Create => create(data_dir, volume, path, capacity_bytes)?,
-        Task::Delete => match fs::remove_dir_all(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            outcome => outcome?,
-        },
+        Task::Delete => keelson_base::untrusted::remove(path)?,
     }
     Ok(File::open(data_dir)?.sync_all()?)
 }

@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use keelson_base::metrics::Registry;
+use keelson_base::untrusted::Usage;
 use keelson_client::{EventType, Informer, Recorder};
 use keelson_machinery::quantity::Quantity;
 use kube::ResourceExt;
@@ -109,21 +109,13 @@ impl Meter {
     }
 }
 
-/// The bytes on disk. `du` handles any depth, counts hard links once and follows no symbolic link.
+/// The bytes on disk.
 async fn measure(path: &Path) -> io::Result<u64> {
-    let mut command = tokio::process::Command::new("du");
-    command
-        .args(["-s", "-x", "-k", "--"])
-        .arg(path)
-        .kill_on_drop(true);
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    // Its status is ignored: files that vanish meanwhile make it fail, but the total is still printed.
-    let output = tokio::time::timeout(MEASUREMENT_TIMEOUT, child.wait_with_output()).await??;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let kibibytes = text
-        .split('\t')
-        .next()
-        .and_then(|total| total.parse::<u64>().ok());
-    let kibibytes = kibibytes.ok_or_else(|| io::Error::other("du printed no total"))?;
-    Ok(kibibytes.saturating_mul(1024))
+    let (path, deadline) = (path.to_owned(), Instant::now() + MEASUREMENT_TIMEOUT);
+    let measured = tokio::task::spawn_blocking(move || {
+        let mut usage = Usage::default();
+        usage.add(&path, Some(deadline))?;
+        Ok(usage.bytes())
+    });
+    measured.await?
 }

@@ -52,12 +52,7 @@ fn remove_unless_mounted(dir: &Path, except: &[PathBuf], table: &[u8]) -> anyhow
             remove_unless_mounted(&path, except, table)?;
             continue;
         }
-        let removed = if path.is_dir() && !path.is_symlink() {
-            std::fs::remove_dir_all(&path)
-        } else {
-            std::fs::remove_file(&path)
-        };
-        removed.with_context(|| format!("remove {}", path.display()))?;
+        keelson_base::untrusted::remove(&path).with_context(|| format!("remove {}", path.display()))?;
     }
     _ = std::fs::remove_dir(dir);
     Ok(())
