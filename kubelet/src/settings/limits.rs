@@ -53,6 +53,8 @@ pub const PLUGINS_MAX: usize = 256;
 
 /// Largest file that `fileKeyRef` reads.
 pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
+/// The sum of such files for one container. Sparse ones cost a pod nothing.
+pub(crate) const ENV_FILES_BYTES_MAX: usize = 4 << 20;
 
 /// Delays between the attempts of a request that arrives before the Node authorizer knows its pod.
 pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [

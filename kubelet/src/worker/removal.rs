@@ -78,7 +78,7 @@ pub(crate) fn log_directories(root: &str) -> Vec<(String, PathBuf)> {
 
 pub(crate) fn remove_logs(directories: impl Iterator<Item = (String, PathBuf)>) {
     for (_, directory) in directories {
-        if let Err(error) = std::fs::remove_dir_all(&directory) {
+        if let Err(error) = keelson_base::untrusted::remove(&directory) {
             tracing::debug!(directory = %directory.display(), %error, "failed to remove pod logs");
         }
     }

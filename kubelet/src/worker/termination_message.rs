@@ -1,8 +1,7 @@
 //! Reads the termination message of an exited container.
 
 use crate::settings::limits;
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use keelson_base::untrusted::read_tail;
 use std::path::Path;
 
 /// Enough of a log's end to hold the longest message, with line prefixes and the runtime's 16 KiB lines.
@@ -28,16 +27,6 @@ fn decode(log: &[u8]) -> String {
     let output: Vec<u8> = records.flat_map(|record| record.message).copied().collect();
     String::from_utf8_lossy(&output[output.len().saturating_sub(limits::TERMINATION_LOG_BYTES_MAX)..])
         .into_owned()
-}
-
-fn read_tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    file.seek(SeekFrom::Start(
-        file.metadata()?.len().saturating_sub(limit as u64),
-    ))?;
-    let mut bytes = Vec::new();
-    file.take(limit as u64).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -10,10 +10,14 @@ use crate::rules::runtime::{labels, sandbox_config};
 use crate::settings::thresholds::Left;
 use crate::system::machine;
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use keelson_base::untrusted::{Usage, WalkError};
 use keelson_proto::cri::v1::{ContainerStats, UInt64Value};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The name of [`of_mounted_files`] among a candidate's volumes. No volume can have it.
+const MOUNTED_FILES: &str = "/";
 
 /// Reads the node's available resources.
 pub fn left(settings: &Settings) -> Left {
@@ -89,11 +93,17 @@ fn candidate(
         .filter(|volume| disk && is_on_disk(volume));
     let volume = |volume: &Volume| {
         let path = volumes::host_path(&settings.root_dir, &pod, volume)?;
-        Some((volume.name.clone(), below(&path)))
+        Some((volume.name.clone(), charged(&path)))
     };
+    let files = disk.then(|| {
+        (
+            MOUNTED_FILES.to_owned(),
+            of_mounted_files(&settings.root_dir, &pod),
+        )
+    });
     Candidate {
         containers,
-        volumes: volumes.filter_map(volume).collect(),
+        volumes: volumes.filter_map(volume).chain(files).collect(),
         processes: cgroups.processes(&pod),
         pod,
     }
@@ -110,28 +120,36 @@ pub fn is_on_disk(volume: &Volume) -> bool {
 
 /// Everything at and below a path that lies on its file system. What vanishes meanwhile does not count.
 pub fn below(root: &Path) -> Disk {
-    let mut total = Disk::default();
-    let mut device = None;
-    let mut waiting = vec![root.to_owned()];
-    while let Some(path) = waiting.pop() {
-        let Ok(meta) = std::fs::symlink_metadata(&path) else {
-            continue;
-        };
-        if *device.get_or_insert(meta.dev()) != meta.dev() {
-            continue;
-        }
-        total = total
-            + Disk {
-                // The unit of `st_blocks`, whatever the file system's own.
-                bytes: meta.blocks() * 512,
-                inodes: 1,
-            };
-        if meta.is_dir() {
-            let entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
-            waiting.extend(entries.map(|entry| entry.path()));
+    count([root]).0
+}
+
+/// What a pod's containers have written to `/etc/hosts` and their termination logs.
+pub(crate) fn of_mounted_files(root: &Path, pod: &Pod) -> Disk {
+    count(volumes::container_mounts::writable_files(root, pod)).0
+}
+
+/// As [`below`], but a tree that is built to defeat the measurement exceeds every limit.
+fn charged(root: &Path) -> Disk {
+    match count([root]) {
+        (_, Some(WalkError::TooDeep)) => Disk {
+            bytes: u64::MAX,
+            inodes: u64::MAX,
+        },
+        (disk, _) => disk,
+    }
+}
+
+/// Returns what could be counted, and the last error.
+fn count(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> (Disk, Option<WalkError>) {
+    let (mut usage, mut failure) = (Usage::default(), None);
+    for path in paths {
+        if let Err(error) = usage.add(path.as_ref(), None) {
+            tracing::warn!(path = %path.as_ref().display(), %error, "cannot measure all of a pod's files");
+            failure = Some(error);
         }
     }
-    total
+    let (bytes, inodes) = (usage.bytes(), usage.inodes());
+    (Disk { bytes, inodes }, failure)
 }
 
 #[cfg(test)]

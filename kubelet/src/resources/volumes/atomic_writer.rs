@@ -5,11 +5,12 @@
 
 use super::payload::{File, Payload};
 use jiff::Timestamp;
+use keelson_base::untrusted;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
@@ -45,7 +46,7 @@ pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io:
     fs::rename(&staged, dir.join(DATA))?;
     link_entries(dir, payload)?;
     if let Some(old) = current {
-        fs::remove_dir_all(dir.join(old)).or_else(ignore_missing)?;
+        untrusted::remove(&dir.join(old))?;
     }
     Ok(true)
 }
@@ -100,8 +101,12 @@ fn link_entries(dir: &Path, payload: &Payload) -> io::Result<()> {
 }
 
 fn same(dir: &Path, payload: &Payload, owner: Owner) -> bool {
-    let mut found = Vec::new();
-    if list(dir, &PathBuf::new(), &mut found).is_err() || found.len() != payload.len() {
+    let mut files = 0;
+    let listed = untrusted::walk(dir, |entry| {
+        files += usize::from(!entry.is_directory());
+        Ok(true)
+    });
+    if listed.is_err() || files != payload.len() {
         return false;
     }
     payload.iter().all(|(path, file)| {
@@ -112,29 +117,8 @@ fn same(dir: &Path, payload: &Payload, owner: Owner) -> bool {
         meta.permissions().mode() & 0o7777 == effective_mode(file.mode, owner)
             && file.uid.or(owner.uid).is_none_or(|uid| uid == meta.uid())
             && owner.gid.is_none_or(|gid| gid == meta.gid())
-            && fs::read(&target).is_ok_and(|data| data == file.data)
+            && untrusted::read_tail(&target, file.data.len() + 1).is_ok_and(|data| data == file.data)
     })
-}
-
-fn list(dir: &Path, below: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(dir.join(below))? {
-        let entry = entry?;
-        let path = below.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            list(dir, &path, found)?
-        } else {
-            found.push(path)
-        }
-    }
-    Ok(())
-}
-
-fn ignore_missing(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::NotFound {
-        Ok(())
-    } else {
-        Err(error)
-    }
 }
 
 #[cfg(test)]

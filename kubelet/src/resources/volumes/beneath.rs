@@ -4,8 +4,8 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::{Mode, fchmod, mkdirat};
 use std::fs::File;
-use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 /// Attempts to resolve a path during concurrent renames.
@@ -53,14 +53,8 @@ pub fn locate(base: &Path, relative: &Path) -> io::Result<File> {
 
 /// Reads the regular file `relative` below `base`.
 pub fn read(base: &Path, relative: &Path, bytes_max: u64) -> io::Result<String> {
-    let handle = locate(base, relative)?;
-    let metadata = handle.metadata()?;
-    if !metadata.is_file() || metadata.len() > bytes_max {
-        return Err(io::Error::other(format!(
-            "not a regular file of at most {bytes_max} bytes"
-        )));
-    }
-    io::read_to_string(File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(bytes_max))
+    let bytes = keelson_base::untrusted::read(locate(base, relative)?, bytes_max)?;
+    String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn make(base: &OwnedFd, relative: &Path, mode: Mode) -> Result<OwnedFd, Errno> {
@@ -102,6 +96,7 @@ fn resolve(base: &OwnedFd, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> 
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::fd::AsRawFd;
 
     use std::os::unix::fs::{PermissionsExt, symlink};
 

@@ -4,7 +4,9 @@ use super::{beneath, host_path, mount, pod_dir};
 use super::{layout, mount_points, selinux};
 use crate::rules::pod;
 use crate::rules::runtime::expansion::expand;
+use crate::settings::limits;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
+use keelson_base::untrusted;
 use keelson_proto::cri::v1::{Device, ImageSpec, Mount, MountPropagation};
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
@@ -67,7 +69,7 @@ pub(crate) fn prepare_volumes(
     if let Some(text) = &inputs.hosts
         && !list.iter().any(|m| m.mount_path == "/etc/hosts")
     {
-        let path = pod_dir(inputs.root, pod::uid(pod)).join("etc-hosts");
+        let path = hosts_file(inputs.root, pod);
         write_hosts(&path, text).map_err(|e| Error::File(path.display().to_string(), e))?;
         mounts.push(plain("/etc/hosts", &path, false));
     }
@@ -132,20 +134,28 @@ pub fn env_files(
     pod: &Pod,
     container: &Container,
 ) -> Result<HashMap<(String, String), String>, Error> {
-    let mut files = HashMap::new();
+    let (mut files, mut bytes) = (HashMap::new(), 0);
     for file in container
         .env
         .iter()
         .flatten()
         .filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref())
     {
+        let key = (file.volume_name.clone(), file.path.clone());
+        if files.contains_key(&key) {
+            continue;
+        }
         let (_, base) = locate(root, pod, container, &file.volume_name)?;
-        match beneath::read(
-            &base,
-            file.path.as_ref(),
-            crate::settings::limits::ENV_FILE_BYTES_MAX,
-        ) {
-            Ok(text) => drop(files.insert((file.volume_name.clone(), file.path.clone()), text)),
+        match beneath::read(&base, file.path.as_ref(), limits::ENV_FILE_BYTES_MAX) {
+            Ok(text) => {
+                bytes += text.len();
+                if bytes > limits::ENV_FILES_BYTES_MAX {
+                    let limit = limits::ENV_FILES_BYTES_MAX;
+                    let why = format!("the container's environment files exceed {limit} bytes in all");
+                    return Err(Error::File(file.path.clone(), io::Error::other(why)));
+                }
+                files.insert(key, text);
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(Error::File(file.path.clone(), error)),
         }
@@ -331,7 +341,7 @@ fn sub_path(
 }
 
 fn write_hosts(path: &Path, text: &str) -> io::Result<()> {
-    if fs::read_to_string(path).is_ok_and(|old| old == text) {
+    if untrusted::read_tail(path, text.len() + 1).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
     if let Some(parent) = path.parent() {
@@ -339,6 +349,19 @@ fn write_hosts(path: &Path, text: &str) -> io::Result<()> {
     }
     fs::write(path, text)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+}
+
+fn hosts_file(root: &Path, pod: &Pod) -> PathBuf {
+    pod_dir(root, pod::uid(pod)).join("etc-hosts")
+}
+
+/// The files outside volumes that the pod's containers can write: `/etc/hosts` and the termination logs.
+pub(crate) fn writable_files(root: &Path, pod: &Pod) -> Vec<PathBuf> {
+    let directories = pod::members(pod).map(|member| container_dir(root, pod, &member.container));
+    let logs = directories.flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten());
+    logs.map(|log| log.path())
+        .chain([hosts_file(root, pod)])
+        .collect()
 }
 
 fn container_dir(root: &Path, pod: &Pod, container: &Container) -> PathBuf {
@@ -432,5 +455,31 @@ mod tests {
             [recursive("IfPossible", true), recursive("IfPossible", false)],
             [Some(true), Some(false)]
         );
+    }
+
+    #[test]
+    fn environment_files_have_a_common_limit() {
+        let root = tempfile::tempdir().unwrap();
+        let most = limits::ENV_FILES_BYTES_MAX / limits::ENV_FILE_BYTES_MAX as usize;
+        for (count, is_read) in [(most, true), (most + 1, false)] {
+            // Each file is named twice, and counts once.
+            let variable = |at: usize| {
+                let file = json!({"volumeName": "v", "path": (at / 2).to_string(), "key": "a"});
+                json!({"name": format!("v{at}"), "valueFrom": {"fileKeyRef": file}})
+            };
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": {
+                "containers": [{"name": "c", "env": Vec::from_iter((0..2 * count).map(variable))}],
+                "volumes": [{"name": "v", "emptyDir": {}}],
+            }}))
+            .unwrap();
+            let container = &pod::spec(&pod).containers[0];
+            let (_, volume) = locate(root.path(), &pod, container, "v").unwrap();
+            fs::create_dir_all(&volume).unwrap();
+            for name in 0..count {
+                let file = fs::File::create(volume.join(name.to_string())).unwrap();
+                file.set_len(limits::ENV_FILE_BYTES_MAX).unwrap();
+            }
+            assert_eq!(env_files(root.path(), &pod, container).is_ok(), is_read);
+        }
     }
 }

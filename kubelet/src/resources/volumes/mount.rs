@@ -161,8 +161,9 @@ pub fn is_mount_point(dir: &Path) -> bool {
 }
 
 fn mount_points() -> io::Result<Vec<String>> {
-    let text = fs::read_to_string("/proc/self/mountinfo")?;
-    Ok(text
+    // A subPath's line holds names that a pod has chosen, which need not be UTF-8.
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(String::from_utf8_lossy(&table)
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .map(unescape)

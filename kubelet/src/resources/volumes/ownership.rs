@@ -4,6 +4,7 @@
 
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::Pod;
+use keelson_base::untrusted;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,8 +14,6 @@ use std::path::{Path, PathBuf};
 /// Permission bits added to files and to directories, which also get setgid.
 const FILE: u32 = 0o660;
 const DIRECTORY: u32 = 0o2770;
-/// Directories within each other; each takes a file descriptor.
-const DEPTH_MAX: usize = 256;
 
 /// Applies a pod's `fsGroup` to a volume, as the pod's `fsGroupChangePolicy` says.
 pub(crate) async fn apply_for_pod(pod: &Pod, root: PathBuf, group: u32) -> io::Result<()> {
@@ -27,35 +26,19 @@ pub(crate) async fn apply_for_pod(pod: &Pod, root: PathBuf, group: u32) -> io::R
 
 /// Applies the group to `root` and everything below it; with `on_mismatch` only if the root lacks it.
 pub fn apply(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
-    let root = open(root)?;
-    let meta = root.metadata()?;
+    let handle = open(root)?;
+    let meta = handle.metadata()?;
     if on_mismatch && is_applied(&meta, group) {
         return Ok(());
     }
-    // The root is changed last, so `OnRootMismatch` never skips an unfinished volume.
-    apply_below(&root, group, DEPTH_MAX)?;
-    apply_one(&root, &meta, group)
-}
-
-fn apply_below(directory: &File, group: u32, depth: usize) -> io::Result<()> {
-    if depth == 0 {
-        return Err(io::Error::other(format!(
-            "directories are nested more than {DEPTH_MAX} levels deep"
-        )));
-    }
-    for entry in fs::read_dir(proc_path(directory))? {
-        let file = match open(&proc_path(directory).join(entry?.file_name())) {
-            // It was removed concurrently.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            opened => opened?,
-        };
-        let meta = file.metadata()?;
-        if meta.is_dir() {
-            apply_below(&file, group, depth - 1)?;
+    untrusted::walk(&proc_path(&handle).join("."), |entry| {
+        if let Some(file) = entry.locate()?.map(File::from) {
+            apply_one(&file, &file.metadata()?, group)?;
         }
-        apply_one(&file, &meta, group)?;
-    }
-    Ok(())
+        Ok(true)
+    })?;
+    // The root is changed last, so `OnRootMismatch` never skips an unfinished volume.
+    apply_one(&handle, &meta, group)
 }
 
 fn apply_one(file: &File, meta: &Metadata, group: u32) -> io::Result<()> {
@@ -117,5 +100,14 @@ mod tests {
         assert_eq!(mode(&directory.join("f")), 0o600);
         apply(volume.path(), group, false).unwrap();
         assert_eq!(mode(&directory.join("f")), 0o660);
+    }
+
+    #[test]
+    fn reaches_files_in_a_deep_tree() {
+        let volume = tempfile::tempdir().unwrap();
+        let deepest = volume.path().join("d/".repeat(500));
+        fs::create_dir_all(&deepest).unwrap();
+        apply(volume.path(), fs::metadata(&deepest).unwrap().gid(), false).unwrap();
+        assert_eq!(mode(&deepest) & DIRECTORY, DIRECTORY);
     }
 }

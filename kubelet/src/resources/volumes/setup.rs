@@ -24,6 +24,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::metrics::Registry;
+use keelson_base::untrusted;
 use keelson_client::Informer;
 use std::collections::BTreeMap;
 use std::fs;
@@ -189,7 +190,8 @@ impl Volumes {
         self.iscsi.release(pod_uid).await?;
         let waiting = self.users.lock().release(pod_uid);
         self.objects.notify(&waiting);
-        Ok(off_thread(remove_tree).await??)
+        // This follows no links, so the data of hostPath volumes stays.
+        Ok(off_thread(untrusted::remove).await??)
     }
 
     /// Uids of the pods that have a directory here.
@@ -479,16 +481,7 @@ fn unmount_pod(dir: &Path) -> std::io::Result<()> {
     ] {
         mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
     }
-    remove_tree(&dir.join("volume-subpaths"))
-}
-
-/// Follows no links, so the data of hostPath volumes stays.
-fn remove_tree(dir: &Path) -> std::io::Result<()> {
-    if dir.exists() {
-        fs::remove_dir_all(dir)
-    } else {
-        Ok(())
-    }
+    untrusted::remove(&dir.join("volume-subpaths"))
 }
 
 fn unsupported(volume: &Volume) -> Error {

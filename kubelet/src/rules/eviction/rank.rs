@@ -22,8 +22,8 @@ impl std::ops::Add for Disk {
 
     fn add(self, other: Disk) -> Disk {
         Disk {
-            bytes: self.bytes + other.bytes,
-            inodes: self.inodes + other.inodes,
+            bytes: self.bytes.saturating_add(other.bytes),
+            inodes: self.inodes.saturating_add(other.inodes),
         }
     }
 }
@@ -50,7 +50,7 @@ pub struct Candidate {
     pub pod: Arc<Pod>,
     /// Without figures where the runtime had none.
     pub containers: Vec<ContainerUse>,
-    /// Each emptyDir on a disk, by its volume's name.
+    /// Each emptyDir on a disk, by its volume's name, and one entry for the other files that the kubelet mounts.
     pub volumes: Vec<(String, Disk)>,
     pub processes: u64,
 }

@@ -123,9 +123,10 @@ impl Summary {
                 entry
             })
             .collect();
+        let files = crate::loops::eviction::usage::of_mounted_files(&settings.root_dir, pod);
         out["ephemeral-storage"] = disk(DiskUsage {
-            bytes: local.iter().map(|part| part.bytes).sum(),
-            inodes: local.iter().map(|part| part.inodes).sum(),
+            bytes: local.iter().map(|part| part.bytes).sum::<u64>() + files.bytes,
+            inodes: local.iter().map(|part| part.inodes).sum::<u64>() + files.inodes,
             ..DiskUsage::of_filesystem(&settings.root_dir)
         });
         out["podRef"] =
