@@ -9,6 +9,7 @@ use bytes::Buf;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use futures::{Stream, StreamExt};
+use keelson_base::deflate;
 
 use super::Rope;
 
@@ -73,7 +74,8 @@ impl Member {
                 .expect("writing to memory cannot fail");
             batch.advance(batch.chunk().len());
         }
-        encoder.flush().expect("writing to memory cannot fail");
+        deflate::flush(&mut encoder, |encoder| encoder.get_ref().len())
+            .expect("writing to memory cannot fail");
         // Taken before the encoder is dropped, which would add a final block.
         out.share(std::mem::take(encoder.get_mut()).into());
         out
@@ -129,5 +131,17 @@ mod tests {
             decoder.finish().unwrap().is_empty(),
             "the checksum and length match"
         );
+    }
+
+    #[test]
+    fn batches_of_any_size_and_entropy_arrive_whole() {
+        let is_cut = |text: &Vec<u8>| {
+            let mut member = Member::default();
+            let sent =
+                [&text[..], b"next"].map(|batch| member.append(Bytes::copy_from_slice(batch).into()).join());
+            keelson_testkit::gzip::decode_unfinished(&sent.concat()) != [&text[..], b"next"].concat()
+        };
+        let cut = keelson_testkit::gzip::texts().filter(is_cut);
+        assert_eq!(Vec::from_iter(cut.map(|text| text.len())), [0; 0]);
     }
 }

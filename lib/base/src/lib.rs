@@ -6,6 +6,7 @@ mod accept;
 mod any_client;
 mod any_server;
 pub mod clock;
+pub mod deflate;
 pub mod error;
 pub mod fatal;
 pub mod files;

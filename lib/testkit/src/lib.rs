@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+pub mod gzip;
 pub mod mutations;
 pub mod objects;
 pub mod specification;

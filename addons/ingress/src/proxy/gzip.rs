@@ -10,6 +10,7 @@ use flate2::write::GzEncoder;
 use http::header::{ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, ETAG};
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame};
+use keelson_base::deflate;
 use tokio::sync::OwnedSemaphorePermit;
 
 pub struct Gzip<B> {
@@ -66,7 +67,7 @@ impl<B: Body<Data = Bytes> + Unpin> Gzip<B> {
                 }
                 // A stream of events must not wait for more data.
                 Poll::Pending if std::mem::take(&mut self.has_unflushed) => {
-                    encoder.flush().expect(INFALLIBLE)
+                    deflate::flush(encoder, |encoder| encoder.get_ref().len()).expect(INFALLIBLE)
                 }
                 Poll::Pending => return Poll::Pending,
             }
@@ -75,5 +76,43 @@ impl<B: Body<Data = Bytes> + Unpin> Gzip<B> {
             }
         }
         Poll::Ready(self.trailers.take().map(Ok))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+    use std::task::Waker;
+
+    use futures::{StreamExt, stream};
+    use http_body_util::StreamBody;
+    use keelson_testkit::gzip::{decode_unfinished, texts};
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    /// What a client has received when the backend pauses after `text`.
+    fn sent_until_a_pause(text: &[u8], level: u32) -> Vec<u8> {
+        let frame = Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(text)));
+        let source = StreamBody::new(stream::iter([frame]).chain(stream::pending()));
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let mut body = Gzip::new(source, &mut HeaderMap::new(), level, permit);
+        let mut sent = Vec::new();
+        while let Poll::Ready(Some(Ok(frame))) = body.poll(&mut Context::from_waker(Waker::noop())) {
+            sent.extend(frame.into_data().unwrap());
+        }
+        sent
+    }
+
+    #[test]
+    fn paused_stream_of_any_size_and_entropy_is_not_held_back() {
+        let cases = texts().zip([1, 1, 5].into_iter().cycle());
+        let held_back =
+            cases.filter(|(text, level)| decode_unfinished(&sent_until_a_pause(text, *level)) != *text);
+        assert_eq!(
+            Vec::from_iter(held_back.map(|(text, level)| (text.len(), level))),
+            []
+        );
     }
 }
