@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::rbac::rule::Rule;
+use super::rbac::rule::{Rule, url_matches};
 use super::{Attributes, Authorizer, Decision};
 use crate::config_file::drop_nulls;
 use crate::review::{RuleResolver, Rules};
@@ -102,9 +102,7 @@ impl Policy {
                 && matches(&self.resource, &request.resource)
                 && matches(&self.api_group, &request.group)
         } else {
-            let path = &self.non_resource_path;
-            *path == request.path
-                || (path.ends_with('*') && request.path.starts_with(path.trim_end_matches('*')))
+            url_matches(&self.non_resource_path, &request.path)
         };
         target_matches && self.applies_to(&request.user) && (request.is_read_only() || !self.readonly)
     }

@@ -80,12 +80,15 @@ impl Rule {
             && (self.names.is_empty() || has(&self.names, &request.name))
     }
 
+    /// An access review may have the subresource inside `resource`, so the joined names are compared.
     fn resource_matches(&self, resource: &str, subresource: &str) -> bool {
         self.resources.iter().any(|own| {
+            let is_under =
+                |head| own.strip_prefix(head).and_then(|rest| rest.strip_prefix('/')) == Some(subresource);
             own == "*"
-                || match own.split_once('/') {
-                    None => subresource.is_empty() && own == resource,
-                    Some((head, tail)) => tail == subresource && (head == "*" || head == resource),
+                || match subresource {
+                    "" => own == resource,
+                    _ => is_under(resource) || is_under("*"),
                 }
         })
     }
@@ -173,11 +176,9 @@ pub fn go_strings(list: &[String]) -> String {
     format!("[{}]", quoted.join(" "))
 }
 
-fn url_matches(pattern: &str, path: &str) -> bool {
-    pattern == path
-        || pattern
-            .strip_suffix('*')
-            .is_some_and(|prefix| path.starts_with(prefix))
+/// All trailing stars together are one wildcard.
+pub(crate) fn url_matches(pattern: &str, path: &str) -> bool {
+    pattern == path || pattern.ends_with('*') && path.starts_with(pattern.trim_end_matches('*'))
 }
 
 /// What of `wanted` the holder of `held` does not hold, joined where only verbs differ.
@@ -233,6 +234,10 @@ mod tests {
             ("pods/log", "pods", "", false),
             ("*/scale", "deployments", "scale", true),
             ("*/scale", "deployments", "status", false),
+            ("pods/status", "pods/status", "", true),
+            ("*/scale", "deployments/scale", "", false),
+            ("pods/", "pods", "", false),
+            ("*/", "pods", "", false),
         ] {
             let rule = rule(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": [own]}));
             let request = Attributes {
@@ -258,6 +263,7 @@ mod tests {
             ("/healthz/*", "/healthz", false),
             ("/healthz", "/healthz", true),
             ("/healthz", "/healthz/etcd", false),
+            ("/healthz**", "/healthz/etcd", true),
         ] {
             assert_eq!(url_matches(own, path), matches, "{own} on {path}");
         }
