@@ -102,6 +102,9 @@ pub const GZIP_BYTES_MIN: usize = 128 * 1024;
 pub const WEBHOOKS_AT_ONCE: usize = 64;
 /// Bytes of a webhook's answer: a patch may hold a whole object, in base64.
 pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 2 * REQUEST_BODY_BYTES_MAX;
+
+/// How often a webhook that answers with `Retry-After` is asked again, within its timeout.
+pub(crate) const WEBHOOK_RETRIES_MAX: usize = 10;
 /// How long a conversion webhook may take, as upstream.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Custom resources that a webhook is asked to convert at once; upstream asks about each alone.

@@ -17,8 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::proxy::ExternalDial;
-use super::{Client, Error, trust};
-use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
+use super::{Client, Error, rest, trust};
 
 /// How a webhook is reached.
 #[derive(Clone)]
@@ -45,7 +44,7 @@ impl Remote {
         if cluster.proxy_url.is_some() {
             tracing::warn!(path = %path.display(), "proxy-url has no effect here: set HTTPS_PROXY");
         }
-        let address = cluster.server.parse::<Uri>();
+        let address = rest::with_clean_path(&cluster.server).parse::<Uri>();
         Ok(Self {
             address: address.map_err(|error| format!("server {:?}: {error}", cluster.server))?,
             client: Client::external(connector(&cluster, &user)?),
@@ -64,9 +63,7 @@ impl Remote {
         if let Some(authorization) = self.authorization().await.map_err(Error::Configuration)? {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
-        self.client
-            .fetch(request, timeout, WEBHOOK_ANSWER_BYTES_MAX)
-            .await
+        self.client.call_webhook(request, timeout).await
     }
 
     /// The header `Authorization`, if there is one to show.
@@ -171,7 +168,7 @@ mod tests {
     async fn files_say_where_and_as_whom() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
-        let insecure = "server: https://a.example/audit, insecure-skip-tls-verify: true";
+        let insecure = "server: https://a.example//audit/, insecure-skip-tls-verify: true";
         std::fs::write(directory.join("token"), "t2\n").unwrap();
         for (user, shown) in [
             ("token: t1", Some("Bearer t1")),

@@ -6,6 +6,7 @@ pub mod kubeconfig;
 pub(crate) mod metrics;
 mod own_slices;
 pub(crate) mod proxy;
+mod rest;
 pub mod service;
 pub mod trust;
 pub mod webhook;

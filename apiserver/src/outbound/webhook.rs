@@ -20,9 +20,9 @@ use super::identities::{Identities, Identity};
 use super::kubeconfig::present_certificate;
 use super::own_slices::OwnSlices;
 use super::proxy::ExternalDial;
-use super::{Client, service, trust};
+use super::{Client, rest, service, trust};
 use crate::cache::ResourceCache;
-use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_CLIENTS_MAX};
+use crate::limits::WEBHOOK_CLIENTS_MAX;
 
 /// The target and timeout of a webhook call.
 #[derive(Clone, Copy)]
@@ -164,9 +164,7 @@ impl Clients {
                 .headers_mut()
                 .extend(header.map(|value| (header::AUTHORIZATION, value)));
         }
-        let response = client
-            .fetch(request, call.timeout, WEBHOOK_ANSWER_BYTES_MAX)
-            .await;
+        let response = client.call_webhook(request, call.timeout).await;
         let response = response.map_err(|error| broken(&error.to_string()))?;
         match response.status() {
             status if status.is_success() => Ok(response.into_body()),
@@ -211,13 +209,9 @@ fn address(place: &Place, timeout: Duration) -> String {
             name,
             path,
             port,
-        } => format!(
-            "https://{name}.{namespace}.svc:{port}/{}",
-            path.trim_start_matches('/')
-        ),
+        } => format!("https://{name}.{namespace}.svc:{port}/{path}"),
     };
-    let slash = if base.matches('/').count() < 3 { "/" } else { "" };
-    format!("{base}{slash}?timeout={}s", timeout.as_secs())
+    format!("{}?timeout={}s", rest::with_clean_path(&base), timeout.as_secs())
 }
 
 /// Bytes of a webhook's refusal that are shown.
@@ -228,6 +222,7 @@ fn refused(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES)]);
     match status.as_u16() {
         404 => "the server could not find the requested resource".to_owned(),
+        429 => "the server has received too many requests and has asked us to try again later".to_owned(),
         503 => "the server is currently unable to handle the request".to_owned(),
         500..600 => format!(
             "an error on the server ({:?}) has prevented the request from succeeding",

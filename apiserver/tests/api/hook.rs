@@ -26,7 +26,7 @@ pub struct Hook {
     pub port: u16,
     /// What its certificate is signed by, as configurations carry it.
     pub ca_bundle: String,
-    /// The requests to the paths `audit`, `images` and `mirror`.
+    /// The requests to the paths `audit`, `images` and `mirror`, and the first to `starting`.
     pub heard: Heard,
 }
 
@@ -88,7 +88,7 @@ async fn serve(
     request: http::Request<Incoming>,
     heard: &Heard,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {
-    let path = request.uri().path().trim_start_matches('/').to_owned();
+    let path = request.uri().path()[1..].to_owned();
     let caller = json!(
         request
             .headers()
@@ -97,6 +97,23 @@ async fn serve(
     );
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap();
+    let refusal = |code: u16, header: &str, value: &str| {
+        let response = http::Response::builder().status(code).header(header, value);
+        Ok(response.body(Full::default()).unwrap())
+    };
+    match path.as_str() {
+        unclean if unclean.starts_with('/') || unclean.contains("./") => {
+            return refusal(307, "location", "/allow");
+        }
+        "moved" => return refusal(307, "location", "/mirror"),
+        "directory" => return refusal(307, "location", "/directory/"),
+        "overloaded" => return refusal(429, "retry-after", "0"),
+        "starting" if heard.lock().is_empty() => {
+            heard.lock().push(review);
+            return refusal(503, "retry-after", "1");
+        }
+        _ => {}
+    }
     if path == "audit" {
         heard.lock().push(review);
         return Ok(http::Response::default());

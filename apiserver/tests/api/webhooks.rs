@@ -520,3 +520,43 @@ async fn a_webhook_that_does_not_answer_holds_up_half_of_all_writes() {
     assert!(refused[0].contains("slow.example.com"), "{refused:?}");
     server.stop().await;
 }
+
+/// Creates a ConfigMap past a validating webhook at `path`, and returns the refusal's message.
+async fn refusal_through(client: &Client, hook: &Hook, path: &str) -> String {
+    let own = configuration("path", hook.at(path), "configmaps", json!({}));
+    register(client, "validating", &own).await;
+    let dry_run = format!("{CONFIG_MAPS}?dryRun=All");
+    let (_, answer) = client.post(&dry_run, &config_map("a", json!({}))).await;
+    let registered = format!("{REGISTRATION}/validatingwebhookconfigurations/path");
+    assert_eq!(client.delete(&registered, &Value::Null).await.0, StatusCode::OK);
+    message(&answer).to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_a_webhook_at_its_clean_path_and_follows_no_redirect_elsewhere() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    for path in ["/deny", "deny/", "a/../deny", "%64eny"] {
+        let refusal = refusal_through(&client, &hook, path).await;
+        assert!(
+            refusal.ends_with("denied the request: CREATE a"),
+            "{path}: {refusal}"
+        );
+    }
+    assert_eq!(refusal_through(&client, &hook, "directory/").await, "");
+    let refusal = refusal_through(&client, &hook, "moved").await;
+    assert!(refusal.ends_with("(307 Temporary Redirect)"), "{refusal}");
+    assert!(hook.heard.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_a_webhook_that_answers_with_retry_after() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    assert_eq!(refusal_through(&client, &hook, "starting").await, "");
+    assert_eq!(hook.heard.lock().len(), 1);
+    let refusal = refusal_through(&client, &hook, "overloaded").await;
+    assert!(refusal.ends_with("has asked us to try again later"), "{refusal}");
+}
