@@ -207,6 +207,7 @@ async fn patched(
         };
         rules::check_identity(&mut new, target)?;
         note_applied_twice(context, patch)?;
+        warn_of_pruned_fields(context, target, patch);
         served.kind.set_defaults(&mut new);
         return Ok(new);
     }
@@ -301,6 +302,16 @@ fn note_applied_twice(context: &mut Context, patch: &Patch) -> Result<(), Status
     Ok(())
 }
 
+/// An apply refuses unknown fields, except in a custom resource's objects that declare no properties or lie below one that
+/// preserves unknown fields. Upstream prunes those silently.
+fn warn_of_pruned_fields(context: &mut Context, target: &Target, patch: &Patch) {
+    let def = &target.served.def;
+    if def.custom.is_some() && patch.strictness != Strictness::Ignore {
+        let unknown = schema_decode::fit_noting_unknown(&mut patch.body.clone(), def);
+        unknown.into_iter().flatten().for_each(|one| context.warn(one));
+    }
+}
+
 /// Apply to a name that does not exist creates it.
 async fn create_applied(
     api: &Api,
@@ -321,6 +332,7 @@ async fn create_applied(
     let mut new = owners::applied(api, context, target, None, &patch.body, patch.force).await?;
     rules::check_identity(&mut new, target)?;
     note_applied_twice(context, patch)?;
+    warn_of_pruned_fields(context, target, patch);
     target.served.kind.set_defaults(&mut new);
     let done = create::store_new(api, context, target, new).await?;
     respond(target, &done)

@@ -24,7 +24,7 @@ pub(super) enum Type<'a> {
     Struct(&'a TypeDef),
     /// A map of values of one shape; items may be owned as a whole.
     Map(&'a Shape, bool),
-    Set,
+    Set(&'a Shape),
     /// A list whose items are known by these fields.
     Keyed(&'a Shape, &'a FieldDef),
     /// Without definition: maps are taken apart, all else is owned as a whole.
@@ -36,7 +36,7 @@ impl<'a> Type<'a> {
         let atomic = field.map_type == Some(MapType::Atomic);
         match &field.shape {
             Shape::List(item) => match field.list_type {
-                Some(ListType::Set) => Self::Set,
+                Some(ListType::Set) => Self::Set(item),
                 Some(ListType::Map) => Self::Keyed(item, field),
                 _ => Self::Leaf,
             },
@@ -102,7 +102,7 @@ impl<'a> Type<'a> {
     }
 
     pub(super) fn is_list(self) -> bool {
-        matches!(self, Self::Set | Self::Keyed(..))
+        matches!(self, Self::Set(_) | Self::Keyed(..))
     }
 }
 
@@ -112,7 +112,7 @@ impl<'a> Type<'a> {
 /// The missing key, where it has no default.
 pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<Element, String> {
     match list {
-        Type::Set if item.is_null() => {
+        Type::Set(_) if item.is_null() => {
             return Err("associative list without keys has an element that's an explicit null".to_owned());
         }
         _ if item.is_null() => {
@@ -212,17 +212,8 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
                     errors.push(format!(".{name}: field not declared in schema"));
                     continue;
                 };
-                errors.extend(
-                    of.child_shape(name)
-                        .and_then(|shape| type_error(value, shape))
-                        .map(|why| format!(".{name}: {why}")),
-                );
-                if let (Type::Struct(def), Type::Leaf) = (of, child_type)
-                    && is_built_in(def)
-                    && (value.is_object() || value.is_array())
-                    && let Some(shape) = of.child_shape(name)
-                {
-                    check_atomic(&format!(".{name}"), value, shape, errors);
+                if let Some(shape) = of.child_shape(name) {
+                    check(&|| format!(".{name}"), value, shape, child_type, errors);
                 }
                 let element = field_element(name);
                 let mut child = collect_below(&element, value, child_type, errors);
@@ -242,6 +233,9 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
                 };
                 if children.contains_key(&element) {
                     errors.push(format!(": duplicate entries for key {}", printed(&element)));
+                }
+                if let Type::Set(shape) | Type::Keyed(shape, _) = of {
+                    check(&|| printed(&element), item, shape, of.item(), errors);
                 }
                 let mut child = collect_below(&element, item, of.item(), errors);
                 child.member = true;
@@ -271,19 +265,26 @@ fn is_built_in(def: &TypeDef) -> bool {
     !def.wire.is_empty()
 }
 
-/// Checks the inside of a list, map or struct that is owned as a whole.
-fn check_atomic(path: &str, value: &Value, shape: &Shape, errors: &mut Vec<String>) {
-    let Shape::List(inner) = shape else {
-        let mut inside = Vec::new();
-        collect_fields(value, Type::of_shape(shape), &mut inside);
-        return errors.extend(inside.iter().map(|error| format!("{path}{error}")));
-    };
-    for (index, item) in items(value).iter().enumerate() {
-        let path = format!("{path}[{index}]");
-        errors.extend(type_error(item, inner).map(|why| format!("{path}: {why}")));
-        check_atomic(&path, item, inner, errors);
-        errors.truncate(ERRORS_MAX);
+/// Checks a value's type. If it is owned as a whole, this also checks its inside, which [`collect_fields`] does not visit.
+fn check(path: &dyn Fn() -> String, value: &Value, shape: &Shape, of: Type<'_>, errors: &mut Vec<String>) {
+    if let Some(why) = type_error(value, shape) {
+        errors.push(format!("{}: {why}", path()));
+    } else if matches!(of, Type::Leaf) {
+        match shape {
+            Shape::List(inner) => {
+                for (index, item) in items(value).iter().enumerate() {
+                    check(&|| format!("{}[{index}]", path()), item, inner, of, errors);
+                }
+            }
+            Shape::Object(_) | Shape::Map(_) => {
+                let mut inside = Vec::new();
+                collect_fields(value, Type::of_shape(shape), &mut inside);
+                errors.extend(inside.iter().map(|error| format!("{}{error}", path())));
+            }
+            _ => {}
+        }
     }
+    errors.truncate(ERRORS_MAX);
 }
 
 fn type_error(value: &Value, shape: &Shape) -> Option<String> {

@@ -9,12 +9,14 @@ use crate::types::{self, FieldDef, MapType, Shape, TypeDef, TypeRef};
 
 /// The definition of a custom resource; `name` as OpenAPI publishes it: `com.example.stable.v1.CronTab`.
 pub fn definition(name: Name, schema: Arc<Structural>) -> TypeDef {
-    let mut def = object(name, &schema);
+    let mut def = object(name, &schema, schema.preserve_unknown);
     def.custom = Some(schema);
     def
 }
 
-fn object(name: Name, schema: &Structural) -> TypeDef {
+/// `is_open` says that this schema or one above it preserves unknown fields. Upstream's apply then accepts them at any depth,
+/// although they are pruned afterwards.
+fn object(name: Name, schema: &Structural, is_open: bool) -> TypeDef {
     let mut fields = Vec::with_capacity(schema.properties.len() + 3);
     if schema.embedded {
         fields.push(FieldDef::new("kind", Shape::String));
@@ -24,16 +26,16 @@ fn object(name: Name, schema: &Structural) -> TypeDef {
     let known = fields.len();
     for (field, schema) in &schema.properties {
         if fields[..known].iter().all(|own| own.name != *field) {
-            fields.push(field_of(&name, field, schema));
+            fields.push(field_of(&name, field, schema, is_open));
         }
     }
     let mut def = TypeDef::new(name, schema.embedded, fields);
-    def.preserve_unknown = schema.preserve_unknown;
+    def.preserve_unknown = is_open || schema.additional.is_some();
     def
 }
 
-fn field_of(owner: &str, name: &str, schema: &Structural) -> FieldDef {
-    let mut field = FieldDef::new(name.to_owned(), shape(owner, name, schema));
+fn field_of(owner: &str, name: &str, schema: &Structural, is_open: bool) -> FieldDef {
+    let mut field = FieldDef::new(name.to_owned(), shape(owner, name, schema, is_open));
     // Empty values are values: nothing is left out.
     field.pointer = true;
     field.list_type = schema.list_type;
@@ -45,8 +47,9 @@ fn field_of(owner: &str, name: &str, schema: &Structural) -> FieldDef {
     field
 }
 
-fn shape(owner: &str, name: &str, schema: &Structural) -> Shape {
-    let below = |item: &Structural| Box::new(shape(owner, name, item));
+fn shape(owner: &str, name: &str, schema: &Structural, is_open: bool) -> Shape {
+    let is_open = is_open || schema.preserve_unknown;
+    let below = |item: &Structural| Box::new(shape(owner, name, item, is_open));
     if schema.int_or_string {
         return Shape::IntOrString;
     }
@@ -62,12 +65,12 @@ fn shape(owner: &str, name: &str, schema: &Structural) -> Shape {
                 .map_or_else(|| Box::new(Shape::Any), below),
         ),
         _ => match &schema.additional {
-            Some(item) => Shape::Map(below(item)),
+            Some(item) if schema.properties.is_empty() => Shape::Map(below(item)),
             None if schema.properties.is_empty() && !schema.embedded => Shape::Any,
-            None => Shape::Object(TypeRef::Made(Arc::new(object(
-                format!("{owner}.{name}").into(),
-                schema,
-            )))),
+            _ => {
+                let def = object(format!("{owner}.{name}").into(), schema, is_open);
+                Shape::Object(TypeRef::Made(Arc::new(def)))
+            }
         },
     }
 }
