@@ -48,6 +48,7 @@ mod samples;
 mod security;
 mod separators;
 mod services;
+mod side_by_side;
 mod stale_series;
 mod takeover;
 mod unchanged_spec;

@@ -57,6 +57,11 @@ impl Upstream {
         upstream
     }
 
+    /// Its administrator has the token `admin`.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub async fn send(&self, method: Method, path: &str, body: String) -> (u16, Value) {
         let headers = [
             ("authorization", "Bearer admin"),
