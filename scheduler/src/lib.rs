@@ -28,6 +28,8 @@ mod cache;
 
 pub mod model;
 
+mod requests;
+
 pub mod limits;
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::settings::limits;
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use keelson_client::watcher::name_selector;
 use kube::runtime::watcher;
 use kube::{Api, Resource};
 use parking_lot::Mutex;
@@ -159,12 +160,6 @@ where
     }
 }
 
-/// A pod may refer to any text. Without escapes, `db,` would select the object `db`.
-fn name_selector(name: &str) -> String {
-    let escaped = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
-    format!("metadata.name={escaped}")
-}
-
 async fn feed<K>(
     api: Api<K>,
     key: (String, String),
@@ -172,10 +167,10 @@ async fn feed<K>(
     entries: Entries<K>,
     changed: Changed,
 ) where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let config = watcher::Config::default().fields(&name_selector(&key.1));
-    let mut stream = std::pin::pin!(watcher::watcher(api, config));
+    let mut stream = keelson_client::watch(api, config);
     let mut listed = None;
     let mut pause = Duration::from_millis(200);
     while let Some(next) = stream.next().await {

@@ -2,14 +2,14 @@
 //! remembered, so that what vanished while the watch was down is told when the list comes again.
 
 use std::collections::{HashSet, VecDeque};
-use std::pin::Pin;
 
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use kube::Api;
 use kube::runtime::watcher;
 
 use crate::informer::Object;
 use crate::watch_failures::WatchFailures;
+use crate::watcher::{Watch, watch};
 
 /// What a watch saw.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub enum Change<K> {
 
 /// The changes of one kind.
 pub struct Changes<K> {
-    events: Pin<Box<dyn Stream<Item = watcher::Result<watcher::Event<K>>> + Send>>,
+    events: Watch<K>,
     key: fn(&K) -> String,
     known: HashSet<String>,
     listed: HashSet<String>,
@@ -36,7 +36,7 @@ pub struct Changes<K> {
 /// Watches one kind; `key` names an object for as long as it exists.
 pub fn changes<K: Object>(api: Api<K>, config: watcher::Config, key: fn(&K) -> String) -> Changes<K> {
     Changes {
-        events: Box::pin(crate::watching::watch(api, config, |client| client)),
+        events: watch(api, config),
         key,
         known: HashSet::new(),
         listed: HashSet::new(),
@@ -104,6 +104,7 @@ mod tests {
     use k8s_openapi::api::core::v1::ConfigMap;
 
     use super::*;
+    use crate::watcher::{AnyObject, map_event};
 
     fn object(name: &str) -> ConfigMap {
         let mut object = ConfigMap::default();
@@ -124,8 +125,9 @@ mod tests {
             InitApply(object("b")),
             InitDone,
         ];
+        let erase = |object: ConfigMap| Box::new(object) as Box<dyn AnyObject>;
         let mut changes = Changes {
-            events: Box::pin(futures::stream::iter(events.map(Ok))),
+            events: Watch::of(futures::stream::iter(events.map(|event| Ok(map_event(event, erase)))).boxed()),
             key: namespaced_key::<ConfigMap>,
             known: HashSet::new(),
             listed: HashSet::new(),

@@ -5,26 +5,26 @@
 //! stored: nobody here reads them, and they are often a third of an object. Watches resume after a lost connection;
 //! after "410 Gone" the list is compared with the cache, so that handlers see differences only.
 
-use std::any::{Any, TypeId};
+use std::any::TypeId;
 use std::collections::HashMap;
 use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::limits;
 use crate::managed_fields::without_managed_fields;
 use crate::projection::{Projected, Projection};
-use crate::store::{Event, IndexFn, Key, Store};
+use crate::store::{Cached, Change, Event, IndexFn, Key, Store, index_values, typed};
 use crate::subscription::{Shared as Queue, Subscription};
 use crate::watch_failures::WatchFailures;
-use crate::{decoding_thread, watching};
+use crate::watcher::{AnyObject, Events, downcast, events};
+use crate::{decoding_thread, limits};
 
 /// What an informer can hold: any k8s-openapi kind.
 pub trait Object:
@@ -49,27 +49,38 @@ pub struct Progress {
     pub lists_done: u64,
 }
 
-type Handler<K> = Box<dyn Fn(&Event<K>) + Send + Sync>;
+type Handler = Box<dyn Fn(&Change) + Send + Sync>;
+/// Turns a decoded object into the one that is cached.
+type Prepare = Box<dyn Fn(Box<dyn AnyObject>) -> Cached + Send + Sync>;
 
-struct Inner<K> {
+/// The part of an informer that does not depend on its kind.
+struct Inner {
     /// Guards contents; never held while handlers run. Taken after `handlers` where both are.
-    store: RwLock<Store<K>>,
+    store: RwLock<Store>,
     /// Guards the handlers, and makes applying a change and telling of it one step for those who join.
-    handlers: Mutex<Vec<Handler<K>>>,
+    handlers: Mutex<Vec<Handler>>,
     progress: watch::Sender<Progress>,
-    trim: fn(&mut K),
+    prepare: Prepare,
 }
 
 /// A cache of one kind; clones share it.
 pub struct Informer<K> {
-    inner: Arc<Inner<K>>,
+    inner: Arc<Inner>,
+    kind: PhantomData<Arc<K>>,
+}
+
+impl<K> Informer<K> {
+    fn of(inner: Arc<Inner>) -> Self {
+        Self {
+            inner,
+            kind: PhantomData,
+        }
+    }
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self {
-            inner: self.inner.clone(),
-        }
+        Self::of(self.inner.clone())
     }
 }
 
@@ -80,56 +91,58 @@ pub fn informer<K: Object>(api: Api<K>, config: watcher::Config) -> Informer<K> 
 
 /// As [`informer`]; `trim` drops from each object what its users never read.
 pub fn informer_trimmed<K: Object>(api: Api<K>, config: watcher::Config, trim: fn(&mut K)) -> Informer<K> {
-    start(watch(api, config, without_managed_fields), |object| object, trim)
+    let events = events(api, paged(config), without_managed_fields);
+    Informer::of(Inner::start(
+        &K::kind(&()),
+        events,
+        prepare(|object| object, trim),
+    ))
 }
 
-type Watch<K> = BoxStream<'static, watcher::Result<watcher::Event<K>>>;
-
-fn watch<K: Object>(api: Api<K>, config: watcher::Config, adapt: fn(Client) -> Client) -> Watch<K> {
-    let config = match config.page_size {
+fn paged(config: watcher::Config) -> watcher::Config {
+    match config.page_size {
         Some(_) => config,
         None => config.page_size(limits::LIST_PAGE_SIZE),
-    };
-    watching::watch(api, config, adapt).boxed()
+    }
 }
 
-/// Starts an informer whose objects are decoded as `W`.
-fn start<W: Object, K: Object>(watch: Watch<W>, convert: fn(W) -> K, trim: fn(&mut K)) -> Informer<K> {
-    let informer = Informer::detached(trim);
-    tokio::spawn(feed(informer.clone(), watch, convert));
-    informer
+/// For objects that are decoded as `W` and cached as `K`.
+fn prepare<W: Object, K: Object>(convert: fn(W) -> K, trim: fn(&mut K)) -> Prepare {
+    Box::new(move |decoded| {
+        let mut object = convert(downcast(decoded));
+        object.meta_mut().managed_fields = None;
+        trim(&mut object);
+        Arc::new(object)
+    })
+}
+
+fn all_typed<K: Object>(objects: Vec<Cached>) -> Vec<Arc<K>> {
+    let mut all = Vec::with_capacity(objects.len());
+    for object in objects {
+        all.push(typed(object));
+    }
+    all
 }
 
 impl<K: Object> Informer<K> {
-    fn detached(trim: fn(&mut K)) -> Self {
-        Self {
-            inner: Arc::new(Inner {
-                store: RwLock::new(Store::default()),
-                handlers: Mutex::new(Vec::new()),
-                progress: watch::Sender::new(Progress::default()),
-                trim,
-            }),
-        }
-    }
-
     /// One object.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.inner.store.read().get(&Key::new(namespace, name))
+        self.get_key(&Key::new(namespace, name))
     }
 
     /// One object by key.
     pub fn get_key(&self, key: &Key) -> Option<Arc<K>> {
-        self.inner.store.read().get(key)
+        self.inner.store.read().get(key).map(typed)
     }
 
     /// All objects, ordered by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.inner.store.read().list()
+        all_typed(self.inner.store.read().list())
     }
 
     /// The objects of a namespace, ordered by name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.inner.store.read().list_namespace(namespace)
+        all_typed(self.inner.store.read().list_namespace(namespace))
     }
 
     /// How many objects there are.
@@ -144,21 +157,17 @@ impl<K: Object> Informer<K> {
 
     /// The objects for which the index function gave `value`; empty for an unknown index.
     pub fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
-        self.inner.store.read().by_index(index, value)
+        all_typed(self.inner.store.read().by_index(index, value))
     }
 
     /// Adds an index, at any time; a name that exists keeps its first function.
     pub fn add_index(&self, name: &'static str, values: IndexFn<K>) {
-        self.inner.store.write().add_index(name, values);
+        self.inner.store.write().add_index(name, index_values(values));
     }
 
     /// Calls `handler` for everything there is (`Added`) and then for each change, in order.
     pub fn on(&self, handler: impl Fn(&Event<K>) + Send + Sync + 'static) {
-        let mut handlers = self.inner.handlers.lock();
-        for object in self.list() {
-            handler(&Event::Added(object));
-        }
-        handlers.push(Box::new(handler));
+        self.inner.on(Box::new(move |change| handler(&change.typed())));
     }
 
     /// Changes to be taken one by one; see [`Subscription`].
@@ -184,76 +193,97 @@ impl<K: Object> Informer<K> {
 
     /// Waits until the first list is in the cache.
     pub async fn synced(&self) {
-        let mut progress = self.inner.progress.subscribe();
-        // The sender lives in self.
-        let _ = progress.wait_for(|p| p.synced).await;
+        self.inner.synced().await;
+    }
+}
+
+impl Inner {
+    fn new(prepare: Prepare) -> Self {
+        Self {
+            store: RwLock::default(),
+            handlers: Mutex::default(),
+            progress: watch::Sender::new(Progress::default()),
+            prepare,
+        }
     }
 
-    fn handle(&self, event: watcher::Event<K>) {
-        let inner = &self.inner;
-        let handlers = inner.handlers.lock();
-        let mut progress = *inner.progress.borrow();
-        let events: Vec<Event<K>> = match event {
+    fn start(kind: &str, events: Events, prepare: Prepare) -> Arc<Self> {
+        let inner = Arc::new(Self::new(prepare));
+        tokio::spawn(inner.clone().feed(events, WatchFailures::new(kind)));
+        inner
+    }
+
+    async fn feed(self: Arc<Self>, mut events: Events, mut failures: WatchFailures) {
+        while let Some(next) = events.next().await {
+            match next {
+                Ok(event) => {
+                    if !matches!(event, watcher::Event::Init) {
+                        failures.succeeded();
+                    }
+                    self.handle(event);
+                }
+                Err(error) => failures.failed(&error).await,
+            }
+        }
+    }
+
+    fn on(&self, handler: Handler) {
+        let mut handlers = self.handlers.lock();
+        let objects = self.store.read().list();
+        for object in objects {
+            handler(&Change::Added(object));
+        }
+        handlers.push(handler);
+    }
+
+    async fn synced(&self) {
+        // The sender lives in self.
+        let _ = self.progress.subscribe().wait_for(|p| p.synced).await;
+    }
+
+    fn handle(&self, event: watcher::Event<Box<dyn AnyObject>>) {
+        let handlers = self.handlers.lock();
+        let mut progress = *self.progress.borrow();
+        let events: Vec<Change> = match event {
             watcher::Event::Init => {
                 progress.lists_started += 1;
-                inner.store.write().list_start();
+                self.store.write().list_start();
                 Vec::new()
             }
             // Counts once the list is whole: until then the cache does not show it.
             watcher::Event::InitApply(object) => {
-                inner.store.write().list_item(self.prepare(object));
+                self.store.write().list_item((self.prepare)(object));
                 Vec::new()
             }
             watcher::Event::InitDone => {
                 progress.lists_done = progress.lists_started;
                 progress.synced = true;
-                inner.store.write().list_done()
+                self.store.write().list_done()
             }
             watcher::Event::Apply(object) => {
-                let object = self.prepare(object);
-                inner.store.write().apply(object).into_iter().collect()
+                let object = (self.prepare)(object);
+                self.store.write().apply(object).into_iter().collect()
             }
             watcher::Event::Delete(object) => {
-                let object = self.prepare(object);
-                inner.store.write().delete(object).into_iter().collect()
+                let object = (self.prepare)(object);
+                self.store.write().delete(object).into_iter().collect()
             }
         };
         for event in &events {
             progress.resource_version = progress.resource_version.max(version(event.object().as_ref()));
             handlers.iter().for_each(|handler| handler(event));
         }
-        inner.progress.send_if_modified(|p| {
+        self.progress.send_if_modified(|p| {
             let changed = *p != progress;
             *p = progress;
             changed
         });
     }
-
-    fn prepare(&self, mut object: K) -> Arc<K> {
-        object.meta_mut().managed_fields = None;
-        (self.inner.trim)(&mut object);
-        Arc::new(object)
-    }
 }
 
-fn version<K: Object>(object: &K) -> u64 {
-    let version = object.meta().resource_version.as_deref();
+fn version(object: &dyn AnyObject) -> u64 {
+    let version = object.metadata().resource_version.as_deref();
     version.and_then(|v| v.parse().ok()).unwrap_or(0)
-}
-
-async fn feed<W: Object, K: Object>(informer: Informer<K>, mut stream: Watch<W>, convert: fn(W) -> K) {
-    let mut failures = WatchFailures::new(K::kind(&()));
-    while let Some(next) = stream.next().await {
-        match next {
-            Ok(event) => {
-                if !matches!(event, watcher::Event::Init) {
-                    failures.succeeded();
-                }
-                informer.handle(watching::map_event(event, convert));
-            }
-            Err(error) => failures.failed(&error).await,
-        }
-    }
 }
 
 /// A cache of any kind, for waiting until it shows a write.
@@ -268,24 +298,37 @@ pub trait Cache: Send + Sync {
 
 impl<K: Object> Cache for Informer<K> {
     fn progress(&self) -> Progress {
-        *self.inner.progress.borrow()
+        self.inner.progress()
     }
 
     fn follow(&self) -> watch::Receiver<Progress> {
-        self.inner.progress.subscribe()
+        self.inner.follow()
     }
 
     fn holds(&self, key: &Key, uid: &str) -> bool {
-        self.get_key(key).is_some_and(|object| {
-            let meta = object.meta();
+        self.inner.holds(key, uid)
+    }
+}
+
+impl Cache for Inner {
+    fn progress(&self) -> Progress {
+        *self.progress.borrow()
+    }
+
+    fn follow(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    fn holds(&self, key: &Key, uid: &str) -> bool {
+        self.store.read().get(key).is_some_and(|object| {
+            let meta = object.metadata();
             meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none()
         })
     }
 }
 
 struct Entry {
-    informer: Box<dyn Any + Send + Sync>,
-    cache: Arc<dyn Cache>,
+    cache: Arc<Inner>,
     group: String,
     kind: String,
 }
@@ -343,30 +386,32 @@ impl Informers {
 
     fn get_or_start<W: Object, K: Object>(
         &self,
-        wrap: fn(Watch<W>) -> Watch<W>,
+        wrap: fn(Events) -> Events,
         convert: fn(W) -> K,
         trim: fn(&mut K),
     ) -> Informer<K> {
-        let mut entries = self.entries.lock();
-        let entry = entries.entry(TypeId::of::<K>()).or_insert_with(|| {
-            let client = self
-                .lean_client
-                .get_or_init(|| without_managed_fields(self.client.clone()));
-            let api = Api::all(client.clone());
-            let events = watch(api, watcher::Config::default(), |client| client);
-            let informer = start(wrap(events), convert, trim);
+        let start = |client| {
+            let events = events(
+                Api::<W>::all(client),
+                paged(watcher::Config::default()),
+                |client| client,
+            );
             Entry {
-                informer: Box::new(informer.clone()),
-                cache: Arc::new(informer),
+                cache: Inner::start(&K::kind(&()), wrap(events), prepare(convert, trim)),
                 group: K::group(&()).into_owned(),
                 kind: K::kind(&()).into_owned(),
             }
-        });
-        entry
-            .informer
-            .downcast_ref::<Informer<K>>()
-            .expect("entries are stored under their own type")
-            .clone()
+        };
+        Informer::of(self.shared(TypeId::of::<K>(), &start))
+    }
+
+    fn shared(&self, kind: TypeId, start: &dyn Fn(Client) -> Entry) -> Arc<Inner> {
+        let lean = || without_managed_fields(self.client.clone());
+        let mut entries = self.entries.lock();
+        let entry = entries
+            .entry(kind)
+            .or_insert_with(|| start(self.lean_client.get_or_init(lean).clone()));
+        entry.cache.clone()
     }
 
     /// The cache of a kind by name, if one was started.
@@ -374,7 +419,7 @@ impl Informers {
         let entries = self.entries.lock();
         let mut all = entries.values();
         all.find(|e| e.group == group && e.kind == kind)
-            .map(|e| e.cache.clone())
+            .map(|e| e.cache.clone() as Arc<dyn Cache>)
     }
 
     /// Waits until every cache asked for so far holds its first list.
@@ -399,25 +444,32 @@ mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::ConfigMap;
 
-    fn object(name: &str, version: &str) -> ConfigMap {
+    fn object(name: &str, version: &str) -> Box<dyn AnyObject> {
         let mut object = ConfigMap::default();
         object.metadata.name = Some(name.into());
         object.metadata.resource_version = Some(version.into());
         object.metadata.uid = Some(format!("uid-{name}"));
         object.metadata.managed_fields = Some(vec![]);
-        object
+        Box::new(object)
+    }
+
+    fn detached() -> Informer<ConfigMap> {
+        Informer::of(Arc::new(Inner::new(prepare::<ConfigMap, _>(
+            |object| object,
+            |_| {},
+        ))))
     }
 
     #[test]
     fn handlers_see_what_is_there_and_what_follows() {
-        let informer = Informer::<ConfigMap>::detached(|_| {});
-        informer.handle(watcher::Event::Init);
-        informer.handle(watcher::Event::InitApply(object("a", "5")));
+        let informer = detached();
+        informer.inner.handle(watcher::Event::Init);
+        informer.inner.handle(watcher::Event::InitApply(object("a", "5")));
         assert!(informer.list().is_empty(), "a list shows only when whole");
-        informer.handle(watcher::Event::InitDone);
+        informer.inner.handle(watcher::Event::InitDone);
         assert!(informer.has_synced());
         let mut subscription = informer.subscribe();
-        informer.handle(watcher::Event::Apply(object("b", "7")));
+        informer.inner.handle(watcher::Event::Apply(object("b", "7")));
         let names: Vec<String> = std::iter::from_fn(|| subscription.try_recv())
             .map(|event| event.object().metadata.name.clone().unwrap())
             .collect();
@@ -430,12 +482,12 @@ mod tests {
 
     #[test]
     fn a_lists_versions_count_when_the_cache_shows_it() {
-        let informer = Informer::<ConfigMap>::detached(|_| {});
+        let informer = detached();
         for event in [watcher::Event::Init, watcher::Event::InitApply(object("a", "5"))] {
-            informer.handle(event);
+            informer.inner.handle(event);
             assert_eq!(informer.progress().resource_version, 0);
         }
-        informer.handle(watcher::Event::InitDone);
+        informer.inner.handle(watcher::Event::InitDone);
         assert_eq!(informer.progress().resource_version, 5);
     }
 }

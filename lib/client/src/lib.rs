@@ -1,6 +1,7 @@
 //! What every Keelson component needs to be an ordinary API client.
 //!
 //! * [`connect`] — a `kube::Client` from a kubeconfig, HTTP/2 over rustls with aws-lc-rs, following certificate files.
+//! * [`watch`] — the changes of a collection, across lost connections.
 //! * [`informer`] — one shared, memory-lean cache per kind and process, fed by a watch.
 //! * [`events`] — core/v1 Events, aggregated and counted as upstream's recorder does.
 //! * [`election`] — leader election on a Lease.
@@ -29,7 +30,7 @@ mod token_file;
 mod watch_epochs;
 pub mod watch_failures;
 mod watch_spreading;
-mod watching;
+pub mod watcher;
 
 pub use connection::{ConnectError, Connection, Token, connect, connect_config, load_config, load_config_at};
 pub use events::{EventType, Recorder};
@@ -39,6 +40,7 @@ pub use path::path_segment;
 pub use store::{Event, Key};
 pub use subscription::Subscription;
 pub use watch_failures::WatchFailures;
+pub use watcher::{await_condition, watch, watch_object};
 
 pub use k8s_openapi;
 pub use kube;

@@ -45,3 +45,9 @@ pub const WATCHES_PER_CONNECTION: usize = 64;
 pub const WATCHED_PATHS_MAX: usize = 4096;
 /// Events that a decoding thread may be ahead of their cache.
 pub(crate) const DECODED_EVENTS_MAX: usize = 512;
+/// One event of a watch. Escapes can make the JSON of a stored object six times as long.
+pub(crate) const WATCH_EVENT_BYTES_MAX: u64 = 64 << 20;
+/// The timeout that kube puts into a watch request that has none.
+pub(crate) const WATCH_TIMEOUT_DEFAULT_S: u32 = 290;
+/// A watch that is silent for this much longer than its timeout has lost its connection.
+pub(crate) const WATCH_TIMEOUT_GRACE: Duration = Duration::from_secs(5);

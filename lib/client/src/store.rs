@@ -3,11 +3,15 @@
 //! Example: with an index `"node"` that maps a Pod to `spec.nodeName`, `by_index("node", "n1")` is the pods of n1,
 //! kept current by `apply` and `delete` without scanning.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
 use kube::Resource;
+use kube::api::ObjectMeta;
+
+use crate::watcher::AnyObject;
 
 /// Namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,7 +33,10 @@ impl Key {
 
     /// The key of an object.
     pub fn of<K: Resource>(object: &K) -> Self {
-        let meta = object.meta();
+        Self::from_metadata(object.meta())
+    }
+
+    fn from_metadata(meta: &ObjectMeta) -> Self {
         Self {
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
@@ -89,32 +96,69 @@ impl<K> Event<K> {
 /// Which index values an object has.
 pub type IndexFn<K> = fn(&K) -> Vec<String>;
 
-struct Index<K> {
-    values: IndexFn<K>,
-    keys: HashMap<String, BTreeSet<Arc<Key>>>,
+pub(crate) type Cached = Arc<dyn AnyObject>;
+pub(crate) type IndexValues = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
+
+/// An object of a store that holds only `K`s.
+pub(crate) fn typed<K: Send + Sync + 'static>(object: Cached) -> Arc<K> {
+    let object: Arc<dyn Any + Send + Sync> = object;
+    object.downcast().expect("a store holds one kind")
 }
 
-/// Objects of one kind.
-pub(crate) struct Store<K> {
-    /// The indexes share these keys.
-    objects: BTreeMap<Arc<Key>, Arc<K>>,
-    indexes: HashMap<&'static str, Index<K>>,
-    /// Collects a running list; swapped in by `list_done`.
-    listing: Option<BTreeMap<Key, Arc<K>>>,
+/// An index function for a store that holds only `K`s.
+pub(crate) fn index_values<K: 'static>(values: IndexFn<K>) -> IndexValues {
+    Box::new(move |object| {
+        values(
+            (object as &dyn Any)
+                .downcast_ref()
+                .expect("a store holds one kind"),
+        )
+    })
 }
 
-impl<K> Default for Store<K> {
-    fn default() -> Self {
-        Self {
-            objects: BTreeMap::new(),
-            indexes: HashMap::new(),
-            listing: None,
+/// An [`Event`] of any kind.
+pub(crate) enum Change {
+    Added(Cached),
+    Modified { old: Cached, new: Cached },
+    Deleted(Cached),
+}
+
+impl Change {
+    pub(crate) fn object(&self) -> &Cached {
+        match self {
+            Self::Added(object) | Self::Deleted(object) | Self::Modified { new: object, .. } => object,
+        }
+    }
+
+    pub(crate) fn typed<K: Send + Sync + 'static>(&self) -> Event<K> {
+        match self {
+            Self::Added(new) => Event::Added(typed(new.clone())),
+            Self::Modified { old, new } => Event::Modified {
+                old: typed(old.clone()),
+                new: typed(new.clone()),
+            },
+            Self::Deleted(old) => Event::Deleted(typed(old.clone())),
         }
     }
 }
 
-impl<K: Resource> Store<K> {
-    pub(crate) fn add_index(&mut self, name: &'static str, values: IndexFn<K>) {
+struct Index {
+    values: IndexValues,
+    keys: HashMap<String, BTreeSet<Arc<Key>>>,
+}
+
+/// Objects of one kind. The kind is no type parameter, so that the maps are compiled once.
+#[derive(Default)]
+pub(crate) struct Store {
+    /// The indexes share these keys.
+    objects: BTreeMap<Arc<Key>, Cached>,
+    indexes: HashMap<&'static str, Index>,
+    /// Collects a running list; swapped in by `list_done`.
+    listing: Option<BTreeMap<Key, Cached>>,
+}
+
+impl Store {
+    pub(crate) fn add_index(&mut self, name: &'static str, values: IndexValues) {
         if self.indexes.contains_key(name) {
             return;
         }
@@ -123,16 +167,16 @@ impl<K: Resource> Store<K> {
             keys: HashMap::new(),
         };
         for (key, object) in &self.objects {
-            index.insert(key, values(object));
+            index.insert(key, (index.values)(object.as_ref()));
         }
         self.indexes.insert(name, index);
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<Arc<K>> {
+    pub(crate) fn get(&self, key: &Key) -> Option<Cached> {
         self.objects.get(key).cloned()
     }
 
-    pub(crate) fn list(&self) -> Vec<Arc<K>> {
+    pub(crate) fn list(&self) -> Vec<Cached> {
         self.objects.values().cloned().collect()
     }
 
@@ -140,7 +184,7 @@ impl<K: Resource> Store<K> {
         self.objects.len()
     }
 
-    pub(crate) fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
+    pub(crate) fn list_namespace(&self, namespace: &str) -> Vec<Cached> {
         self.objects
             .range::<Key, _>(Key::new(namespace, "")..)
             .take_while(|(key, _)| key.namespace == namespace)
@@ -148,7 +192,7 @@ impl<K: Resource> Store<K> {
             .collect()
     }
 
-    pub(crate) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
+    pub(crate) fn by_index(&self, index: &str, value: &str) -> Vec<Cached> {
         let Some(keys) = self.indexes.get(index).and_then(|i| i.keys.get(value)) else {
             return Vec::new();
         };
@@ -158,44 +202,44 @@ impl<K: Resource> Store<K> {
     }
 
     /// Adds or replaces; `None` when nothing changed (same uid and resourceVersion).
-    pub(crate) fn apply(&mut self, object: Arc<K>) -> Option<Event<K>> {
-        let key = Key::of(object.as_ref());
+    pub(crate) fn apply(&mut self, object: Cached) -> Option<Change> {
+        let key = Key::from_metadata(object.metadata());
         let key = match self.objects.get_key_value(&key) {
             Some((known, _)) => known.clone(),
             None => Arc::new(key),
         };
         let before = self.objects.insert(key.clone(), object.clone());
         for index in self.indexes.values_mut() {
-            let old = before.as_deref().map(index.values).unwrap_or_default();
-            let new = (index.values)(&object);
+            let old = before.as_deref().map(&index.values).unwrap_or_default();
+            let new = (index.values)(object.as_ref());
             if old != new {
                 index.remove(&key, old);
                 index.insert(&key, new);
             }
         }
         match before {
-            None => Some(Event::Added(object)),
+            None => Some(Change::Added(object)),
             Some(old) if same(old.as_ref(), object.as_ref()) => None,
-            Some(old) => Some(Event::Modified { old, new: object }),
+            Some(old) => Some(Change::Modified { old, new: object }),
         }
     }
 
     /// Removes; the event carries the state given by the server.
-    pub(crate) fn delete(&mut self, object: Arc<K>) -> Option<Event<K>> {
-        let key = Key::of(object.as_ref());
+    pub(crate) fn delete(&mut self, object: Cached) -> Option<Change> {
+        let key = Key::from_metadata(object.metadata());
         let old = self.objects.remove(&key)?;
         for index in self.indexes.values_mut() {
-            index.remove(&key, (index.values)(&old));
+            index.remove(&key, (index.values)(old.as_ref()));
         }
-        Some(Event::Deleted(object))
+        Some(Change::Deleted(object))
     }
 
     pub(crate) fn list_start(&mut self) {
         self.listing = Some(BTreeMap::new());
     }
 
-    pub(crate) fn list_item(&mut self, object: Arc<K>) {
-        let key = Key::of(object.as_ref());
+    pub(crate) fn list_item(&mut self, object: Cached) {
+        let key = Key::from_metadata(object.metadata());
         // Sharing unchanged objects keeps a relist from doubling the cache's memory.
         let unchanged = self
             .objects
@@ -207,21 +251,21 @@ impl<K: Resource> Store<K> {
     }
 
     /// Ends a list: what differs from before, deletions first.
-    pub(crate) fn list_done(&mut self) -> Vec<Event<K>> {
+    pub(crate) fn list_done(&mut self) -> Vec<Change> {
         let fresh = self.listing.take().unwrap_or_default();
-        let gone: Vec<Arc<K>> = self
+        let gone: Vec<Cached> = self
             .objects
             .iter()
             .filter(|(key, _)| !fresh.contains_key(key.as_ref()))
             .map(|(_, object)| object.clone())
             .collect();
-        let mut events: Vec<Event<K>> = gone.into_iter().filter_map(|o| self.delete(o)).collect();
+        let mut events: Vec<Change> = gone.into_iter().filter_map(|o| self.delete(o)).collect();
         events.extend(fresh.into_values().filter_map(|object| self.apply(object)));
         events
     }
 }
 
-impl<K> Index<K> {
+impl Index {
     fn insert(&mut self, key: &Arc<Key>, values: Vec<String>) {
         for value in values {
             self.keys.entry(value).or_default().insert(key.clone());
@@ -240,8 +284,9 @@ impl<K> Index<K> {
     }
 }
 
-fn same<K: Resource>(a: &K, b: &K) -> bool {
-    a.meta().uid == b.meta().uid && a.meta().resource_version == b.meta().resource_version
+fn same(a: &dyn AnyObject, b: &dyn AnyObject) -> bool {
+    let (a, b) = (a.metadata(), b.metadata());
+    a.uid == b.uid && a.resource_version == b.resource_version
 }
 
 #[cfg(test)]
@@ -266,7 +311,7 @@ mod tests {
     fn indexes_follow_changes() {
         let mut store = Store::default();
         store.apply(pod("a", "1", "n1"));
-        store.add_index("node", by_node);
+        store.add_index("node", index_values(by_node));
         store.apply(pod("b", "2", "n1"));
         assert_eq!(store.by_index("node", "n1").len(), 2);
         store.apply(pod("a", "3", "n2"));
@@ -292,6 +337,7 @@ mod tests {
             .list_done()
             .iter()
             .map(|event| {
+                let event = event.typed::<Pod>();
                 let name = event.object().metadata.name.clone().unwrap();
                 match event {
                     Event::Added(_) => format!("+{name}"),
@@ -310,7 +356,7 @@ mod tests {
         store.list_start();
         store.list_item(pod("a", "1", "n"));
         store.list_done();
-        assert!(Arc::ptr_eq(&store.list()[0], &cached));
+        assert!(Arc::ptr_eq(&typed(store.list().remove(0)), &cached));
     }
 
     #[test]

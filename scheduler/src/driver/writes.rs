@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::{Api, Client, ResourceExt};
@@ -14,6 +14,7 @@ use crate::driver::prebind::{PrebindError, extended};
 use crate::extenders::ExtenderError;
 use crate::limits::BIND_RETRY_PAUSES;
 use crate::model::pod::Pod;
+use crate::requests::Objects;
 
 /// Why a pod could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -59,11 +60,8 @@ pub async fn deallocate(client: &Client, claim: &ResourceClaim) -> Result<(), ku
     if keelson_rules::extended_resources::pod_of(claim).is_some() {
         return ignore_missing(extended::delete(client, claim).await);
     }
-    let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
-    claims
-        .replace_status(&claim.name_any(), &PostParams::default(), claim)
-        .await
-        .map(drop)
+    let claims: Objects<ResourceClaim> = Objects::new(client, Some(&claim.namespace().unwrap_or_default()));
+    claims.replace_status(&claim.name_any(), claim).await.map(drop)
 }
 
 /// What a pod's status becomes when it is refused; `None` when it says so already.
@@ -106,11 +104,9 @@ pub fn refusal_patch(
 
 /// Patches a pod's status; a pod that is gone is no error.
 pub async fn patch_status(client: &Client, pod: &Pod, patch: Value) -> Result<(), kube::Error> {
-    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
-    let patched = pods
-        .patch_status(&pod.name, &PatchParams::default(), &Patch::Strategic(patch))
-        .await;
-    ignore_missing(patched.map(|_| ()))
+    let pods: Objects<api::Pod> = Objects::new(client, Some(&pod.class.namespace));
+    let patched = pods.patch_status(&pod.name, patch).await;
+    ignore_missing(patched)
 }
 
 fn preemption_patch(preemptor: &Pod, victim: &Pod, now: Timestamp) -> Value {
@@ -133,7 +129,7 @@ pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(),
         preemption_patch(preemptor, victim, Timestamp::now()),
     )
     .await?;
-    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &victim.class.namespace);
+    let pods: Objects<api::Pod> = Objects::new(client, Some(&victim.class.namespace));
     let same = Preconditions {
         uid: Some(victim.uid.0.to_string()),
         resource_version: None,
@@ -142,7 +138,7 @@ pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(),
         preconditions: Some(same),
         ..DeleteParams::default()
     };
-    ignore_missing(pods.delete(&victim.name, &params).await.map(|_| ()))
+    ignore_missing(pods.delete(&victim.name, &params).await)
 }
 
 fn ignore_missing(result: Result<(), kube::Error>) -> Result<(), kube::Error> {

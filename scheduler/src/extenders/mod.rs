@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use crate::config::ExtenderConfig;
 use crate::limits::{EXTENDER_RESPONSE_MAX, EXTENDER_TIMEOUT};
 use crate::model::pod::Pod;
+use crate::requests::Objects;
 
 /// Why the extenders could not be consulted.
 #[derive(Debug, thiserror::Error)]
@@ -206,7 +207,7 @@ impl Extenders {
 
     /// The scheduler keeps only part of each pod. Fails if the node cache lags, so that the pod is retried soon.
     async fn fetch_pod(&self, pod: &Pod, nodes: &[Box<str>]) -> anyhow::Result<api::Pod> {
-        let pods = Api::namespaced(self.api.clone(), &pod.class.namespace);
+        let pods = Objects::new(&self.api, Some(&pod.class.namespace));
         let object = tokio::time::timeout(EXTENDER_TIMEOUT, pods.get(&pod.name)).await??;
         let is_current = self
             .nodes

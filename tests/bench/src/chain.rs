@@ -160,7 +160,7 @@ async fn make_namespace(client: &Client, name: &str) -> anyhow::Result<()> {
     }
     // Pods are refused until the namespace has its service account.
     let accounts: Api<k8s_openapi::api::core::v1::ServiceAccount> = Api::namespaced(client.clone(), name);
-    let made = kube::runtime::wait::await_condition(accounts, "default", |found: Option<&_>| found.is_some());
+    let made = keelson_client::await_condition(accounts, "default", |found: Option<&_>| found.is_some());
     tokio::time::timeout(Duration::from_secs(30), made)
         .await
         .context("wait for the default service account")??;
@@ -220,8 +220,8 @@ async fn one_round(
 ) -> anyhow::Result<Seen> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &options.namespace);
     let sets: Api<ReplicaSet> = Api::namespaced(client.clone(), &options.namespace);
-    let mut pods = watcher(pods, watcher::Config::default()).boxed();
-    let mut sets = watcher(sets, watcher::Config::default()).boxed();
+    let mut pods = keelson_client::watch(pods, watcher::Config::default()).boxed();
+    let mut sets = keelson_client::watch(sets, watcher::Config::default()).boxed();
     until_listed(&mut pods).await?;
     until_listed(&mut sets).await?;
     let mut seen = Seen::default();

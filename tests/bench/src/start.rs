@@ -147,7 +147,7 @@ async fn watch(client: &Client, began: Instant) -> anyhow::Result<Seen> {
     }
     seen.ready = began.elapsed();
     let nodes: Api<Node> = Api::all(client.clone());
-    let mut nodes = watcher(nodes, watcher::Config::default()).boxed();
+    let mut nodes = keelson_client::watch(nodes, watcher::Config::default()).boxed();
     loop {
         let node = match nodes.try_next().await {
             Ok(Some(watcher::Event::Apply(node) | watcher::Event::InitApply(node))) => node,

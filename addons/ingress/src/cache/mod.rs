@@ -9,13 +9,11 @@ mod share;
 mod wire;
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures::{StreamExt, TryStreamExt};
 use keelson_client::{Key, WatchFailures};
-use kube::api::{WatchEvent, WatchParams};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
 use parking_lot::{Mutex, RwLock};
@@ -201,10 +199,8 @@ impl<K: Kind> Cache<K> {
     async fn follow(&self) {
         let mut failures = WatchFailures::new(K::kind(&self.kind));
         for config in [self.paged().streaming_lists(), self.paged()] {
-            let mut events = pin!(watcher::watcher(
-                Api::<Wire<K>>::all_with(self.client.clone(), &self.kind),
-                config
-            ));
+            let mut events =
+                keelson_client::watch(Api::<Wire<K>>::all_with(self.client.clone(), &self.kind), config);
             while let Some(event) = events.next().await {
                 match event {
                     Ok(Event::Init) => self.apply(Event::Init),
@@ -287,51 +283,23 @@ impl<K: Kind> Cache<K> {
         }
     }
 
-    /// Returns whether the list is complete. It must be at least as new as the watch, which `watcher` does not ask for when
-    /// it streams.
+    /// Returns whether the list is complete. It must be at least as new as the watch.
     async fn refill(&self, namespace: &str) -> Result<bool, watcher::Error> {
         let api = Api::<Wire<K>>::namespaced_with(self.client.clone(), namespace, &self.kind);
-        let mut objects = if self.streams_lists.load(Ordering::Relaxed) {
-            let params = WatchParams {
-                field_selector: self.field_selector.map(str::to_owned),
-                ..WatchParams::streaming_lists()
-            };
-            let events = api
-                .watch(&params, "")
-                .await
-                .map_err(watcher::Error::WatchStartFailed)?;
-            events
-                .map(|event| listed(event.map_err(watcher::Error::WatchFailed)?))
-                .boxed()
-        } else {
-            watcher::watcher(api, self.paged()).boxed()
+        let config = match self.streams_lists.load(Ordering::Relaxed) {
+            true => self.paged().streaming_lists(),
+            false => self.paged(),
         };
-        while let Some(event) = objects.try_next().await? {
-            match event {
-                Event::InitApply(object) => self.contents.write().refill(object.0),
-                Event::InitDone => return Ok(true),
-                _ => {}
+        let mut events = keelson_client::watcher::watch_current(api, config);
+        // The first event announces the list. Another such event means that the list was cut and begins again.
+        events.try_next().await?;
+        loop {
+            match events.try_next().await? {
+                Some(Event::InitApply(object)) => self.contents.write().refill(object.0),
+                event => return Ok(matches!(event, Some(Event::InitDone))),
             }
             tokio::task::yield_now().await;
         }
-        Ok(false)
-    }
-}
-
-/// Translates an event of a streamed list.
-fn listed<K>(event: WatchEvent<K>) -> Result<Event<K>, watcher::Error> {
-    match event {
-        WatchEvent::Added(object) => Ok(Event::InitApply(object)),
-        WatchEvent::Bookmark(mark)
-            if mark
-                .metadata
-                .annotations
-                .contains_key("k8s.io/initial-events-end") =>
-        {
-            Ok(Event::InitDone)
-        }
-        WatchEvent::Error(status) => Err(watcher::Error::WatchError(status.boxed())),
-        _ => Ok(Event::Init),
     }
 }
 

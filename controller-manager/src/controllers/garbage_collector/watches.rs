@@ -160,7 +160,7 @@ async fn feed(
     let api_version: Arc<str> = resource.api_version().into();
     let kind: Arc<str> = resource.kind.as_str().into();
     let api = resource.metadata(client);
-    let mut stream = std::pin::pin!(watcher::watcher(api, watcher::Config::default().page_size(500)));
+    let mut stream = keelson_client::watch(api, watcher::Config::default().page_size(500));
     let mut listed = Some(listed);
     let mut known: Vec<Uid> = Vec::new();
     let mut fresh: Vec<Uid> = Vec::new();

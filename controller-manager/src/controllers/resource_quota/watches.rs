@@ -97,7 +97,7 @@ fn served<'a>(resources: &'a [Resource], wanted: &GroupResource) -> Option<&'a R
 
 async fn feed(client: Client, resource: Resource, recount: Recount) {
     let api = resource.metadata(keelson_client::without_managed_fields(client));
-    let mut stream = std::pin::pin!(watcher::watcher(api, watcher::Config::default().page_size(500)));
+    let mut stream = keelson_client::watch(api, watcher::Config::default().page_size(500));
     let mut failures = WatchFailures::new(resource.kind);
     while let Some(event) = stream.next().await {
         match event {

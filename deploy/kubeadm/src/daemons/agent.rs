@@ -30,7 +30,7 @@ use futures::{FutureExt, TryStreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
-use kube::runtime::watcher::watch_object;
+use keelson_client::watch_object;
 use kube::{Client, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -279,7 +279,7 @@ async fn on_change(
     name: &str,
     apply: impl AsyncFn(Option<ConfigMap>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut versions = std::pin::pin!(watch_object(cluster::config_maps(client), name));
+    let mut versions = watch_object(cluster::config_maps(client), name);
     while let Some(version) = versions.try_next().await? {
         apply(version).await?;
     }
@@ -350,7 +350,7 @@ async fn report(
 ) -> anyhow::Result<()> {
     let mut found = findings.subscribe();
     let nodes = kube::Api::<Node>::all(client.clone());
-    let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
+    let mut versions = watch_object(nodes.clone(), &settings.node.name);
     let (mut node, mut interval) = (None, REPORT_INTERVAL);
     loop {
         tokio::select! {

@@ -127,7 +127,7 @@ pub async fn wait_registered(client: &Client, settings: &Settings) -> anyhow::Re
     let name = &settings.node.name;
     let watch = async || {
         let exists = |node: Option<&Node>| node.is_some();
-        Ok(kube::runtime::wait::await_condition(Api::all(client.clone()), name, exists).await?)
+        Ok(keelson_client::await_condition(Api::all(client.clone()), name, exists).await?)
     };
     let registered = retry(settings.node.timeouts.kubelet(), watch).await;
     registered.map(drop).with_context(|| {

@@ -6,8 +6,8 @@ use anyhow::Context;
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Node as NodeObject;
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use keelson_client::watch_object;
 use kube::api::{Api, ListParams};
-use kube::runtime::watcher::watch_object;
 use kube::{Client, ResourceExt};
 use serde_json::{Map, Value};
 
@@ -225,7 +225,7 @@ async fn node_without_agent(client: &Client, settings: &Settings) -> anyhow::Res
 pub async fn revoke_when_unused(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     if rights_are_shared(client).await? {
         while let Some(name) = node_without_agent(client, settings).await? {
-            let mut versions = std::pin::pin!(watch_object(Api::<NodeObject>::all(client.clone()), &name));
+            let mut versions = watch_object(Api::<NodeObject>::all(client.clone()), &name);
             while versions
                 .try_next()
                 .await?

@@ -15,8 +15,8 @@ use anyhow::{Context, bail, ensure};
 use futures::TryStreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use keelson_client::watch_object;
 use kube::api::{ListParams, Patch};
-use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
@@ -330,8 +330,7 @@ impl Rollout {
     ) -> anyhow::Result<Member> {
         let watch = async {
             loop {
-                let mut versions =
-                    Box::pin(watch_object(Api::<Node>::all(self.client().await?), &member.name));
+                let mut versions = watch_object(Api::<Node>::all(self.client().await?), &member.name);
                 while let Ok(Some(node)) = versions.try_next().await {
                     let now = Member::of(&node.context("its Node was deleted")?, member.is_control);
                     if holds(&now) {

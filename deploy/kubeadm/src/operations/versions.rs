@@ -65,7 +65,7 @@ pub(crate) async fn raise(client: &Client) -> anyhow::Result<()> {
 /// Waits until no node runs an earlier minor version or can return to one.
 pub(crate) async fn wait_for_all_nodes(client: &Client) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(client.clone());
-    let mut events = std::pin::pin!(watcher::watcher(nodes, watcher::Config::default()));
+    let mut events = keelson_client::watch(nodes, watcher::Config::default());
     let (mut pending, mut is_listed) = (BTreeSet::new(), false);
     while !is_listed || !pending.is_empty() {
         match events.try_next().await?.context("the watch of nodes has ended")? {

@@ -127,7 +127,7 @@ fn common_name(node: &str) -> String {
 /// Waits by watch until the request is signed, denied or failed.
 async fn signed(api: Api<CertificateSigningRequest>, name: &str) -> anyhow::Result<String> {
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let mut events = std::pin::pin!(watcher::watcher(api, config));
+    let mut events = keelson_client::watch(api, config);
     while let Some(event) = events.next().await {
         let request = match event {
             Ok(watcher::Event::Apply(request) | watcher::Event::InitApply(request)) => request,

@@ -180,7 +180,7 @@ impl TrustBundles {
 }
 
 async fn feed(api: Api<ClusterTrustBundle>, state: watch::Sender<State>, users: Users, changed: Changed) {
-    let mut events = std::pin::pin!(watcher::watcher(api, watcher::Config::default()));
+    let mut events = keelson_client::watch(api, watcher::Config::default());
     let (mut listed, mut failures) = (Cache::default(), WatchFailures::new("ClusterTrustBundle"));
     while let Some(event) = events.next().await {
         match event {

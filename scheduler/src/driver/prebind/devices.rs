@@ -4,8 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_rules::devices::{self, FINALIZER};
-use kube::api::PostParams;
-use kube::{Api, Client, ResourceExt};
+use kube::{Client, ResourceExt};
 
 use super::PrebindError;
 use super::waits::Waiter;
@@ -13,6 +12,7 @@ use crate::cache::devices::ClaimAllocation;
 use crate::cache::reservation::Reservation;
 use crate::limits::VOLUME_WAITS_MAX;
 use crate::model::pod::Pod;
+use crate::requests::Objects;
 
 pub(super) async fn reserve(
     client: &Client,
@@ -20,7 +20,7 @@ pub(super) async fn reserve(
     reservation: &Reservation,
     waiter: &mut Waiter,
 ) -> Result<(), PrebindError> {
-    let api = Api::namespaced(client.clone(), &pod.class.namespace);
+    let api = Objects::new(client, Some(&pod.class.namespace));
     let mut stored = Vec::new();
     for wanted in &reservation.devices {
         let created = match wanted.is_planned() {
@@ -39,7 +39,7 @@ pub(super) async fn reserve(
             waiter.acquire().await;
             let mut claim = api.get(&name).await?;
             devices::unreserve(&mut claim, &pod.uid.0);
-            api.replace_status(&name, &PostParams::default(), &claim).await?;
+            api.replace_status(&name, &claim).await?;
             return Err(PrebindError::DevicesNotReady(name));
         }
     }
@@ -48,7 +48,7 @@ pub(super) async fn reserve(
 
 /// Pods that share a claim conflict with each other, and one of them wins each round.
 async fn store_with_retries(
-    api: &Api<ResourceClaim>,
+    api: &Objects<ResourceClaim>,
     pod: &Pod,
     wanted: &ClaimAllocation,
 ) -> Result<ResourceClaim, PrebindError> {
@@ -62,11 +62,11 @@ async fn store_with_retries(
 }
 
 async fn store(
-    api: &Api<ResourceClaim>,
+    api: &Objects<ResourceClaim>,
     pod: &Pod,
     wanted: &ClaimAllocation,
 ) -> Result<ResourceClaim, PrebindError> {
-    let (name, params) = (wanted.claim.name_any(), PostParams::default());
+    let name = wanted.claim.name_any();
     let mut claim = api.get(&name).await?;
     if claim.uid() != wanted.claim.uid()
         || claim.metadata.deletion_timestamp.is_some()
@@ -77,12 +77,12 @@ async fn store(
     if devices::allocation(&claim).is_none() {
         if !claim.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
             claim.finalizers_mut().push(FINALIZER.to_owned());
-            claim = api.replace(&name, &params, &claim).await?;
+            claim = api.replace(&name, &claim).await?;
         }
         claim.status.get_or_insert_default().allocation = Some(stamped(wanted.allocation.clone()));
     }
     devices::reserve(&mut claim, &pod.name, &pod.uid.0);
-    Ok(api.replace_status(&name, &params, &claim).await?)
+    Ok(api.replace_status(&name, &claim).await?)
 }
 
 /// Adds the parts of an allocation that need a clock or randomness.

@@ -10,12 +10,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use keelson_rules::devices::FINALIZER;
 use keelson_rules::extended_resources::CLAIM_ANNOTATION;
 use keelson_rules::quantity::Quantity;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::{Api, Client, ResourceExt};
+use kube::api::{DeleteParams, Preconditions};
+use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use super::PrebindError;
 use crate::cache::devices::ClaimAllocation;
+use crate::requests::Objects;
 
 /// The claim as it is created, the allocation for its requests, and the containers that use each of them.
 struct Divided {
@@ -30,17 +31,16 @@ pub(super) async fn create(
     pod: &crate::model::pod::Pod,
     totals: &ClaimAllocation,
 ) -> Result<ClaimAllocation, PrebindError> {
-    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
+    let pods: Objects<api::Pod> = Objects::new(client, Some(&pod.class.namespace));
     let live = pods.get(&pod.name).await?;
     let is_same = live.metadata.uid.as_deref() == Some(&pod.uid.0) && !is_bound(&live);
     let divided = divide(&live, totals).filter(|_| is_same);
     let divided = divided.ok_or_else(|| PrebindError::Changed("Pod", pod.name.to_string()))?;
-    let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &pod.class.namespace);
-    let claim = claims.create(&PostParams::default(), &divided.claim).await?;
+    let claims: Objects<ResourceClaim> = Objects::new(client, Some(&pod.class.namespace));
+    let claim = claims.create(&divided.claim).await?;
     let status = json!({"resourceClaimName": claim.metadata.name, "requestMappings": divided.mappings});
     let patch = json!({"metadata": {"uid": pod.uid.0}, "status": {"extendedResourceClaimStatus": status}});
-    pods.patch_status(&pod.name, &PatchParams::default(), &Patch::Strategic(patch))
-        .await?;
+    pods.patch_status(&pod.name, patch).await?;
     Ok(ClaimAllocation {
         claim: claim.into(),
         allocation: divided.allocation,
@@ -50,7 +50,7 @@ pub(super) async fn create(
 /// Deletes the claim of a failed attempt, unless its binding turns out to have succeeded.
 pub(crate) async fn delete(client: &Client, claim: &ResourceClaim) -> Result<(), kube::Error> {
     let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
-    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &namespace);
+    let pods: Objects<api::Pod> = Objects::new(client, Some(&namespace));
     for owner in claim
         .owner_references()
         .iter()
@@ -60,12 +60,12 @@ pub(crate) async fn delete(client: &Client, claim: &ResourceClaim) -> Result<(),
             return Ok(());
         }
     }
-    let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &namespace);
+    let claims: Objects<ResourceClaim> = Objects::new(client, Some(&namespace));
     let mut released = claim.clone();
     released
         .finalizers_mut()
         .retain(|finalizer| finalizer != FINALIZER);
-    claims.replace(&name, &PostParams::default(), &released).await?;
+    claims.replace(&name, &released).await?;
     let same = Preconditions {
         uid: claim.uid(),
         resource_version: None,
@@ -73,7 +73,6 @@ pub(crate) async fn delete(client: &Client, claim: &ResourceClaim) -> Result<(),
     claims
         .delete(&name, &DeleteParams::default().preconditions(same))
         .await
-        .map(drop)
 }
 
 fn is_bound(pod: &api::Pod) -> bool {

@@ -3,14 +3,14 @@
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use keelson_client::path_segment;
 use keelson_rules::volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE};
-use kube::api::PostParams;
-use kube::{Api, Client, ResourceExt};
+use kube::{Client, ResourceExt};
 
 use super::PrebindError;
 use super::waits::Waiter;
 use crate::cache::reservation::Reservation;
 use crate::cache::unbound_claims::VolumeChoice;
 use crate::model::volume::{BoundVolume, Claim};
+use crate::requests::Objects;
 
 pub(super) async fn bind(
     client: &Client,
@@ -18,10 +18,7 @@ pub(super) async fn bind(
     reservation: &Reservation,
     waiter: &mut Waiter,
 ) -> Result<(), PrebindError> {
-    let (claims, volumes) = (
-        Api::namespaced(client.clone(), namespace),
-        Api::all(client.clone()),
-    );
+    let (claims, volumes) = (Objects::new(client, Some(namespace)), Objects::new(client, None));
     for choice in &reservation.volumes {
         match &choice.volume {
             Some(name) => reserve_volume(&volumes, name, &choice.claim).await?,
@@ -44,7 +41,7 @@ pub(super) async fn bind(
 }
 
 async fn reserve_volume(
-    api: &Api<PersistentVolume>,
+    api: &Objects<PersistentVolume>,
     name: &str,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), PrebindError> {
@@ -59,11 +56,15 @@ async fn reserve_volume(
     volume
         .annotations_mut()
         .insert(BOUND_BY_CONTROLLER.to_owned(), "yes".to_owned());
-    api.replace(name, &PostParams::default(), &volume).await?;
+    api.replace(name, &volume).await?;
     Ok(())
 }
 
-async fn select_node(api: &Api<PersistentVolumeClaim>, name: &str, node: &str) -> Result<(), PrebindError> {
+async fn select_node(
+    api: &Objects<PersistentVolumeClaim>,
+    name: &str,
+    node: &str,
+) -> Result<(), PrebindError> {
     let mut claim = api.get(name).await?;
     match claim
         .annotations_mut()
@@ -71,14 +72,14 @@ async fn select_node(api: &Api<PersistentVolumeClaim>, name: &str, node: &str) -
     {
         Some(selected) if selected == node => {}
         Some(_) => return Err(PrebindError::Changed("PVC", name.to_owned())),
-        None => _ = api.replace(name, &PostParams::default(), &claim).await?,
+        None => _ = api.replace(name, &claim).await?,
     }
     Ok(())
 }
 
 /// Waits for the name of the claim's volume. Fails if the claim is deleted or its provisioner rejects the node.
 async fn bound_volume(
-    api: &Api<PersistentVolumeClaim>,
+    api: &Objects<PersistentVolumeClaim>,
     choice: &VolumeChoice,
     waiter: &mut Waiter,
 ) -> Result<Box<str>, PrebindError> {

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use keelson_rules::extended_resources;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::cache::devices::DeviceChange;
@@ -12,6 +12,7 @@ use crate::cache::observed::{ObjectChange, Observed};
 use crate::cache::reservation::Reservation;
 use crate::model::ObjectKey;
 use crate::model::pod::{Pod, Uid};
+use crate::requests::Objects;
 
 /// The pods with a reservation. Each has a place on a node, so the nodes' capacity bounds their number.
 #[derive(Default)]
@@ -112,9 +113,9 @@ impl Waiter {
 
     /// Reads a claim after each change until it is settled, or returns `None` once it is gone. The watch's own copy may
     /// be older than this pod's write.
-    pub(super) async fn settled_claim<K: keelson_client::Object>(
+    pub(super) async fn settled_claim<K: keelson_client::Object + serde::Serialize>(
         &mut self,
-        api: &Api<K>,
+        api: &Objects<K>,
         name: &str,
         is_settled: impl Fn(&K) -> bool,
     ) -> Result<Option<K>, kube::Error> {

@@ -78,7 +78,7 @@ pub(super) async fn wait_for_report(settings: &Settings, limit: Duration) -> any
     let reported = api::retry(limit, async || {
         let nodes = kube::Api::all(api::kubelet(settings).await?);
         let has_report = |node: Option<&Node>| node.and_then(Report::of).is_some();
-        Ok(kube::runtime::wait::await_condition(nodes, &settings.node.name, has_report).await?)
+        Ok(keelson_client::await_condition(nodes, &settings.node.name, has_report).await?)
     });
     reported.await.map(drop).with_context(|| {
         format!(

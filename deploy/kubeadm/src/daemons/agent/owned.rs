@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Node;
+use keelson_client::watch_object;
 use kube::api::{DynamicObject, Patch};
-use kube::runtime::watcher::{self, Event, watch_object};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,7 +93,7 @@ impl Keeper<'_> {
         if let Some(only) = names.first().filter(|_| names.len() == 1) {
             config = config.fields(&format!("metadata.name={only}"));
         }
-        let mut events = Box::pin(watcher::watcher(api::api_of(&self.client, sample)?, config));
+        let mut events = keelson_client::watch(api::api_of(&self.client, sample)?, config);
         let (mut copies, mut missing) = (load::<Copies>(&path), BTreeSet::new());
         // The items of a list lack their kind.
         let types = serde_json::from_value(sample.clone()).ok();
@@ -188,7 +189,7 @@ impl Keeper<'_> {
 
     async fn follow_node(&self) -> anyhow::Result<()> {
         let (nodes, name) = (Api::<Node>::all(self.client.clone()), &self.settings.node.name);
-        let mut versions = Box::pin(watch_object(nodes.clone(), name));
+        let mut versions = watch_object(nodes.clone(), name);
         let path = self.path("Node");
         while let Some(version) = versions.try_next().await? {
             let Some(node) = version.map(|node| json!(node)) else {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Secret;
-use kube::runtime::watcher::watch_object;
+use keelson_client::watch_object;
 use kube::{Client, ResourceExt};
 
 use super::findings::Findings;
@@ -21,7 +21,7 @@ pub(super) async fn follow(
     findings: &Findings,
     refused: &RefCell<Option<String>>,
 ) -> anyhow::Result<()> {
-    let mut versions = std::pin::pin!(watch_object(secrets(client), SECRET));
+    let mut versions = watch_object(secrets(client), SECRET);
     while let Some(secret) = versions.try_next().await? {
         let version = secret.as_ref().and_then(ResourceExt::resource_version);
         if version.is_none() || version != *refused.borrow() {

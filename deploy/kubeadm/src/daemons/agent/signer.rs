@@ -40,7 +40,7 @@ pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let api: Api<Csr> = Api::all(client.clone());
     let ours = watcher::Config::default().fields(&format!("spec.signerName={}", credentials::SIGNER));
     let is_open = |csr: &Csr| credentials::certificate(csr).is_none() && credentials::refusal(csr).is_none();
-    let requests = watcher(api, ours)
+    let requests = keelson_client::watch(api, ours)
         .applied_objects()
         .try_filter(|csr| ready(is_open(csr)));
     let mut confined = HashMap::new();

@@ -207,7 +207,7 @@ async fn request(client: &Client, signer: &str, leaf: &Leaf, policy: Policy) -> 
         .await
         .context("request a certificate")?
         .name_any();
-    let signed = kube::runtime::wait::await_condition(api, &name, |csr: Option<&Csr>| {
+    let signed = keelson_client::await_condition(api, &name, |csr: Option<&Csr>| {
         csr.is_some_and(|csr| certificate(csr).is_some() || refusal(csr).is_some())
     })
     .await?;

@@ -6,8 +6,9 @@ use anyhow::Context;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_client::watch_object;
 use kube::api::{Api, DeleteParams, ListParams, PartialObjectMeta, Patch, PatchParams};
-use kube::runtime::watcher::{self, Event, watch_object};
+use kube::runtime::watcher::{self, Event};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
@@ -53,7 +54,7 @@ pub(crate) async fn choose(client: &Client, selector: &str) -> anyhow::Result<()
 
 /// Applies the selector whenever it or the set of matching Nodes changes. Returns only if a request fails.
 pub(crate) async fn follow(client: &Client) -> anyhow::Result<()> {
-    let mut versions = std::pin::pin!(watch_object(cluster::config_maps(client), CONFIG_MAP));
+    let mut versions = watch_object(cluster::config_maps(client), CONFIG_MAP);
     let (mut seen, mut nodes) = (Placement::default(), futures::stream::pending().boxed());
     loop {
         tokio::select! {
@@ -64,7 +65,7 @@ pub(crate) async fn follow(client: &Client) -> anyhow::Result<()> {
                     nodes = match &next.selector {
                         Some(selector) => {
                             let api = Api::<PartialObjectMeta<Node>>::all(client.clone());
-                            watcher::watcher(api, watcher::Config::default().labels(selector)).boxed()
+                            keelson_client::watch(api, watcher::Config::default().labels(selector)).boxed()
                         }
                         None => futures::stream::pending().boxed(),
                     };

@@ -15,7 +15,7 @@ const PERIOD_MAX_S: i64 = 365 * 24 * 3600;
 /// Calls `update` every `nodeAllocatableUpdatePeriodSeconds` of the CSIDriver `name`, while it has that field.
 pub(super) async fn follow<F: Future<Output = ()>>(client: kube::Client, name: &str, update: impl Fn() -> F) {
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let events = watcher::watcher(Api::<CSIDriver>::all(client), config).default_backoff();
+    let events = keelson_client::watch(Api::<CSIDriver>::all(client), config).default_backoff();
     let mut events = std::pin::pin!(events);
     let (mut period, mut last) = (None, Instant::now());
     loop {

@@ -195,7 +195,7 @@ impl Renewal {
     async fn wait_for_answer(&self, api: Api<PodCertificateRequest>, name: &str) -> Option<Answer> {
         // The Node authorizer requires the node's name in the selector.
         let fields = format!("spec.nodeName={},metadata.name={name}", self.inputs.node_name);
-        let mut events = std::pin::pin!(watcher::watcher(api, watcher::Config::default().fields(&fields)));
+        let mut events = keelson_client::watch(api, watcher::Config::default().fields(&fields));
         let (mut is_listed, mut failures) = (false, WatchFailures::new("PodCertificateRequest"));
         loop {
             match events.next().await? {
