@@ -2,6 +2,7 @@
 //!
 //! The commands, files and join protocol are upstream's, but components run as systemd units instead of static Pods.
 //! The modules are layers, declared below from top to bottom. A module may use only those declared after it.
+//! The crates in `host` and `model` hold the lower layers.
 
 mod compat;
 
@@ -24,19 +25,10 @@ mod daemons;
 // Reads and writes through the API.
 mod operations;
 
-// Plans, their executor and its journal.
-mod engine;
+#[cfg(test)]
+mod testing;
 
-// This machine's services, runtime and files.
-mod host;
-
-// Units and API objects.
-mod render;
-
-mod certificates;
-
-mod model;
-
-mod io;
+use kubeadm_host::{engine, host};
+use kubeadm_model::{certificates, io, model, render};
 
 pub use compat::*;

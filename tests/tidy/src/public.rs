@@ -97,7 +97,11 @@ fn describe(tree: &Tree) -> Surface {
         paths: BTreeMap::new(),
         open: Vec::new(),
     };
-    for (name, root) in &tree.crates {
+    for (name, root) in tree
+        .crates
+        .iter()
+        .filter(|(name, _)| !tree.internal.contains(*name))
+    {
         walk.module(*root, name);
     }
     let (mut surface, paths) = (walk.surface, walk.paths);

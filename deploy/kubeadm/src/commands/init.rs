@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     fn units_without(skip: &str) -> anyhow::Result<Vec<&'static str>> {
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.node.control_plane = false;
         disable_skipped_addons(
             &mut settings.cluster,
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn default_ranges_have_the_family_of_the_node() {
         for (address, expected) in [("192.0.2.7", "10.96.0.0/12"), ("fd00::7", "fd00:10:96::/112")] {
-            let mut settings = crate::model::settings::tests::sample();
+            let mut settings = crate::testing::sample();
             settings.node.address = address.parse().unwrap();
             default_ranges(&mut settings);
             assert_eq!(settings.cluster.service_cidr(), expected);
@@ -183,6 +183,6 @@ mod tests {
 
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("init");
+        crate::testing::assert_opens_released::<super::Step>("init");
     }
 }

@@ -124,7 +124,7 @@ mod tests {
     #[tokio::test]
     async fn mistaken_join_on_a_control_node_keeps_its_keys() {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
         settings.node.control_plane = false;
         let key = settings.layout.pki_file("ca.key");

@@ -20,10 +20,10 @@ pub(super) use self::host::drop_signatures;
 use self::membership::Membership;
 use self::step::Step;
 use crate::engine::{Plan, Procedure, Resume};
-use crate::host::store_client::Probe;
+use crate::host::store_client::{Probe, Store};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{AddressLost, Settings, split_endpoint};
-use crate::model::store::{self, Store};
+use crate::model::store;
 
 const PHASE: &str = "repair";
 const STORE: &str = "kube-store";
@@ -224,7 +224,7 @@ mod tests {
             ("192.0.2.10:6443", "192.0.2.10:6443"),
             ("api.example", "api.example:6443"),
         ] {
-            let mut settings = crate::model::settings::tests::sample();
+            let mut settings = crate::testing::sample();
             settings.cluster.config.control_plane_endpoint = Some(named.to_owned());
             forget_endpoint(&mut settings, &gone);
             assert_eq!(settings.endpoint(), expected);
@@ -233,6 +233,6 @@ mod tests {
 
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("repair");
+        crate::testing::assert_opens_released::<super::Step>("repair");
     }
 }

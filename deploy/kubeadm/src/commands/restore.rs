@@ -256,6 +256,6 @@ pub async fn reconnect(mut settings: Settings, endpoint: &str) -> anyhow::Result
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("restore");
+        crate::testing::assert_opens_released::<super::Step>("restore");
     }
 }

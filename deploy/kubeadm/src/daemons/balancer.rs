@@ -35,19 +35,17 @@ const SHUTDOWN_DRAIN: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 4096;
 
-impl Servers {
-    /// Each other server with the delay of its probe. Random delays spread the nodes; the endpoint comes last.
-    fn alternatives(&self, current: &str) -> Vec<(String, Duration)> {
-        let nodes = self
-            .control_nodes
-            .iter()
-            .map(|node| (node.to_string(), rand::random_range(0..100)));
-        let all = nodes
-            .chain([(self.endpoint.clone(), 500)])
-            .filter(|(server, _)| server != current);
-        all.map(|(server, millis)| (server, Duration::from_millis(millis)))
-            .collect()
-    }
+/// Each other server with the delay of its probe. Random delays spread the nodes; the endpoint comes last.
+fn alternatives(servers: &Servers, current: &str) -> Vec<(String, Duration)> {
+    let nodes = servers
+        .control_nodes
+        .iter()
+        .map(|node| (node.to_string(), rand::random_range(0..100)));
+    let all = nodes
+        .chain([(servers.endpoint.clone(), 500)])
+        .filter(|(server, _)| server != current);
+    all.map(|(server, millis)| (server, Duration::from_millis(millis)))
+        .collect()
 }
 
 #[derive(Debug, clap::Args)]
@@ -110,7 +108,7 @@ impl Route {
             probe(&client).await.ok().map(|()| (server, client))
         };
         loop {
-            let alternatives = Servers::read(file)?.alternatives(&current);
+            let alternatives = alternatives(&Servers::read(file)?, &current);
             if !alternatives.is_empty()
                 && let Err(error) = probe(&client).await
             {

@@ -3,12 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
-use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client};
-use serde_json::Value;
+pub use kubeadm_model::api::{api_of, ensure, ensure_all};
 use tokio::time::timeout;
 
 use crate::model::servers::Servers;
@@ -188,57 +186,8 @@ pub async fn probe(client: &kube::Client) -> anyhow::Result<()> {
             .await?;
         let status = response.status();
         response.into_body().collect_bytes().await?;
-        ensure!(!status.is_server_error(), "/readyz returned {status}");
+        anyhow::ensure!(!status.is_server_error(), "/readyz returned {status}");
         Ok(())
     };
     timeout(PROBE_TIMEOUT, check).await.context("no response")?
-}
-
-/// Calls [`ensure`] for each object in order.
-pub async fn ensure_all(client: &kube::Client, objects: &[Value]) -> anyhow::Result<()> {
-    for object in objects {
-        ensure(client, object).await?;
-    }
-    Ok(())
-}
-
-/// An API handle for the kind and namespace an object names.
-pub fn api_of(client: &kube::Client, object: &Value) -> anyhow::Result<Api<DynamicObject>> {
-    let api_version = object["apiVersion"].as_str().unwrap_or_default();
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let kind = object["kind"].as_str().context("an object without kind")?;
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
-    Ok(match object["metadata"]["namespace"].as_str() {
-        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-        None => Api::all_with(client.clone(), &resource),
-    })
-}
-
-/// Creates an object, or merges it into the one that is there.
-pub async fn ensure(client: &kube::Client, object: &Value) -> anyhow::Result<()> {
-    let name = object["metadata"]["name"]
-        .as_str()
-        .context("an object without name")?;
-    let what = || format!("write {} {name}", object["kind"].as_str().unwrap_or_default());
-    let api = api_of(client, object)?;
-    let typed: DynamicObject = serde_json::from_value(object.clone()).with_context(what)?;
-    let refused = match api.create(&PostParams::default(), &typed).await {
-        Ok(_) => return Ok(()),
-        Err(kube::Error::Api(status)) if may_exist(status.code) => kube::Error::Api(status),
-        Err(error) => return Err(error).with_context(what),
-    };
-    match api
-        .patch(name, &PatchParams::default(), &Patch::Merge(object))
-        .await
-    {
-        Ok(_) => Ok(()),
-        // The object does not exist, so report why the create failed.
-        Err(kube::Error::Api(status)) if status.code == 404 => Err(refused).with_context(what),
-        Err(error) => Err(error).with_context(what),
-    }
-}
-
-/// An existing Service with a fixed cluster IP is reported as invalid (422), not as a conflict.
-fn may_exist(code: u16) -> bool {
-    matches!(code, 409 | 422)
 }

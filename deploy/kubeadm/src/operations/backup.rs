@@ -21,11 +21,12 @@ use sha2::{Digest, Sha256};
 
 use self::node_files::NodeFiles;
 use crate::host::scratch::Scratch;
+use crate::host::store_client::Store;
 use crate::io::{age, files, stream};
 use crate::model::configuration::or_seconds;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::{self, Store};
+use crate::model::store;
 use crate::operations::shared_keys::{self, SharedKeys};
 
 pub const SNAPSHOT: &str = "snapshot.db";
@@ -251,7 +252,7 @@ mod tests {
         let manifest = Manifest {
             registries_digest: None,
             format: FORMAT,
-            settings: crate::model::settings::tests::sample(),
+            settings: crate::testing::sample(),
             servers: Servers::default(),
             keys,
             files: None,
@@ -277,7 +278,7 @@ mod tests {
     fn backups_without_a_shared_key_are_kept_apart() {
         use crate::certificates::pki;
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
         pki::ensure_ca(&settings.layout.pki(), "ca", "kubernetes", pki::Policy::default()).unwrap();
         pki::ensure_service_account_key(&settings.layout.pki(), pki::Policy::default()).unwrap();
@@ -292,7 +293,7 @@ mod tests {
     #[test]
     fn retention_sees_only_this_clusters_scheduled_backups() {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
         for (ca, reason) in [("old", "scheduled"), ("new", "manual"), ("new", "scheduled")] {
             files::write_public(&settings.layout.pki_file("ca.crt"), ca).unwrap();

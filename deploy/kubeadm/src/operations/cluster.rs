@@ -4,76 +4,17 @@ use std::net::SocketAddr;
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, Client};
+use kube::Client;
+use kubeadm_model::api::Missing;
+pub use kubeadm_model::api::config_maps;
 use serde_json::json;
 
-use crate::host::store_client::Member;
-use crate::model::cluster::{CONTROL_NODES, Cluster, ControlNodes};
-use crate::model::configuration;
+use crate::host::store_client::{Member, Store};
+use crate::model::cluster::{CONTROL_NODES, ControlNodes};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::api;
 use crate::render::objects;
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "ConfigMap {0} is missing or empty: start keelson-agent on a control node, which restores it, or run \
-     'kubeadm init phase upload-config all' there"
-)]
-struct Missing(&'static str);
-
-impl Cluster {
-    /// Reads the model from the `kubeadm-config` and `kubelet-config` ConfigMaps.
-    pub async fn fetch(client: &Client) -> anyhow::Result<Self> {
-        let mut documents = Vec::new();
-        for name in ["kubeadm-config", "kubelet-config"] {
-            let found = config_maps(client)
-                .get_opt(name)
-                .await
-                .with_context(|| format!("read ConfigMap {name}"))?
-                .ok_or(Missing(name))?;
-            documents.extend(found.data.unwrap_or_default().into_values());
-        }
-        Self::from_uploaded(&documents)
-    }
-
-    /// Parses the documents of both ConfigMaps.
-    pub(crate) fn from_uploaded(documents: &[String]) -> anyhow::Result<Self> {
-        let stored = configuration::parse_uploaded(&documents.join("\n---\n"))
-            .context("invalid configuration in ConfigMap kubeadm-config or kubelet-config")?;
-        let mut cluster = Self {
-            agentless: stored.keelson.is_none(),
-            ..Self::default()
-        };
-        cluster.update(&stored);
-        cluster.forget_node_settings();
-        Ok(cluster)
-    }
-
-    /// Drops kubelet settings that each node derives itself: standard paths, and what 0.1 fixed at `init`.
-    fn forget_node_settings(&mut self) {
-        let Some(kubelet) = &mut self.kubelet else { return };
-        let standard = crate::model::layout::Layout::default();
-        for (pointer, path) in [
-            ("/podLogsDir", standard.pod_logs()),
-            ("/staticPodPath", standard.manifests()),
-            ("/authentication/x509/clientCAFile", standard.pki_file("ca.crt")),
-        ] {
-            if self.agentless || kubelet.pointer(pointer) == Some(&json!(path)) {
-                configuration::take(kubelet, pointer);
-            }
-        }
-        if self.agentless && kubelet["cgroupDriver"] == "cgroupfs" {
-            configuration::take(kubelet, "/cgroupDriver");
-        }
-    }
-}
-
-/// The ConfigMaps of `kube-system`.
-pub fn config_maps(client: &Client) -> Api<ConfigMap> {
-    Api::namespaced(client.clone(), "kube-system")
-}
 
 /// Parses the [`CONTROL_NODES`] ConfigMap.
 pub fn parse_control_nodes(config_map: ConfigMap) -> anyhow::Result<ControlNodes> {

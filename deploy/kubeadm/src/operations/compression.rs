@@ -5,10 +5,10 @@ use kube::Api;
 
 use super::status::Report;
 use super::{api, cluster};
+use crate::host::store_client::Store;
 use crate::io::output::{say, warn};
 use crate::io::text;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 
 /// For a store that has just been created. A failure only costs disk space, so it is a warning.
 pub(crate) fn enable(settings: &Settings) {

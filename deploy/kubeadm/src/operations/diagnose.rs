@@ -183,7 +183,7 @@ mod tests {
         let layout = Layout::new(Some(dir.path().into()), None);
         let mut settings = Settings {
             layout: layout.clone(),
-            ..crate::model::settings::tests::sample()
+            ..crate::testing::sample()
         };
         let arg = |name: &str, value: &str| Arg {
             name: name.into(),

@@ -321,7 +321,7 @@ mod tests {
         ensure_service_account_key(&layout.pki(), Policy::default()).unwrap();
         let settings = Settings {
             layout,
-            ..crate::model::settings::tests::sample()
+            ..crate::testing::sample()
         };
         let mut brief = settings.clone();
         brief.cluster.config.certificate_validity_period = Some(Period(Duration::ZERO));
@@ -390,6 +390,6 @@ mod tests {
 
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("renewal");
+        crate::testing::assert_opens_released::<super::Step>("renewal");
     }
 }

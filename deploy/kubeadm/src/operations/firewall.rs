@@ -244,6 +244,6 @@ impl Procedure<Machine> for Change<'_> {
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("firewall");
+        crate::testing::assert_opens_released::<super::Step>("firewall");
     }
 }

@@ -104,7 +104,7 @@ async fn report(client: &Client, offer: &Offer, outcome: &anyhow::Result<()>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::sealed::tests::control_node;
+    use crate::testing::control_node;
 
     fn offer() -> Offer {
         let text = r#"{"id": 1, "server": "127.0.0.1:1", "bytes": 1, "nodes": ["one"], "name": "app:1"}"#;

@@ -9,14 +9,13 @@ use anyhow::Result;
 
 use crate::certificates::kubeconfig;
 use crate::engine::{Host, UnitAction};
-use crate::host::store_client::{Added, Member, Probe};
+use crate::host::store_client::{Added, Member, Probe, Store};
 use crate::host::{hardening, services};
 use crate::io::{files, output};
 use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings};
-use crate::model::store::Store;
 use crate::operations::api;
 use crate::render::units::Unit;
 

@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn owns_neither_another_dns_nor_the_bindings_that_operators_delete() {
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         let all = collections(&settings).unwrap();
         assert!(all["Service.kube-system"].names.contains("kube-dns"));
         let bindings = &all["ClusterRoleBinding"].names;

@@ -24,11 +24,11 @@ use self::members::Member;
 use crate::certificates::signed_order;
 use crate::engine::{Engine, Procedure};
 use crate::host::orders::{self, UNIT};
+use crate::host::store_client::Store;
 use crate::io::output::{say, warn};
 use crate::io::text::describe;
 use crate::model::orders::{ANNOTATION, Action, Order, Package};
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::machine::Machine;
 use crate::operations::{api, cluster};
 

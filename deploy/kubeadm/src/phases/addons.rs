@@ -108,7 +108,7 @@ mod tests {
                 "apiVersion: kubeadm.keelson.io/v1alpha1\nkind: KeelsonConfiguration\naddons: {addons}"
             ))
         };
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings
             .cluster
             .update(&parse("{ingress: {enabled: false}, logs: {enabled: true}}").unwrap());
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn load_balancer_is_opt_in_with_an_external_cloud_provider() {
         use serde_json::{from_value, json};
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.node.kubelet_extra_args =
             from_value(json!([{"name": "cloud-provider", "value": "external"}])).unwrap();
         assert!(!configured(&settings).contains(&optional::LOAD_BALANCER));

@@ -27,7 +27,7 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         failures.extend(other_holder(ip).map(|why| Failure::new("VirtualIP", why)));
     }
     if !run.settings.has_store()
-        && let Err(error) = crate::model::store::Store::of(&run.settings).members()
+        && let Err(error) = crate::host::store_client::Store::of(&run.settings).members()
     {
         failures.push(Failure::new(
             "ExternalEtcd",

@@ -12,12 +12,11 @@ use super::machine::{Machine, key};
 use super::world::World;
 use crate::engine::{Host, UnitAction, journal};
 use crate::host::services::unit_file;
-use crate::host::store_client::{Added, Member, Probe};
+use crate::host::store_client::{Added, Member, Probe, Store};
 use crate::model::hardening;
 use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::{Node, Settings};
-use crate::model::store::Store;
 use crate::render::units::Unit;
 
 /// What happens to a command after this number of changes.

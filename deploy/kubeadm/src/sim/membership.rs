@@ -11,10 +11,10 @@ use crate::commands::join::procedure as joining;
 use crate::commands::upgrade::host::UpgradeHost;
 use crate::commands::{init, join};
 use crate::engine::{Host, Plan, Procedure, Resume, UnitAction, journal};
+use crate::host::store_client::Store;
 use crate::model::addons;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::phases::step::Step;
 use crate::render::units;
 

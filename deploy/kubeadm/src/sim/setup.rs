@@ -23,7 +23,7 @@ use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
-use crate::model::settings::{self, Settings};
+use crate::model::settings::Settings;
 use crate::model::{encryption, hardening};
 use crate::operations::backup::Manifest;
 use crate::render::{objects, units};
@@ -64,7 +64,7 @@ pub(super) fn address(number: u8) -> IpAddr {
 }
 
 pub(super) fn founder(kind: Kind) -> Settings {
-    let mut settings = settings::tests::sample();
+    let mut settings = crate::testing::sample();
     (settings.layout, settings.manager) = (Layout::default(), ServiceManager::Systemd);
     settings.bin_dir = settings.layout.releases().join("first");
     settings.node.address = address(1);

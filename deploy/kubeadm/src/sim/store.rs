@@ -9,11 +9,11 @@ use anyhow::{Context, Result};
 
 use super::service::Service;
 use super::world::World;
-use crate::host::store_client::{self, Probe};
+use crate::host::store_client::{self, Probe, Store};
 use crate::model::cluster::ControlNodes;
 use crate::model::layout::Layout;
 use crate::model::manifests::Record;
-use crate::model::store::{self, Store};
+use crate::model::store;
 
 /// It holds the ID of the member whose data the machine has.
 pub(super) const DATA_FILE: &str = "/var/lib/etcd/member/db";

@@ -11,10 +11,10 @@ use crate::commands::upgrade::host::UpgradeHost;
 use crate::commands::upgrade::target::Target;
 use crate::engine::{Host, UnitAction};
 use crate::host::services::unit_file;
+use crate::host::store_client::Store;
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::phases::services::files_of;
 use crate::render::units::Unit;
 

@@ -1,6 +1,6 @@
 //! The modules of the workspace's libraries, with their definitions, imports and `impl` blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
@@ -73,6 +73,8 @@ pub(super) struct Impl {
 #[derive(Default)]
 pub(super) struct Tree {
     pub crates: BTreeMap<String, ModuleId>,
+    /// The crates marked `#![doc(hidden)]`. Their items are public only where another crate re-exports them.
+    pub internal: BTreeSet<String>,
     pub modules: Vec<Module>,
     pub items: Vec<Definition>,
     pub impls: Vec<Impl>,
@@ -92,6 +94,9 @@ impl Tree {
         });
         self.macros.clear();
         let file = parse(text).with_context(|| format!("parse {name}"))?;
+        if text.lines().any(|line| line == "#![doc(hidden)]") {
+            self.internal.insert(name.to_owned());
+        }
         self.add_items(root, &file.items, directory)
     }
 

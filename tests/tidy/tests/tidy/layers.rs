@@ -15,12 +15,22 @@ fn layers(files: &[File]) -> Vec<String> {
     imports::declared(files.iter().find(|file| file.path == "lib.rs").unwrap())
 }
 
+/// kubeadm's crates from the top. Each imports the layers of those after it into its root.
+const KUBEADM: [&str; 3] = ["deploy/kubeadm", "deploy/kubeadm/host", "deploy/kubeadm/model"];
+
 #[test]
 fn modules_use_only_lower_layers() {
     let mut upward = Vec::new();
-    for (_, directory) in PROGRAMS {
+    for directory in PROGRAMS
+        .iter()
+        .map(|program| program.1)
+        .chain(KUBEADM[1..].iter().copied())
+    {
         let files = sources(directory);
-        let layers = layers(&files);
+        let mut layers = layers(&files);
+        for lower in KUBEADM.iter().skip_while(|name| **name != directory).skip(1) {
+            layers.extend(self::layers(&sources(lower)));
+        }
         // A name that is no module, such as an alias from `compat`, ranks above all.
         let rank = |module: &str| layers.iter().position(|name| name == module);
         for file in files.iter().filter(|file| file.modules()[0] != "compat") {
@@ -115,7 +125,7 @@ fn counts_only_strings_in_the_error_position() {
 #[test]
 fn kubelet_and_kubeadm_errors_are_types() {
     let mut wrong = Vec::new();
-    for directory in ["kubelet", "deploy/kubeadm"] {
+    for directory in KUBEADM.into_iter().chain(["kubelet"]) {
         let own = sources(directory)
             .into_iter()
             .filter(|file| file.modules()[0] != "compat");

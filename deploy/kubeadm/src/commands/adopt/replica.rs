@@ -16,11 +16,11 @@ use serde_json::json;
 use crate::certificates::pki::{self, Leaf, Policy};
 use crate::host::scratch::Scratch;
 use crate::host::store_client;
+use crate::host::store_client::Store;
 use crate::io::process;
 use crate::model::configuration::{parse_flags, with_extra_args};
 use crate::model::layout;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::api;
 use crate::render::units;
 

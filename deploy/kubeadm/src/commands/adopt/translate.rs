@@ -473,7 +473,7 @@ mod tests {
             .map(pod)
             .into(),
         };
-        let (mut settings, mut findings) = (crate::model::settings::tests::sample(), Findings::default());
+        let (mut settings, mut findings) = (crate::testing::sample(), Findings::default());
         control_plane(&found, &mut settings, true, &mut findings).unwrap();
         assert!(!format!("{} {findings:?}", json!(settings.cluster)).contains("hunter2"));
         let rendered: String = units::of(&settings).unwrap().iter().map(units::render).collect();

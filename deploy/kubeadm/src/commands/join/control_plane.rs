@@ -4,10 +4,11 @@ use anyhow::Context;
 
 use super::found;
 use crate::certificates::{kubeconfig, pki};
+use crate::host::store_client::Store;
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
-use crate::model::store::{self, Store};
+use crate::model::store;
 use crate::operations::{api, cluster, encryption};
 use crate::phases::{Run, certs};
 use crate::render::units;

@@ -125,6 +125,6 @@ impl Procedure<Machine> for Join<'_> {
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("join");
+        crate::testing::assert_opens_released::<super::Step>("join");
     }
 }

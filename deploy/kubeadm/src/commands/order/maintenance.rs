@@ -98,7 +98,7 @@ mod tests {
 
     #[tokio::test]
     async fn reports_failed_slow_and_interrupted_hooks() {
-        let (_dir, settings) = crate::host::sealed::tests::control_node();
+        let (_dir, settings) = crate::testing::control_node();
         for (line, limit_s, attempts, expected) in [
             ("test $NODE_NAME = one && exit 3", 60, 1, "exit status: 3"),
             ("sleep 600", 1, 1, "did not finish"),

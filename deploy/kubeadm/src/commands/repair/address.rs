@@ -6,10 +6,10 @@ use anyhow::{Context, bail, ensure};
 
 use super::{Facts, Membership, Step};
 use crate::engine::{Host, Plan};
+use crate::host::store_client::Store;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, default_address, is_assigned, source_towards_endpoint};
-use crate::model::store::Store;
 use crate::operations::machine::Machine;
 use crate::render::units;
 
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn no_unit_keeps_the_old_address() {
-        let mut settings = crate::model::settings::tests::sample();
+        let mut settings = crate::testing::sample();
         settings.cluster.config.control_plane_endpoint = Some("192.0.2.7:6443".to_owned());
         settings.node.kubelet_extra_args = vec![Arg {
             name: "node-ip".to_owned(),
@@ -178,7 +178,7 @@ mod tests {
         let layout = Layout::new(Some(dir.path().into()), None);
         let mut old = Settings {
             layout: layout.clone(),
-            ..crate::model::settings::tests::sample()
+            ..crate::testing::sample()
         };
         old.node.control_plane = false;
         old.cluster.config.control_plane_endpoint = Some("api.example".into());

@@ -1,9 +1,8 @@
 //! Whether the store keeps its quorum while a repair stops this node's working member.
 
 use crate::engine::Host;
-use crate::host::store_client::Probe;
+use crate::host::store_client::{Probe, Store};
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 
 #[derive(Clone, Copy)]
 pub(super) struct Membership {

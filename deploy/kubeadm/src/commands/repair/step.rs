@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::host::RepairHost;
 use super::{API_SERVER, PHASE, STORE, address};
 use crate::engine::UnitAction;
+use crate::host::store_client::Store;
 use crate::io::files;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::{self, Store};
+use crate::model::store;
 use crate::phases::services::files_of;
 use crate::render::units;
 

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use crate::host::store_client::Store;
 use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::{QUORUM_ADVICE, Store};
+use crate::model::store::QUORUM_ADVICE;
 use crate::operations::{api, cluster};
 
 const LIMIT: Duration = Duration::from_secs(30);

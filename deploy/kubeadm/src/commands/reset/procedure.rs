@@ -177,6 +177,6 @@ impl Procedure<Machine> for Resetting<'_> {
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("reset");
+        crate::testing::assert_opens_released::<super::Step>("reset");
     }
 }

@@ -11,6 +11,7 @@ use super::target::{Scope, Target};
 use crate::certificates::pki;
 use crate::commands::{init, reset};
 use crate::engine::Host;
+use crate::host::store_client::Store;
 use crate::host::{certs, plugin_link, release, services};
 use crate::io::{files, process};
 use crate::model::addons;
@@ -18,7 +19,6 @@ use crate::model::addons::optional::{INGRESS, INGRESS_CONTROLLER, INGRESS_PROXY}
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::addons::{credentials, manifest};
 use crate::operations::machine::Machine;
 use crate::operations::{api, backup, cluster, encryption, legacy};

@@ -221,6 +221,6 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("upgrade");
+        crate::testing::assert_opens_released::<super::Step>("upgrade");
     }
 }

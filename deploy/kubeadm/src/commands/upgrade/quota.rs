@@ -7,12 +7,12 @@ use anyhow::{Context, anyhow, ensure};
 use super::procedure::Upgrade;
 use super::target::{Scope, Target};
 use crate::engine::Engine;
+use crate::host::store_client::Store;
 use crate::host::{services, store_client};
 use crate::io::output::say;
 use crate::io::process;
 use crate::model::configuration::{Arg, Configuration, LocalEtcd};
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::api;
 use crate::operations::machine::Machine;
 use crate::operations::status::observe;
@@ -128,7 +128,7 @@ mod tests {
             crate::model::configuration::parse(&format!("{head}\netcd: {{local: {{extraArgs: [{args}]}}}}"))
                 .unwrap()
         };
-        let old = crate::model::settings::tests::sample();
+        let old = crate::testing::sample();
         assert!(with_quota_of(&old, &file("{name: log-level, value: debug}")).is_none());
         let raising = file("{name: log-level, value: debug}, {name: quota-backend-bytes, value: '99'}");
         let new = with_quota_of(&old, &raising).unwrap();

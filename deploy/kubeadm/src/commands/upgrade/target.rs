@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn refuses_to_move_the_store() {
-        let mut old = crate::model::settings::tests::sample();
+        let mut old = crate::testing::sample();
         old.layout = crate::model::layout::Layout::default();
         let new = old.clone();
         assert!(refuse_unsafe_changes(&old, &new).is_ok());

@@ -15,10 +15,9 @@ use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, Issued, Leaf, Policy};
 use crate::host::{certs, kubelet_certificate};
 use crate::io::files;
-use crate::model::addons::optional::{self, Optional};
 use crate::model::addons::{Addon, enabled, optional_on_workers};
 use crate::model::cluster::Cluster;
-use crate::model::settings::{Settings, split_endpoint};
+use crate::model::settings::Settings;
 
 /// The `signerName` of add-on certificates.
 pub const SIGNER: &str = "keelson.io/node-addon";
@@ -35,56 +34,6 @@ pub(crate) fn worker_policy(cluster: &Cluster) -> Policy {
         policy.leaf = policy.leaf.min(LIFETIME_MAX);
     }
     policy
-}
-
-impl Addon {
-    /// Writes its kubeconfig on a control node.
-    pub(crate) fn issue(self, settings: &Settings) -> anyhow::Result<()> {
-        let identity = kubeconfig::Identity {
-            file: self.conf,
-            user: self.user.to_owned(),
-            subject: pki::subject(self.user, &[self.group]),
-        };
-        kubeconfig::write(settings, &identity)
-    }
-
-    fn leaf(self, node: &str) -> Leaf {
-        Leaf::client(
-            self.conf,
-            "ca",
-            pki::subject(self.worker_user(node), &[self.group]),
-        )
-    }
-}
-
-impl Optional {
-    /// The serving certificate: valid for the node, the cluster's endpoint and the add-on's Service.
-    pub fn serving_leaf(&self, settings: &Settings) -> anyhow::Result<Leaf> {
-        let mut sans = vec![
-            format!("{}.kube-system.svc", self.unit),
-            settings.node.name.clone(),
-            settings.node.address.to_string(),
-            split_endpoint(&settings.endpoint())?.0.to_owned(),
-            "localhost".to_owned(),
-            "127.0.0.1".to_owned(),
-        ];
-        if *self == optional::METRICS {
-            // Only the API server connects to it, under the Service's name.
-            sans.truncate(1);
-        } else if *self == optional::INGRESS {
-            sans = vec![optional::INGRESS_WEBHOOK_IP.to_owned()];
-        }
-        // Clients trust the cluster's CA for the API server under the same names.
-        let has_own_ca = *self == optional::DASHBOARD && !settings.node.external_ca;
-        Ok(Leaf {
-            file: self.unit,
-            ca: if has_own_ca { pki::DASHBOARD_CA } else { "ca" },
-            subject: pki::subject(self.unit, &[]),
-            server: true,
-            client: false,
-            sans,
-        })
-    }
 }
 
 /// Waits for a joining worker's certificates.
@@ -269,6 +218,7 @@ pub(crate) fn entitlement_for(
 mod tests {
     use super::*;
     use crate::model::addons::DNS;
+    use crate::model::addons::optional;
 
     #[test]
     fn nodes_get_only_their_own_addon_identities() {
@@ -307,7 +257,7 @@ mod tests {
 
     #[test]
     fn webhook_certificate_is_valid_for_its_url_and_not_for_the_api_server() {
-        let settings = crate::model::settings::tests::sample();
+        let settings = crate::testing::sample();
         let others = pki::leaves(&settings).unwrap();
         let [name] =
             <[String; 1]>::try_from(optional::INGRESS.serving_leaf(&settings).unwrap().sans).unwrap();

@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn drop_ins_take_effect_only_on_a_machine_of_the_same_name() {
-        let (_dir, settings) = crate::host::sealed::tests::control_node();
+        let (_dir, settings) = crate::testing::control_node();
         let dir = settings.layout.units().join("kube-apiserver.service.d");
         files::write_public(&dir.join("proxy.conf"), "[Service]").unwrap();
         let saved = NodeFiles::collect(&settings);
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn restores_manifests_and_named_files_but_no_logs_or_credentials() {
-        let (dir, mut settings) = crate::host::sealed::tests::control_node();
+        let (dir, mut settings) = crate::testing::control_node();
         let at = |name: &str| dir.path().join(name);
         let api_server = json!({
             "extraArgs": [

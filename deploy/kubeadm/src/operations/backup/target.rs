@@ -84,7 +84,7 @@ fn open(settings: &Settings, published: &ConfigMap) -> anyhow::Result<Version> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::sealed::tests::control_node;
+    use crate::testing::control_node;
 
     #[test]
     fn ignores_forged_and_earlier_versions() {

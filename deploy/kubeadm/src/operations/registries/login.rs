@@ -142,7 +142,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::model::registries::tests::parse;
+    use crate::testing::parse_registries;
 
     #[tokio::test]
     async fn login_is_tried_at_the_token_service() {
@@ -169,7 +169,11 @@ mod tests {
             let body = format!(
                 "registries: {{'{address}': {{plainHTTP: true, username: u, password: {password}}}}}"
             );
-            check(&parse(&body).unwrap()).await.unwrap().remove(0).1
+            check(&parse_registries(&body).unwrap())
+                .await
+                .unwrap()
+                .remove(0)
+                .1
         };
         outcome("right").await.unwrap();
         assert!(matches!(outcome("wrong").await, Err(Failure::WrongLogin(_))));

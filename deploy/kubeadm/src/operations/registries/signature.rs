@@ -133,7 +133,7 @@ fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::sealed::tests::control_node;
+    use crate::testing::control_node;
 
     fn setting(host: &str) -> Registries {
         let mut setting = Registries::empty();

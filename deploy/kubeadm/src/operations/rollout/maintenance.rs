@@ -161,6 +161,6 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
 mod tests {
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Batch>("maintenance");
+        crate::testing::assert_opens_released::<super::Batch>("maintenance");
     }
 }

@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn begins_no_rotation_while_another_is_unfinished() {
-        let (_dir, settings) = sealed::tests::control_node();
+        let (_dir, settings) = crate::testing::control_node();
         assert!(current_phase(&settings, &[member(true, 1, Phase::Distrust)]).is_ok());
         assert!(current_phase(&settings, &[member(true, 1, Phase::Renew)]).is_err());
     }
@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn sends_private_keys_only_to_control_nodes_that_need_them() {
-        let (_dir, settings) = sealed::tests::control_node();
+        let (_dir, settings) = crate::testing::control_node();
         let rotation = rotation::generate(&settings, 1).unwrap();
         let gets_keys = |name: &str, is_control, version: &str| {
             let mut member = member(is_control, 1, Phase::Trust);
@@ -429,6 +429,6 @@ mod tests {
 
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Step>("rotation");
+        crate::testing::assert_opens_released::<super::Step>("rotation");
     }
 }

@@ -316,12 +316,12 @@ mod tests {
 
     #[test]
     fn carries_a_package_over_only_from_a_signed_unused_order() {
-        let (_dir, Settings { layout, .. }) = crate::host::sealed::tests::control_node();
+        let (_dir, Settings { layout, .. }) = crate::testing::control_node();
         let ca = files::read(&layout.pki_file("ca.crt")).unwrap();
         let [node, with_new_ticket] = [(); 2].map(|()| member(&json!({}), "Healthy"));
         let order = Order {
             package: Some(package_like(&node)),
-            ..signed_order::tests::order_for(node.receipt().unwrap().ticket)
+            ..crate::testing::order_for(node.receipt().unwrap().ticket)
         };
         let pending = |mut member: Member, signer| {
             member.order = signed_order::sign(&order, &[pki::read_key(&layout.pki(), signer).unwrap()]).ok();
@@ -334,6 +334,6 @@ mod tests {
 
     #[test]
     fn opens_a_released_journal() {
-        crate::engine::journal::assert_opens_released::<super::Batch>("rollout");
+        crate::testing::assert_opens_released::<super::Batch>("rollout");
     }
 }

@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn names_the_command_of_an_old_journal() {
-        let (_dir, settings) = crate::host::sealed::tests::control_node();
+        let (_dir, settings) = crate::testing::control_node();
         let path = journal::path(&settings.layout, "repair");
         let journal = journal::Journal::<u8>::new("kubeadm repair quorum".to_owned());
         files::write_secret(&path, &serde_json::to_string(&journal).unwrap()).unwrap();
@@ -115,7 +115,7 @@ mod tests {
         let settings = Settings {
             layout: Layout::new(Some(dir.path().into()), None),
             manager: ServiceManager::Supervisor,
-            ..crate::model::settings::tests::sample()
+            ..crate::testing::sample()
         };
         for unit in units::ALL {
             let path = settings.layout.fatal_file(unit);
@@ -142,7 +142,7 @@ mod tests {
         let settings = Settings {
             layout: Layout::new(Some(dir.path().into()), None),
             manager: ServiceManager::Systemd,
-            ..crate::model::settings::tests::sample()
+            ..crate::testing::sample()
         };
         let wants = settings.layout.units().join("multi-user.target.wants");
         files::create_dirs(&wants).unwrap();

@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn settings_hash_survives_upload_and_detects_changes() {
-        let founder = crate::model::settings::tests::sample();
+        let founder = crate::testing::sample();
         let standard = Settings {
             layout: Layout::default(),
             ..founder.clone()

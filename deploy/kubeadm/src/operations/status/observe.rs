@@ -18,13 +18,13 @@ use super::verdict::{ControlNode, LEASES, Member, Observations};
 use super::{checks, local};
 use crate::host::health::Endpoint;
 use crate::host::store_client;
+use crate::host::store_client::Store;
 use crate::io::process;
 use crate::io::text::describe;
 use crate::model::checks::ENDPOINT;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
 use crate::operations::{api, cluster};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);

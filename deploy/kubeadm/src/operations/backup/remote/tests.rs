@@ -7,8 +7,9 @@ use serde_json::json;
 use super::mock::{Fault, Mock};
 use super::*;
 use crate::io::age::Identity;
-use crate::model::backup_target::{FILE, tests::target_with};
+use crate::model::backup_target::FILE;
 use crate::operations::backup::{self, Manifest};
+use crate::testing::target_with;
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -21,7 +22,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let (mock, endpoint) = Mock::start().await;
-        let ((dir, settings), identity) = (crate::host::sealed::tests::control_node(), Identity::generate());
+        let ((dir, settings), identity) = (crate::testing::control_node(), Identity::generate());
         let fields =
             json!({"endpoint": endpoint, "prefix": "p", "keep": 2, "recipients": [identity.recipient()]});
         let target = target_with(&fields).unwrap();

@@ -1,0 +1,301 @@
+//! Reads this machine's packet filter, and finds the openings that it blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use ipnet::IpNet;
+use keelson_hostnet::nft::{self, Family};
+
+use super::system;
+use crate::io::process;
+use crate::model::addons::optional::Optional;
+use crate::model::firewall::ruleset::{Hook, Packet, Source, Table, Tool};
+use crate::model::firewall::{
+    Clients, Need, Networks, Opening, Permission, Traffic, default_node_network, iptables, nftables,
+    parse_network,
+};
+use crate::model::settings::Settings;
+use crate::render::{firewall, openings};
+
+const COMMAND_LIMIT: Duration = Duration::from_secs(120);
+/// Stands for any port of a pod.
+const DISCARD_PORT: u16 = 9;
+
+/// Runs a firewall's program, with untranslated output.
+pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
+    let mut words = words.iter().map(AsRef::as_ref);
+    let name = words.next().context("the command is empty")?;
+    let program = process::find(name).with_context(|| format!("{name} is not installed"))?;
+    let mut command = process::limited(&program, COMMAND_LIMIT);
+    process::output_of(
+        name,
+        command.args(words).env("LC_ALL", "C").env_remove("LANGUAGE"),
+    )
+}
+
+pub fn networks(settings: &Settings, permission: &Permission) -> anyhow::Result<Networks> {
+    let named = permission.node_networks.iter().map(|text| parse_network(text));
+    let mut nodes: Vec<_> = named.collect::<Result<_, _>>().context("invalid node network")?;
+    let pods: Vec<_> = settings
+        .cluster
+        .pod_cidr()
+        .split(',')
+        .map(parse_network)
+        .collect::<Result<_, _>>()?;
+    if nodes.is_empty() {
+        let mut settings = settings.clone();
+        settings.inspect_host();
+        for address in [settings.node.address]
+            .into_iter()
+            .chain(settings.node.second_address)
+        {
+            // A lost address must not close the ports of its network.
+            let (_, own) =
+                interface_of(address).with_context(|| format!("no interface has the address {address}"))?;
+            nodes.push(default_node_network(own));
+        }
+    }
+    Ok(Networks { nodes, pods })
+}
+
+fn interface_of(address: IpAddr) -> Option<(String, IpNet)> {
+    system::addresses()
+        .into_iter()
+        .find(|(_, own)| own.addr() == address)
+}
+
+fn tables() -> anyhow::Result<Vec<Table>> {
+    let list = |what: &[&str]| {
+        let listing = run(&[&["nft", "--json", "--terse", "list"], what].concat())?;
+        anyhow::Ok(nftables::parse(
+            &serde_json::from_str(&listing).context("parse the output of nft")?,
+        ))
+    };
+    let mut tables = Vec::new();
+    for found in list(&["chains"])? {
+        if let Tool::Nft { family, table } = &found.tool {
+            tables.extend(list(&["table", family, table])?);
+        }
+    }
+    for (family, ip) in [(Family::Ip, "ip"), (Family::Ip6, "ip6")] {
+        // Listing a table that does not exist may create it.
+        let legacy = std::fs::read_to_string(format!("/proc/self/net/{ip}_tables_names")).unwrap_or_default();
+        for (backend, exists) in [
+            ("nft", nft::has_table(family, "filter")?),
+            ("legacy", legacy.contains("filter")),
+        ] {
+            let program = format!("{ip}tables-{backend}");
+            // iptables cannot list a table that nft has written.
+            if exists && let Ok(listing) = run(&[program.as_str(), "-w", "5", "-S"]) {
+                tables.push(iptables::parse(&program, &listing));
+            }
+        }
+    }
+    Ok(tables)
+}
+
+/// A node's openings, and what blocks them.
+pub struct Survey {
+    pub networks: Networks,
+    pub openings: Vec<Opening>,
+    pub blocks: Vec<Block>,
+}
+
+pub struct Block {
+    pub opening: Opening,
+    /// ufw or firewalld.
+    pub manager: Option<&'static str>,
+    tool: Tool,
+    chain: String,
+}
+
+impl Survey {
+    pub fn take(settings: &Settings, addons: &[Optional], permission: &Permission) -> anyhow::Result<Self> {
+        let (uplink, _) = interface_of(settings.node.address).unwrap_or_default();
+        let tables = tables().context("cannot read the firewall's rules")?;
+        Ok(Self::new(
+            settings,
+            openings::of(settings, addons)?,
+            networks(settings, permission)?,
+            &tables,
+            &uplink,
+        ))
+    }
+
+    pub fn new(
+        settings: &Settings,
+        openings: Vec<Opening>,
+        networks: Networks,
+        tables: &[Table],
+        uplink: &str,
+    ) -> Self {
+        let mut blocks = Vec::new();
+        for &opening in &openings {
+            for packet in networks
+                .pods
+                .iter()
+                .filter_map(|pods| packet(settings, opening, *pods, uplink))
+            {
+                for table in tables {
+                    blocks.extend(table.blockers(&packet).into_iter().map(|chain| Block {
+                        opening,
+                        manager: table.manager(),
+                        tool: table.tool.clone(),
+                        chain: chain.to_owned(),
+                    }));
+                }
+            }
+        }
+        Self {
+            networks,
+            openings,
+            blocks,
+        }
+    }
+
+    pub fn is_blocked(&self, opening: &Opening) -> bool {
+        self.blocks.iter().any(|block| block.opening == *opening)
+    }
+
+    /// Whether something is blocked that is needed at least this much.
+    pub fn lacks(&self, need: Need) -> bool {
+        self.blocks.iter().any(|block| block.opening.need <= need)
+    }
+
+    /// For a firewall that has kubeadm's rules: whatever still blocks is an administrator's rule.
+    pub fn after_opening(mut self) -> Self {
+        self.blocks.iter_mut().for_each(|block| block.manager = None);
+        self
+    }
+
+    /// What is blocked, and the remedy.
+    pub fn describe(&self, request: &str) -> String {
+        let blocked = self
+            .openings
+            .iter()
+            .filter(|one| one.need <= Need::Feature && self.is_blocked(one));
+        let rows: String = blocked
+            .map(|one| format!("\n\t\t{} ({})", one.traffic, one.purpose))
+            .collect();
+        format!("this machine's firewall blocks:{rows}{}", self.remedy(request))
+    }
+
+    /// `request` says how to have kubeadm open ufw or firewalld.
+    pub fn remedy(&self, request: &str) -> String {
+        let managers = BTreeSet::from_iter(self.blocks.iter().filter_map(|block| block.manager));
+        let mut text: String = managers
+            .iter()
+            .map(|name| format!("\n\tTo open {name}, {request}."))
+            .collect();
+        let mut by_chain = BTreeMap::<_, Vec<_>>::new();
+        for block in self.blocks.iter().filter(|block| block.manager.is_none()) {
+            by_chain
+                .entry((&block.tool, &block.chain))
+                .or_default()
+                .push(block.opening);
+        }
+        if !by_chain.is_empty() {
+            text += "\n\tRun these commands, and add their rules to those that are loaded at boot:";
+        }
+        for ((tool, chain), mut openings) in by_chain {
+            openings.dedup();
+            let rules = firewall::rules(&openings, &self.networks);
+            let commands = rules
+                .iter()
+                .filter_map(|rule| firewall::insertion(tool, chain, rule));
+            text.extend(commands.map(|words| format!("\n\t\t{}", firewall::command_line(&words))));
+        }
+        text
+    }
+}
+
+/// A packet that needs the opening, in the family of `pods`. Components listen in that of the node's address.
+fn packet<'a>(settings: &Settings, opening: Opening, pods: IpNet, uplink: &'a str) -> Option<Packet<'a>> {
+    let (address, is_ipv6) = (settings.node.address, pods.addr().is_ipv6());
+    let to_pods = Packet {
+        hook: Hook::Forward,
+        is_ipv6,
+        protocol: "tcp",
+        port: DISCARD_PORT,
+        source: Source::Outside(pods),
+        destination: Some(pods),
+        input: Some(uplink),
+        output: Some("cni0"),
+        is_translated: false,
+    };
+    let from_pods = Packet {
+        source: Source::Within(pods),
+        input: to_pods.output,
+        ..to_pods
+    };
+    match opening.traffic {
+        // Another pod network has its own interfaces and ranges, and may add its own rules.
+        Traffic::FromPods | Traffic::ToPods | Traffic::Input(Clients::Pods, ..)
+            if settings.cluster.keelson.network.disabled =>
+        {
+            None
+        }
+        Traffic::FromPods => Some(from_pods),
+        Traffic::ToPods => Some(to_pods),
+        Traffic::Input(clients, protocol, ports) => (address.is_ipv6() == is_ipv6).then_some(Packet {
+            hook: Hook::Input,
+            protocol,
+            port: ports.0,
+            destination: Some(address.into()),
+            output: None,
+            // Pods reach DNS and the API through Services.
+            is_translated: opening.need == Need::Always,
+            ..if clients == Clients::Pods {
+                from_pods
+            } else {
+                to_pods
+            }
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survey(rules: &str) -> Survey {
+        let settings = crate::testing::sample();
+        let permission = Permission {
+            node_networks: vec!["192.0.2.0/24".to_owned()],
+        };
+        let listing = format!("-P INPUT DROP\n-P FORWARD ACCEPT\n{rules}\n-A FORWARD -j REJECT");
+        Survey::new(
+            &settings,
+            openings::of(&settings, &crate::model::addons::optional::ALL).unwrap(),
+            networks(&settings, &permission).unwrap(),
+            &[iptables::parse("iptables", &listing)],
+            "eth0",
+        )
+    }
+
+    #[test]
+    fn printed_commands_open_everything() {
+        let closed = survey("");
+        assert_eq!(closed.blocks.len(), closed.openings.len());
+        assert!(
+            survey(&closed.remedy("").replace("\t\tiptables -I", "-A"))
+                .blocks
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn single_node_needs_only_its_pods_admitted() {
+        let survey = survey("-A INPUT -s 10.244.0.0/16 -j ACCEPT\n-A FORWARD -i cni0 -j ACCEPT");
+        assert!(!survey.lacks(Need::Always) && survey.lacks(Need::WithPeers));
+    }
+
+    #[test]
+    fn ufw_is_offered_until_it_has_been_opened() {
+        let survey = survey("-N ufw-user-input");
+        assert_eq!(survey.remedy("ask"), "\n\tTo open ufw, ask.");
+        assert!(survey.after_opening().remedy("ask").contains("iptables -I INPUT"));
+    }
+}

@@ -1,0 +1,8 @@
+//! Certificates, keys and the kubeconfigs that carry them.
+
+mod addons;
+pub mod chain;
+pub mod kubeconfig;
+pub mod pki;
+pub mod signatures;
+pub mod signed_order;

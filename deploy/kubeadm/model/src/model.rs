@@ -1,0 +1,30 @@
+//! Settings of the node and the cluster, their validation, and the paths and names that follow from them.
+
+pub mod addons;
+pub mod adoption;
+pub mod backup_target;
+pub mod changes;
+pub mod checks;
+pub mod cluster;
+pub mod configuration;
+pub mod encryption;
+pub mod firewall;
+pub mod hardening;
+pub mod images;
+pub mod layout;
+pub mod manifests;
+pub mod merge;
+pub mod network;
+pub mod orders;
+pub mod owned;
+pub mod patches;
+pub mod permissions;
+pub mod registries;
+pub mod rotation;
+pub mod sealing;
+pub mod servers;
+pub mod service_manager;
+pub mod settings;
+pub mod store;
+pub mod token;
+pub mod versions;

@@ -1,0 +1,10 @@
+//! Units, configuration files and API objects, as functions of the model.
+
+pub mod changes;
+pub mod firewall;
+pub mod objects;
+pub mod openings;
+pub mod rbac;
+pub mod registries;
+pub mod units;
+mod wildcard;
