@@ -11,7 +11,7 @@ export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$target/optimized}
 . deploy/lib/build.sh
 # shellcheck source=deploy/lib/pgo.sh
 . deploy/lib/pgo.sh
-parts=(requests selectors lazy store compare capacity growth footprint fairness pod-start proxy kubelet ingress)
+parts=(requests selectors store compare capacity growth footprint fairness pod-start proxy kubelet ingress)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
 requests() { bench scale requests --route-crd "$(find_route_crd)" "$@"; }
@@ -20,7 +20,6 @@ measure() {
     case $1 in
         requests) requests --chart docs/requests.svg ;;
         selectors) requests --apps 5000 --rounds 1 ;;
-        lazy) bench scale lazy --route-crd "$(find_route_crd)" ;;
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
         compare) bench scale compare --distinct ;;
         capacity) bench scale capacity ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;

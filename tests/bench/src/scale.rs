@@ -4,7 +4,6 @@ mod chart;
 mod compare;
 mod endurance;
 mod growth;
-mod lazy;
 mod nodes;
 mod plane;
 mod requests;
@@ -40,8 +39,6 @@ enum Run {
     Compare(compare::Options),
     /// The same for single requests: lists by label, patches and applies of several kinds
     Requests(requests::Options),
-    /// The work on values in three of those requests, against a prototype of lazily parsed objects
-    Lazy(lazy::Options),
     /// A month of a 20-node cluster, replayed on a running one; tests/system/endurance/run.sh starts it
     Endurance(endurance::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
@@ -67,7 +64,6 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     match &options.run {
         Run::Compare(options) => compare::run(&programs, options).await,
         Run::Requests(options) => requests::run(&programs, options).await,
-        Run::Lazy(options) => lazy::run(options),
         Run::Endurance(options) => endurance::run(options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,
