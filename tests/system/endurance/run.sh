@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Replays a month of a 20-node cluster, and fails if a quantity of sample.sh grows by more than 5% from the third
-# quarter to the fourth.
+# Replays a month of a 20-node cluster, and fails if a quantity of sample.sh keeps growing in the last quarter.
 #   tests/cluster.sh --addons all tests/system/endurance/run.sh BENCH [OPTION...]      see BENCH scale endurance --help
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") bench=${1:?usage: run.sh BENCH [OPTION...]}

@@ -9,6 +9,8 @@ use crate::scale::median;
 
 /// From the median of the third quarter to that of the fourth.
 const GROWTH_MAX: f64 = 1.05;
+/// A small count varies by more than that share, as from 19 descriptors to 20. A leak of one an hour adds 180.
+const NOISE_MAX: f64 = 3.0;
 
 /// The samples of each quantity. A verdict needs at least four.
 #[derive(Default)]
@@ -43,7 +45,7 @@ impl Levels {
     pub fn growing(&self) -> Vec<&str> {
         let growing = self
             .quarters()
-            .filter(|(_, [.., third, fourth])| *fourth > third * GROWTH_MAX);
+            .filter(|(_, [.., third, fourth])| *fourth > third * GROWTH_MAX && *fourth > third + NOISE_MAX);
         growing.map(|(name, _)| name).collect()
     }
 }
@@ -80,6 +82,17 @@ mod tests {
                 .unwrap();
         }
         assert_eq!(levels.growing(), ["slow leak"]);
+    }
+
+    #[test]
+    fn tolerates_noise_in_small_counts() {
+        let mut levels = Levels::default();
+        for (noisy, rare, leak) in [(20, 0, 19), (20, 0, 19), (19, 0, 19), (20, 1, 23)] {
+            levels
+                .add(&format!("noisy {noisy}\nrare {rare}\nleak {leak}"))
+                .unwrap();
+        }
+        assert_eq!(levels.growing(), ["leak"]);
     }
 
     #[test]
