@@ -38,7 +38,10 @@ dnf_packages() {
 }
 
 adds_releases_and_architectures() {
-    packages 0.9.0 amd64 && packages 0.9.0 arm64 && packages 0.10.0 amd64 && packages 0.10.0 arm64
+    for release in 0.9.0 0.10.0; do
+        packages $release amd64
+        packages $release arm64
+    done
     in_days -1 publishes "$work/0.9.0-amd64"
     in_days -1 publishes "$work/0.9.0-arm64"
     cp "$site/INDEX" "$work/old-index"

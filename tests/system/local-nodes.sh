@@ -41,7 +41,8 @@ before_reboot() {
 
 after_reboot() {
     # Its first use mounts /run/netns for good.
-    ip netns add first && ip netns delete first
+    ip netns add first
+    ip netns delete first
     "$here/../harness/inventory.sh" > "$dir.before"
     up
     pods_reach_each_other

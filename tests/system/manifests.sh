@@ -68,7 +68,8 @@ widget e 1 f 1 > "$dir/a.prune.yaml"
 until_true 60 "a new file is applied" equals 'b=2 d=1 e=1 f=1 ' widgets
 cp -a "$dir" "$dir.copy"
 widget e 1 > "$dir.copy/a.prune.yaml"
-mv "$dir" "$dir.old" && mv -T "$dir.copy" "$dir"
+mv "$dir" "$dir.old"
+mv -T "$dir.copy" "$dir"
 until_true 60 "a replaced directory prunes nothing" shows 'Widget shop/f' events ManifestKept
 rm -r "$dir"
 until_true 60 "nor does a deleted one" shows 'Widget shop/e' events ManifestKept

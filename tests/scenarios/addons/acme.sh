@@ -6,6 +6,8 @@
 # KEELSON_BIN names the directory of the programs, INGRESS another keelson-ingress, and KUBECTL another kubectl.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
+# shellcheck source=tests/system/machines/assert.sh
+. tests/system/machines/assert.sh
 if [ "${1:-}" != --inside ]; then
     export KUBECTL=${KUBECTL:-$(tests/harness/reference/fetch.sh kubernetes)/kubectl}
     PATH=$(tests/harness/reference/fetch.sh pebble):$PATH
@@ -38,8 +40,9 @@ trap finish EXIT
 step() { printf '%3d s  %s\n' $SECONDS "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 kubectl() { "$KUBECTL" --kubeconfig admin.conf --cache-dir cache "$@"; }
-api() { curl -sf --cacert tls.crt -H 'Authorization: Bearer admin' "https://127.0.0.1:6443$1"; }
-absent() { ! "$@" > /dev/null; }
+api() { curl -sSf --cacert tls.crt -H 'Authorization: Bearer admin' "https://127.0.0.1:6443$1"; }
+# not_found COMMAND...: a command that calls `api` gets 404.
+not_found() { [[ $("$@" 2>&1) = *'returned error: 404'* ]]; }
 
 start() { # NAME COMMAND...
     "${@:2}" >> "$1.log" 2>&1 &
@@ -175,7 +178,7 @@ site default shop shop.test
 await has_event 'keelson-ingress Warning InvalidSetting acme-issuer .*it is ignored'
 await has_event 'shop Warning AcmeSkipped .*no valid setting'
 await curl -ksf https://shop.test/
-absent secret kube-system keelson-ingress-acme || fail 'an account was made without a setting'
+not_found secret kube-system keelson-ingress-acme || fail 'an account was made without a setting'
 
 step 'Issuance'
 settings "$(jq -n --arg directory "https://$ca:14000/dir" --rawfile bundle tls.crt '{$directory, email: "a@example.com", "ca-bundle": $bundle}')"
@@ -232,11 +235,11 @@ await has_event 'shop Warning AcmeFailed .* in 2s'
 await has_event 'shop Warning AcmeFailed .* in 4s'
 ip address add $ca/32 dev lo
 await fetch www.shop.test $worker
-absent has_event 'renamed .* Acme' || fail 'a new name reset the back-off'
+omits '^renamed .* Acme' events || fail 'a new name reset the back-off'
 kubectl delete ingress -n other renamed > /dev/null
 
 step 'A leader change in the middle of an order'
-await absent challenges
+await not_found challenges
 # The leader waits for the stopped node to give the answer, which keeps the order open.
 kill -STOP "${pids[second]}"
 site default shop 'shop.test www.shop.test new.shop.test'
@@ -244,9 +247,9 @@ await challenges
 stop KILL first
 kill -CONT "${pids[second]}"
 kubectl delete endpointslice -n keelson-ingress first-ipv4 > /dev/null
-absent fetch new.shop.test $worker 2> /dev/null || fail 'the order ended before the leader did'
+fails_with '(60)' fetch new.shop.test $worker || fail 'the order ended before the leader did'
 await fetch new.shop.test $worker
-await absent challenges
+await not_found challenges
 grep -q 'stored a certificate' second.log || fail 'the new leader stored no certificate'
 
 step 'No request failed'
@@ -255,13 +258,13 @@ wait "${pids[verify]}"
 stop INT wrk
 grep 'requests in' wrk.log
 echo "  $(grep -c ok verify.log) handshakes verified"
-! grep -E 'Socket errors|Non-2xx|^ *0 requests' wrk.log || fail 'requests failed'
+absent grep -E 'Socket errors|Non-2xx|^ *0 requests' wrk.log || fail 'requests failed'
 [ "$(sort -u verify.log)" = ok ] || fail 'verified requests failed'
-! grep 'do not answer' first.log second.log || fail 'the CA was told before all nodes had the answer'
-! grep 'cannot deactivate' second.log || fail 'authorizations stayed valid'
+absent grep 'do not answer' first.log second.log || fail 'the CA was told before all nodes had the answer'
+absent grep 'cannot deactivate' second.log || fail 'authorizations stayed valid'
 [ "$(secret default own)" = "$own" ] || fail "another's Secret was changed"
 for name in default/managed default/wild other/thief; do
-    absent secret "${name%/*}" "${name#*/}" || fail "Secret $name was made"
+    not_found secret "${name%/*}" "${name#*/}" || fail "Secret $name was made"
 done
 
 step 'External account binding and profiles'
@@ -322,5 +325,5 @@ curl -sf -d '{"host": "door.test", "addresses": ["'$net.40'"]}' http://127.0.0.1
 kubectl annotate gateway -n other door ingress.keelson.io/acme=true > /dev/null
 await curl -sS --cacert root.pem --resolve "door.test:443:$net.40" https://door.test/
 await has_event 'door Warning AcmeFailed .*could not validate bound.test'
-absent secret other foreign || fail "a Gateway got the certificate of an Ingress's host"
+not_found secret other foreign || fail "a Gateway got the certificate of an Ingress's host"
 step 'Passed'

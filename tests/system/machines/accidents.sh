@@ -79,7 +79,8 @@ worker_with_nat_and_a_web_server_joins() {
     healthy
     machine two kubeadm status
     machine two kubeadm certs check-expiration | tee "$work/expiration"
-    grep -q '^kubelet.conf' "$work/expiration" && ! grep MISSING "$work/expiration"
+    grep -q '^kubelet.conf' "$work/expiration"
+    absent grep MISSING "$work/expiration"
 }
 
 full_disk_shows() {
@@ -143,7 +144,7 @@ status_and_bundle_work_without_the_api() {
     tar -xzOf "$work/one/root/bundle.tar.gz" > "$work/bundle"
     shows 'table ip kube-proxy' tar -xzOf "$work/one/root/bundle.tar.gz" keelson-one/host/nftables.txt
     shows 'fix kube-store first' tar -xzOf "$work/one/root/bundle.tar.gz" keelson-one/status.txt
-    ! grep -e 'PRIVATE KEY' -e 'not collected' -e "${token#*.}" "$work/bundle" || return 1
+    absent grep -e 'PRIVATE KEY' -e 'not collected' -e "${token#*.}" "$work/bundle"
     machine one systemctl start kube-store
     healthy
 }

@@ -211,7 +211,8 @@ adopt_all() {
     start_load w1
     for name in "${nodes[@]}"; do
         timed "adoption of $name" adopt "$name" apply --yes
-        equals "" machine "$name" sh -c 'iptables-save | grep KUBE-S; nft list tables | grep rollback' || return
+        omits KUBE-S machine "$name" iptables-save
+        omits rollback machine "$name" nft list tables
     done
     equals "$etcd" machine c1 pidof etcd
     shows "10.98.7.${#controls[@]}:10259" machine "${controls[-1]}" ss -ltn
@@ -229,7 +230,7 @@ move_to_kube_store() {
     undisturbed finished
     machine c1 $ours backup /root/backup.tar
     shows k8s:enc:aescbc grep -aom 1 k8s:enc:aescbc "$work/c1/root/backup.tar"
-    equals 0 grep -c 'first-secret.*Opaque\|Zmlyc3Qtc2VjcmV0' "$work/c1/root/backup.tar" || return
+    absent grep -q 'first-secret.*Opaque\|Zmlyc3Qtc2VjcmV0' "$work/c1/root/backup.tar"
 }
 
 replace_packages() {

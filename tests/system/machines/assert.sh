@@ -15,7 +15,26 @@ until_true() {
     say "$what"
 }
 
-equals() { local got; got=$("${@:2}" 2> /dev/null); [ "$got" = "$1" ] || { echo "expected '$1' from: ${*:2}; got '$got'" >&2; return 1; }; }
+# equals TEXT COMMAND...: the command succeeds, and its standard output is the text.
+equals() {
+    local got
+    got=$("${@:2}") || { echo "failed with status $?: ${*:2}; got '$got'" >&2; return 1; }
+    [ "$got" = "$1" ] || { echo "expected '$1' from: ${*:2}; got '$got'" >&2; return 1; }
+}
+
+# absent COMMAND...: a search such as grep, pgrep or findmnt finds nothing. It says so with status 1 and no output.
+absent() {
+    local output status=0
+    output=$("$@" 2>&1) || status=$?
+    [[ $status = 1 && -z $output ]] || { echo "expected no match from: $*; got status $status: $output" >&2; return 1; }
+}
+
+# omits PATTERN COMMAND...: the command succeeds, and no line of its output matches the extended regular expression.
+omits() {
+    local output
+    output=$("${@:2}") || { echo "failed with status $?: ${*:2}" >&2; return 1; }
+    absent grep -E -e "$1" <<< "$output"
+}
 
 # shows TEXT COMMAND...: the command's output has the text.
 shows() {

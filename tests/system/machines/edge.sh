@@ -136,8 +136,9 @@ restart_refuses_no_connection() {
 }
 
 nothing_is_left() {
-    equals "" find "$work/e1/etc" -name 'keelson-ingress*' && ! machine e1 pgrep keelson-ingress &&
-        fails_with 'connect' fetch shop.test $node
+    equals "" find "$work/e1/etc" -name 'keelson-ingress*'
+    absent machine e1 pgrep keelson-ingress
+    fails_with 'connect' fetch shop.test $node
 }
 
 disable_removes_both_units() {

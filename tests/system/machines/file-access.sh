@@ -43,7 +43,7 @@ strict_modes_survive_plan_and_rollback() {
     permissions > "$work/permissions"
     adopt plan
     same "the plan changed no owner or mode" "$work/permissions" <(permissions)
-    equals 0 grep -c keelson "$work/c1/etc/passwd" || return
+    absent grep keelson "$work/c1/etc/passwd"
     timed adoption adopt apply --yes
     timed rollback adopt rollback --yes
     same "the rollback restored owners and modes" "$work/permissions" <(permissions)
@@ -63,7 +63,7 @@ plain_cluster_is_adopted() {
     refuses_unreadable_key finish --yes
     adopt finish --yes
     equals b k get configmap kept -o jsonpath='{.data.a}'
-    equals "" machine c1 pidof etcd || return
+    absent machine c1 pidof etcd
     machine_off c1
 }
 

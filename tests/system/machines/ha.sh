@@ -47,7 +47,7 @@ join_nodes() {
 rights_are_minimal() {
     local node=(--as system:node:w1 --as-group system:nodes -n kube-system)
     local dns=(--as keelson:cluster-dns:w1 --as-group keelson:cluster-dns -n kube-system)
-    equals "" machine c1 pgrep -u root 'kube-(store|api|contr|sched)|cluster-dns' || return
+    absent machine c1 pgrep -u root 'kube-(store|api|contr|sched)|cluster-dns'
     fails_with Forbidden k "${node[@]}" get pods
     fails_with Forbidden k "${node[@]}" delete endpointslice kube-dns-w2
     fails_with 'its own node' k "${dns[@]}" delete endpointslice kube-dns-w2
@@ -61,7 +61,7 @@ volumes() { find "$work"/w?/var/lib/keelson/local-storage -name private | wc -l;
 addons_are_switched() {
     local ingress=(--as keelson:ingress:w1 --as-group keelson:ingress)
     timed "enabling two add-ons" machine c2 kubeadm addon enable logs dashboard
-    equals "" machine c1 pgrep -u root 'keelson-(metr|ingr|lo|dash)|cloud-contr' || return
+    absent machine c1 pgrep -u root 'keelson-(metr|ingr|lo|dash)|cloud-contr'
     shows keelson-metrics.conf machine c1 kubeadm certs check-expiration
     quietly outside curl --noproxy '*' -sSf --cacert "$work/c1/etc/kubernetes/pki/dashboard-ca.crt" https://$vip:10443
     until_true 120 "kubectl top works" k top node w1
@@ -70,7 +70,7 @@ addons_are_switched() {
     quietly k apply -f "$here/claim.yaml"
     until_true 120 "a pod writes to a local volume" equals 1 volumes
     timed "disabling five" machine c3 kubeadm addon disable logs dashboard metrics local-storage ingress
-    equals "" machine w1 pgrep 'keelson-(ingr|lo)' || return
+    absent machine w1 pgrep 'keelson-(ingr|lo)'
     equals 1 volumes
     quietly k create service clusterip -n kube-system keelson-metrics --tcp 443
     fails_with 'belongs to another installation' machine c1 kubeadm addon enable metrics
@@ -125,10 +125,10 @@ key_is_rotated() {
     # The store's own files are compressed, but a backup holds the values as the API server wrote them.
     quietly machine c1 kubeadm backup /root/marker.tar
     quietly grep -a /secrets/default/marker "$work/c1/root/marker.tar"
-    equals "" grep -lE "plain-marker|$(printf plain-marker | base64)" "$work/c1/root/marker.tar" || return
+    absent grep -lE "plain-marker|$(printf plain-marker | base64)" "$work/c1/root/marker.tar"
     old=$(grep 'secret:' "$work/c1/$file")
     timed "key rotation" machine c2 kubeadm encryption rotate
-    equals "" grep -lF -e "$old" "$work"/c?/$file || return
+    absent grep -lF -e "$old" "$work"/c?/$file
     machine c3 systemctl restart kube-apiserver
     healthy c3
     for number in 1 2 3; do secret_is_readable --server "https://10.98.7.$number:6443"; done
@@ -209,7 +209,7 @@ external_etcd_is_used() {
     k get configmap -n kube-public cluster-info -o jsonpath='{.data.kubeconfig}' > "$work/w2/root/cluster.conf"
     quietly machine w2 kubeadm join --discovery-file /root/cluster.conf --token $token --control-plane --certificate-key "$key"
     healthy w2
-    equals "" machine w2 pidof kube-store kube-proxy || return
+    absent machine w2 pidof kube-store kube-proxy
     test -s "$work/w2/var/log/api audit/audit.log"
 }
 

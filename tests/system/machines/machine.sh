@@ -116,7 +116,7 @@ machine_leader() {
 # machine NAME COMMAND...: runs a command inside.
 machine() {
     local leader
-    leader=$(machine_leader "$1") || return 1
+    leader=$(machine_leader "$1") || { echo "machine $1 is not running" >&2; return 1; }
     shift
     if [ -n "${KEELSON_PROFILES:-}" ]; then
         # shellcheck disable=SC2046

@@ -105,7 +105,7 @@ secret_stays_private() {
     quietly machine old kubeadm diagnose /root/bundle.tar.gz
     { gunzip < "$work/old/root/bundle.tar.gz"; machine old kubeadm backup-target show; k get configmaps -A -o yaml; } > "$work/public"
     grep -aq 'failed to upload' "$work/public"
-    equals 0 grep -ac -e $secret -e X-Amz "$work/public" || return
+    absent grep -q -e $secret -e X-Amz "$work/public"
 }
 
 blank_machine_is_restored() {

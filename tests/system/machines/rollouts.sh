@@ -138,7 +138,7 @@ settings_roll_out_despite_interruptions() {
     fails_with "differ from this node's settings" upgrade
     quietly machine c1 kubeadm init phase upload-config all
     equals true jq 'all(.settingsAreCurrent)' <<< "$(machine c1 kubeadm status --wait 2m -o json)"
-    equals "" served || return
+    absent served
     end_load
 }
 

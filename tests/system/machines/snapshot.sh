@@ -31,7 +31,7 @@ write_config_maps() {
 worker_has_only() {
     k exec "$1" -- fetch "$1" &&
         equals "" machine w1 ctr -n k8s.io containers list -q 'labels."io.kubernetes.pod.name"==ghost' &&
-        ! k exec "$1" -- fetch ghost
+        fails_with 'cannot resolve ghost' k exec "$1" -- fetch ghost
 }
 
 # return_to_snapshot POD LOST_WRITES LATER_WRITES

@@ -161,8 +161,8 @@ cluster_grows() {
     no_container_restarted
 }
 
-processes() { for name in u1 u2 u3 worker late; do machine "$name" pgrep 'kube(let|-api|-contr|-sched|-proxy)|cluster-dns'; done; }
-expired() { ! openssl x509 -in "$1" -checkend 0; }
+processes() { for name in u1 u2 u3 worker late; do machine "$name" pgrep 'kube(let|-api|-contr|-sched|-proxy)|cluster-dns' || return; done; }
+expired() { fails_with 'will expire' openssl x509 -in "$1" -checkend 0; }
 scheduled_backups() { find "$work/u1/var/backups/keelson" -name '*_scheduled.tar' | wc -l; }
 
 certificates_renew_under_load() {

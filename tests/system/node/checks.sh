@@ -121,7 +121,7 @@ local_device() {
     data_pod reader 'ls /data; touch /data/other' 'persistentVolumeClaim: {claimName: disk, readOnly: true}' "$bound" | create
     reports reader file 'Read-only file system'
     kubectl delete pod formatter reader > /dev/null
-    until_true "$limit" "the device is unmounted" equals '' findmnt -n --source "$device"
+    until_true "$limit" "the device is unmounted" absent findmnt -n --source "$device"
 }
 
 # Each pod names the two claims in another order.
@@ -181,7 +181,7 @@ refused_staging() {
     is_held_back unstaged 'code = InvalidArgument'
     kubectl delete pod unstaged > /dev/null
     until_true "$limit" "nothing is staged" equals '' find "$dir/kubelet/plugins" -path '*/stage.test/*' -name vol_data.json
-    ! grep -s unstage "$out/stage.test/calls"
+    absent grep unstage "$out/stage.test/calls"
 }
 
 # One pod arrives and another leaves while the driver is gone. The volume keeps its data.
@@ -201,7 +201,7 @@ csi_driver_returns() {
     reports arriving kept
     until_true "$limit" "the deleted pod's mount is gone" grep unpublish "$calls"
     kubectl delete pod arriving > /dev/null
-    until_true "$limit" "the volume is detached" equals '' attachment_of back.test
+    until_true "$limit" "the volume is detached" absent attachment_of back.test
     equals 'unstage h' tail -n 1 "$calls"
     equals '' sed -n /back-pv/p /proc/self/mountinfo
 }
@@ -214,7 +214,7 @@ attachment_becomes_unnecessary() {
     until_true "$limit" "the volume is in use" shows late.test kubectl get nodes -o 'jsonpath={..volumesInUse}'
     until_true "$limit" "the attachment exists" attachment_of late.test
     csi_driver late.test 'attachRequired: false'
-    until_true "$limit" "the attachment is gone" equals '' attachment_of late.test
+    until_true "$limit" "the attachment is gone" absent attachment_of late.test
 }
 
 attachment_limit() {

@@ -131,7 +131,9 @@ adopt_worker() {
 
 ipvs_is_gone() {
     equals "-A -t $foreign -s rr" guest ipvsadm -Sn
-    equals "" guest sh -c 'ip -o link | grep kube-ipvs0; iptables-save | grep -E "KUBE-(SERVICES|IPVS|NODE|LOAD|SOURCE)"; ipset list -n'
+    omits kube-ipvs0 guest ip -o link
+    omits 'KUBE-(SERVICES|IPVS|NODE|LOAD|SOURCE)' guest iptables-save
+    equals "" guest ipset list -n
     fails_with failed guest systemctl is-active waiting
 }
 
@@ -140,7 +142,7 @@ roll_back() {
     timed "rolling c1 back" machine c1 $ours adopt rollback "${patient[@]}"
     quietly k rollout status -n kube-system daemonset/kube-proxy --timeout=600s
     shows "-a -t $remote:80" guest ipvsadm -Sn
-    equals "" guest sh -c 'nft list tables | sed -n "/kube-proxy\|keelson/p"'
+    omits 'kube-proxy|keelson' guest nft list tables
 }
 
 finish_adoption() { timed finishing machine c1 $ours adopt finish --yes; }

@@ -32,7 +32,7 @@ until_true 180 "its pod reaches a Service on amd64 by name" shows "Hello from we
 until_true 180 "a pod on amd64 reaches its Service" shows "Hello from arm" kubectl exec deployment/web -- fetch arm
 until_true 180 "it reports metrics" kubectl top pod arm
 until_true 180 "all its components are healthy" kubeadm status
-equals "" journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || exit
+absent journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1
 kubectl delete pod arm --grace-period=1
 kubeadm reset --force > /dev/null
 dpkg -r keelson > /dev/null

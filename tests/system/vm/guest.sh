@@ -112,7 +112,7 @@ guest_off() {
     [ ! -e "$work/$guest_name.qemu" ] || pkill --pidfile "$work/$guest_name.qemu" qemu-system || true
 }
 
-no_guest_unit_crashed() { equals "" guest journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
+no_guest_unit_crashed() { absent guest journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1; }
 
 # machines_down removes the emulated machines too. After a failure, which `finish` has in `code`, it prints their logs first.
 eval "nspawn_$(declare -f machines_down)"

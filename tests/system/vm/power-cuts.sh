@@ -151,7 +151,8 @@ boot_and_check() {
     boot
     guest wait_for_api
     guest stored_writes
-    equals "" comm -23 <(acknowledged) <(grep -oE 'write-[a-z0-9]+"' "$work/output" | sort)
+    acknowledged > "$work/expected"
+    equals "" comm -23 "$work/expected" <(grep -oE 'write-[a-z0-9]+"' "$work/output" | sort)
     say "all $(acknowledged | wc -l) acknowledged writes are stored"
     check node_works
 }

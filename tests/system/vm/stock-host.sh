@@ -121,7 +121,7 @@ oversized_volume_is_reported_without_quotas() {
     kubectl delete pod/plain pvc/plain > /dev/null
 }
 
-no_unit_crashed() { equals "" journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
+no_unit_crashed() { absent journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1; }
 
 units_are_protected() {
     local unit
