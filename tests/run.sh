@@ -1,15 +1,20 @@
 #!/usr/bin/env bash
-# Runs the suites that tests/README.md lists. Needs root; installs what is missing with apt.
-#   tests/run.sh                 what CI runs: the tiers quick and ci
-#   tests/run.sh --no-cluster    the same without the suites that start clusters
-#   tests/run.sh quick           formatting and unit tests
-#   tests/run.sh long            the long tier, with a fresh seed unless KEELSON_SEED is set
-#   tests/run.sh NAME...         these suites or tiers
-#   tests/run.sh --list          the name, tier and needs of every suite
+# Runs the suites that tests/README.md lists, and records their results in tests/results.tsv.
+#   tests/run.sh                    what CI runs: the tiers quick and ci
+#   tests/run.sh --no-cluster       the same without the suites that start clusters
+#   tests/run.sh quick              formatting and unit tests
+#   tests/run.sh long               the long tier, with a fresh seed unless KEELSON_SEED is set
+#   tests/run.sh NAME...            these suites or tiers
+#   tests/run.sh status             what has passed, failed, never run or gone stale; fails unless all have passed
+#   tests/run.sh due --minutes N    the most needed suites that fit into N minutes
+#   tests/run.sh --prepare NAME...  only install, fetch and build what these need
+#   tests/run.sh --list             the name, tier and needs of every suite
+# With --since COMMIT, status and due accept a long suite's pass from that commit or a later one.
+# Running suites needs root, and installs what is missing with apt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-logs=$target/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=${KEELSON_OPTIMIZED_BIN:-$target/release}
+logs=$target/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=$target/optimized-programs
 export CARGO_TERM_COLOR=never KEELSON_BIN=$target/programs
 ignored=all
 [ -d "$spec/fixtures" ] || ignored=default
@@ -17,84 +22,117 @@ ignored=all
 . deploy/lib/build.sh
 # shellcheck source=tests/harness/stages.sh
 . tests/harness/stages.sh
+# shellcheck source=tests/harness/needs.sh
+. tests/harness/needs.sh
+# shellcheck source=tests/harness/prepare.sh
+. tests/harness/prepare.sh
+# shellcheck source=tests/harness/results.sh
+. tests/harness/results.sh
 # shellcheck source=tests/harness/suites.sh
 . tests/harness/suites.sh
 
-list() { tr -d '`' < tests/README.md | awk -F ' *[|] *' '$3 ~ /^(quick|ci|long)$/ { printf "%-20s %-6s %s\n", $2, $3, $4 }'; }
+refuse() { echo "error: $*" >&2; exit 2; }
+
+list_with_minutes() {
+    tr -d '`' < tests/README.md | awk -F ' *[|] *' '$3 ~ /^(quick|ci|long)$/ { print $2, $3, ($5 == "" ? "-" : $5), $4 }'
+}
+
+list() { list_with_minutes | while read -r name tier _ needs; do printf '%-20s %-6s %s\n' "$name" "$tier" "$needs"; done; }
 
 # rows NAME...: the rows of `list` for these suites and tiers.
 rows() {
     local name
     for name; do
-        list | awk -v name="$name" '$1 == name || $2 == name' | grep . || { echo "unknown suite $name (see --list)" >&2; return 2; }
+        list | awk -v name="$name" '$1 == name || $2 == name' | grep . || refuse "unknown suite $name (see --list)"
     done
 }
-
-case ${1:-} in
-    -h | --help) sed -n '2,8s/^# //p' tests/run.sh && exit ;;
-    --list) list && exit ;;
-    --no-cluster) selected=$(rows quick ci | awk '$3 == "-" || $3 == "build"') ;;
-    '') selected=$(rows quick ci) ;;
-    *) selected=$(rows "$@") ;;
-esac
 
 # selects PATTERN: whether a selected suite has such a tier or need.
 selects() { grep -qE " ($1)\b" <<< "$selected"; }
 
+# lack_of SUITE: prints what the suite needs and apt cannot install, and fails if there is nothing.
+lack_of() {
+    case $(rows "$1") in
+        *CRDs*) [ ! -d "$spec/gateway-api" ] && echo "$spec/gateway-api is missing (see tests/differential/edge/README.md)" ;;
+        *micromamba*) [ -z "${OPENSEARCH:-}" ] && ! command -v micromamba > /dev/null && echo "micromamba is missing" ;;
+        *) false ;;
+    esac
+}
+
+read_options() {
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
+            --minutes) [[ $mode = due && ${2:-} =~ ^[1-9][0-9]*$ ]] || refuse "--minutes needs due and a number"; minutes=$2 ;;
+            --since) since=("$(git rev-parse --quiet --verify "${2:-}^{commit}")") || refuse "--since needs a commit" ;;
+            *) refuse "unknown option $1 (see --help)" ;;
+        esac
+        shift 2
+    done
+}
+
+select_due() {
+    local name seconds left=$((60 * minutes))
+    while read -r name seconds; do
+        if [ "$seconds" -gt $left ] || lack_of "$name" > /dev/null; then continue; fi
+        left=$((left - seconds)) expected_s[$name]=$seconds
+        selected+=$(rows "$name")$'\n'
+    done < <(needed "${since[@]}")
+    [ -n "$selected" ] || { echo "no suite is due that fits into $minutes minutes" && exit; }
+    echo "due: $(cut -d' ' -f1 <<< "$selected" | xargs)"
+}
+
+# A result counts only if the whole suite ran on this tree's programs.
+is_recorded() {
+    [[ -n $noted_index && -z ${KEELSON_OPTIMIZED_BIN:-}${KEELSON_PACKAGES:-}${KEELSON_PROFILES:-}${STEPS:-} ]] &&
+        [[ $ignored = all || $1 != @(unit|integration) ]]
+}
+
 # in_turn NAME...: runs those of the suites that are selected and have not run.
 in_turn() {
-    local name
+    local name lack
     for name; do
         if ! grep -q "^$name " <<< "$selected" || [ -e "$logs/$name.log" ]; then continue; fi
-        if grep -q "^$name .*CRDs" <<< "$selected" && [ ! -d "$spec/gateway-api" ]; then
-            touch "$logs/$name.log"
-            skip "$name, because $spec/gateway-api is missing (see tests/differential/edge/README.md)"
+        touch "$logs/$name.log"
+        if lack=$(lack_of "$name"); then
+            skip "$name, because $lack"
+        elif [[ -n $minutes && $((SECONDS + ${expected_s[$name]:-0})) -gt $((60 * minutes)) ]]; then
+            skip "$name, because it no longer fits into $minutes minutes"
         else
             stage "$name" run_suite "$name"
+            if [ "$stage_result" != interrupted ] && is_recorded "$name"; then record "$name" "${stage_result,,}" "$stage_seconds"; fi
         fi
     done
 }
 
-# The suites have no network, so everything is fetched beforehand.
-fetch() {
-    local name
-    cargo fetch --locked
-    for name in kubernetes etcd; do tests/harness/reference/fetch.sh $name; done
-    selects 'cluster|machines|qemu' || return 0
-    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/harness/reference/fetch.sh $name; done
-    tests/fixtures/clients/install.sh
-    deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
-    ! selects machines || tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
-}
+mode=${1:-} minutes='' since=() selected='' noted_index=''
+declare -A expected_s
+index=$(mktemp)
+trap 'rm -f "$index"' EXIT
+trap 'exit 130' INT TERM
+if [ -e .git ]; then note_sources "$index"; elif [[ $mode = @(status|due) ]]; then refuse "$mode needs a git checkout"; fi
+case $mode in
+    -h | --help) sed -n '2,13s/^# //p' tests/run.sh && exit ;;
+    --list) list && exit ;;
+    status) read_options "${@:2}"; show_status "${since[@]}"; exit ;;
+    due) read_options "${@:2}"; [ -n "$minutes" ] || refuse "due needs --minutes"; select_due ;;
+    --prepare) selected=$(rows "${@:2}") ;;
+    --no-cluster) selected=$(rows quick ci | awk '$3 == "-" || $3 == "build"') ;;
+    '') selected=$(rows quick ci) ;;
+    *) selected=$(rows "$@") ;;
+esac
+mapfile -t names < <(awk 'NF { print $1 }' <<< "$selected")
 
-# The tests run the programs as the package arranges them, with one executable under several names.
-build() {
-    cargo build --workspace --all-targets --locked && rm -rf "$KEELSON_BIN" && mkdir "$KEELSON_BIN" &&
-        find "$target/debug" -maxdepth 1 -type f -executable -exec ln -t "$KEELSON_BIN" {} + &&
-        link_shared_programs "$KEELSON_BIN"
-}
-
-prepare() {
-    fetch > "$logs/fetch.log" 2>&1 &
-    local fetching=$!
-    stage build build
-    if selects optimized && [ -z "${KEELSON_OPTIMIZED_BIN:-}" ]; then
-        stage optimized-build build_release "$optimized" --package keelson-bench
-    fi
-    wait $fetching || { cat "$logs/fetch.log"; exit 1; }
-    stop_on_failure
-    mkdir -p "$target/path"
-    ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
-    PATH=$target/path:$PATH
-    # Unwritten compiler output would delay the stores' own syncs.
-    sync
-}
-
-tests/harness/install.sh
 rm -rf "$logs"
 mkdir -p "$logs"
-trap summary EXIT
-[ "${1:-}" != --no-cluster ] || skip "the tests that start clusters"
+install_packages
+if [ "$mode" = --prepare ]; then
+    for name in "${names[@]}"; do ! lack=$(lack_of "$name") || refuse "$name cannot run, because $lack"; done
+    prepare
+    exit
+fi
+trap 'summary $?; rm -f "$index"' EXIT
+[ "$mode" != --no-cluster ] || skip "the tests that start clusters"
 [ $ignored = all ] || skip "the tests marked \"needs upstream's fixtures\", because $spec/fixtures is missing (see tests/fixtures/spec/README.md)"
 if selects long; then
     export KEELSON_SEED=${KEELSON_SEED:-$((SRANDOM % 1000000000))}
@@ -103,9 +141,9 @@ fi
 
 # Each of these uses one core.
 in_turn rustfmt shellcheck dashboard-checks &
-in_turn workflows book kubectl-choice release-resume dependencies python-lints
+in_turn workflows book kubectl-choice runner release-resume dependencies python-lints
 wait
-stop_on_failure
+[ "$mode" = due ] || stop_on_failure
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
@@ -117,6 +155,5 @@ wait $!
 in_turn two-machines down addons dashboard nginx &
 in_turn scenarios first-steps gateway manual
 wait
-mapfile -t others < <(cut -d' ' -f1 <<< "$selected")
-in_turn "${others[@]}"
+in_turn "${names[@]}"
 stop_on_failure

@@ -1,8 +1,12 @@
 #!/usr/bin/env bash
 # Installs the Debian packages and the test runner that the quick and ci tiers need, where they are missing. Needs root.
+#   install.sh [PACKAGE...]      these packages too
 set -euo pipefail
 
 missing=()
+for name; do
+    [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$name" 2> /dev/null)" = installed ] || missing+=("$name")
+done
 command -v protoc > /dev/null || missing+=(protobuf-compiler)
 [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
 command -v gcc > /dev/null || missing+=(build-essential)

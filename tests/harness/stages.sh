@@ -3,30 +3,36 @@
 
 say() { printf '\n=== [%4ds] %s\n' "$SECONDS" "$*"; }
 
-# stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is recorded for the summary.
+# stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is kept for the summary.
+# Sets stage_seconds, and stage_result to passed, FAILED or interrupted.
 stage() {
-    local log=$logs/$1.log result=passed
-    local TIMEFORMAT='%0R %0U %0S' wall user system
-    { time "${@:2}" > "$log" 2>&1 || result=FAILED; } 2> "$log.time"
-    read -r wall user system < "$log.time"
-    printf '%s %6s %6s %6s  %s\n' "$result" "$wall" "$user" "$system" "$1" >> "$logs/summary"
-    [ $result = passed ] || { printf '\n--- %s\n' "$1" && tail -n 12 "$log" | cut -c 1-300; } >> "$logs/failures"
-    { flock 9 && say "$1: $result" && cat "$log"; } 9> "$logs/lock"
+    local log=$logs/$1.log status=0
+    local TIMEFORMAT='%0R %0U %0S' user system
+    { time "${@:2}" > "$log" 2>&1 || status=$?; } 2> "$log.time"
+    read -r stage_seconds user system < <(tail -n 1 "$log.time")
+    case $status in
+        0) stage_result=passed ;;
+        # Ended by SIGHUP, SIGINT or SIGTERM.
+        129 | 130 | 143) stage_result=interrupted ;;
+        *) stage_result=FAILED ;;
+    esac
+    printf '%s %6s %6s %6s  %s\n' $stage_result "$stage_seconds" "$user" "$system" "$1" >> "$logs/summary"
+    [ $status = 0 ] || { printf '\n--- %s\n' "$1" && tail -n 12 "$log" | cut -c 1-300; } >> "$logs/failures"
+    { flock 9 && say "$1: $stage_result" && cat "$log"; } 9> "$logs/lock"
 }
 
-skip() { echo "skipped: $*" >> "$logs/skipped"; }
+skip() { echo "skipped: $*" >> "$logs/notes"; }
 
 stop_on_failure() { [ ! -e "$logs/failures" ] || exit 1; }
 
+# summary STATUS
 summary() {
-    local code=$?
     if [ -e "$logs/summary" ]; then
         say "stages, in seconds"
         printf 'result %6s %6s %6s\n' wall user system
         cat "$logs/summary"
     fi
-    [ ! -e "$logs/skipped" ] || cat "$logs/skipped"
+    [ ! -e "$logs/notes" ] || cat "$logs/notes"
     [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
-    [ $code != 0 ] || say "all tests passed"
-    exit $code
+    [ "$1" != 0 ] || say "all tests passed"
 }

@@ -1,11 +1,9 @@
 # shellcheck shell=bash disable=SC2154
-# The command of each suite in tests/README.md; sourced, not run. Expects: target, logs, ignored, optimized, KEELSON_BIN.
+# The command of each suite in tests/README.md; sourced, not run. Expects: target, ignored, optimized, previous, older, KEELSON_BIN.
 # A command that makes no network namespace of its own runs under `isolated`.
 
 isolated() { tests/harness/isolated.sh "$@"; }
 
-# Always the whole workspace: a selection by package has other features and would compile its dependencies again.
-nextest=(cargo nextest run --workspace --frozen --run-ignored "$ignored" -E)
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
 wireguard_tests='(package(keelson-network-tests) & test(/^wireguard::/))'
 
@@ -47,7 +45,9 @@ measure_wireguard() {
 }
 
 run_suite() {
-    local seed=${KEELSON_SEED:-1} bin=$KEELSON_BIN edge=tests/differential/edge
+    local seed=${KEELSON_SEED:-1} bin=$KEELSON_BIN edge=tests/differential/edge machines=tests/system/machines tests nextest
+    read -ra tests <<< "$(tests_of "$1" | sed s/--all-targets//)"
+    nextest=(cargo nextest run --workspace --frozen "${tests[@]}" --run-ignored "$ignored" -E)
     case $1 in
         rustfmt) cargo fmt --all --check ;;
         shellcheck) lint_scripts ;;
@@ -58,6 +58,7 @@ run_suite() {
 
         clippy) lint_rust ;;
         kubectl-choice) deploy/kubectl/test.sh ;;
+        runner) tests/harness/test.sh ;;
         release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;
@@ -72,8 +73,8 @@ run_suite() {
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
         dashboard) addons/dashboard/tests/browser.sh ;;
         gateway | nginx | streams) "$edge/$1.sh" ;;
-        two-machines) tests/system/machines/two.sh "$bin" ;;
-        first-steps) tests/system/machines/first-steps.sh "$bin" ;;
+        two-machines) $machines/two.sh "$bin" ;;
+        first-steps) $machines/first-steps.sh "$bin" ;;
         down) isolated tests/system/down.sh ;;
         manual | local-nodes) "tests/system/$1.sh" ;;
 
@@ -91,11 +92,11 @@ run_suite() {
         gateway-long) $edge/gateway.sh differential --long ;;
         nginx-long) $edge/nginx.sh --rounds 100 ;;
         dashboard-long) addons/dashboard/tests/browser.sh --long ;;
-        campaign-long) "$bin/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
+        campaign-long) "$optimized/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
         histories) tests/system/campaign/histories.sh "$optimized" "$seed" $((seed + 19)) ;;
-        store-simulation) isolated cargo run --frozen --release -p keelson-store-sim --example seeds "$seed" 10000 ;;
-        kubeadm-simulation) KEELSON_SIM_SEEDS=$seed..=$((seed + 9999)) isolated cargo test --frozen -p kubeadm --lib sim::histories ;;
-        combinations) KEELSON_COMBINATIONS=100000 isolated cargo test --frozen -p keelson-ingress --lib combinations ;;
+        store-simulation) isolated cargo run --frozen --profile long --example seeds "$seed" 10000 ;;
+        kubeadm-simulation) KEELSON_SIM_SEEDS=$seed..=$((seed + 9999)) isolated tests/harness/unit-test.sh kubeadm sim::histories ;;
+        combinations) KEELSON_COMBINATIONS=100000 isolated tests/harness/unit-test.sh keelson_ingress combinations ;;
         policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
         certificate-requests) tests/cluster.sh "$bin/certificate-requests" --seed "$seed" --count 100000 ;;
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
@@ -112,9 +113,12 @@ run_suite() {
         adopt-ipvs | numa | memory-qos) "tests/system/vm/$1.sh" "$bin" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
-        swaps | upgrade | upgrade-older | minor-upgrade | rollouts | edge | restore | stock-host | endurance)
-            deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1"
-            ;;
-        *) "tests/system/machines/$1.sh" "$optimized" ;;
+        stock-host) tests/system/vm/run.sh "$optimized" ;;
+        swaps) KEELSON_BIN=$optimized tests/differential/swaps.sh ;;
+        endurance) KEELSON_BIN=$optimized tests/cluster.sh --addons all tests/system/endurance/run.sh "$optimized/bench" ;;
+        upgrade | rollouts | edge) "$machines/$1.sh" "$previous" "$optimized" ;;
+        upgrade-older | minor-upgrade) "$machines/${1%-older}.sh" "$older" "$optimized" ;;
+        restore) $machines/ha.sh "$optimized" ;;
+        *) "$machines/$1.sh" "$optimized" ;;
     esac
 }

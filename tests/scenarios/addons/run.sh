@@ -18,4 +18,4 @@ else
     selection+=' - test(opensearch)'
 fi
 exec tests/cluster.sh --addons all \
-    cargo nextest run --workspace --locked --test-threads 1 -E "$selection" "$@"
+    cargo nextest run --workspace --locked --test scenarios --test-threads 1 -E "$selection" "$@"

@@ -7,7 +7,7 @@ bin=$(realpath "${1:?usage: histories.sh BIN_DIR FIRST_SEED [LAST_SEED]}") first
 cd "$here/../../.."
 out=$(realpath -m "${CARGO_TARGET_DIR:-target}/histories")
 mkdir -p "$out"
-KEELSON_SIM_SCRIPTS=$out KEELSON_SIM_SEEDS=$first..=$last cargo test -q --frozen -p kubeadm --lib sim::histories
+KEELSON_SIM_SCRIPTS=$out KEELSON_SIM_SEEDS=$first..=$last tests/harness/unit-test.sh kubeadm sim::histories
 "$here/histories/layer.sh" "$bin" "$out/layer"
 # shellcheck disable=SC2016
 seq "$first" "$last" | xargs -P "${JOBS:-2}" -I SEED sh -c '

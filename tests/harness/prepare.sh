@@ -1,0 +1,119 @@
+# shellcheck shell=bash disable=SC2154
+# Installs, fetches and builds what the selected suites need; sourced, not run.
+# Expects: names, target, logs, optimized, KEELSON_BIN, and the functions rows and selects.
+#
+# Every build names the whole workspace: a selection by package has other features and would compile its dependencies again.
+
+# all FUNCTION SUITE...: the distinct words that the function prints for these suites.
+all() {
+    local name
+    for name in "${@:2}"; do "$1" "$name"; done | tr ' ' '\n' | sort -u
+}
+
+# is_selected PATTERN: whether a selected suite has such a name.
+is_selected() { printf '%s\n' "${names[@]}" | grep -xE "$1" > /dev/null; }
+
+install_packages() {
+    local packages
+    mapfile -t packages < <(all packages_of "${names[@]}")
+    ! selects qemu || packages+=(qemu-system-x86)
+    tests/harness/install.sh "${packages[@]}"
+}
+
+# The suites have no network, so everything is fetched beforehand.
+fetch() {
+    local name
+    cargo fetch --locked
+    for name in kubernetes etcd; do tests/harness/reference/fetch.sh $name; done
+    selects 'cluster|machines|qemu' || return 0
+    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik $(all references_of "${runnable[@]}"); do
+        tests/harness/reference/fetch.sh "$name"
+    done
+    tests/fixtures/clients/install.sh
+    deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
+    ! selects machines || tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
+}
+
+# collect FROM TO PROGRAM...: a suite sees only the programs that were built for it, and no later build changes them.
+collect() { rm -rf "$2" && mkdir "$2" && (cd "$1" && ln -t "$2" "${@:3}"); }
+
+# The programs are arranged as in the package, with one executable under several names.
+build() {
+    local programs tests
+    mapfile -t programs < <(all tools_of "${plain[@]}")
+    mapfile -t tests < <(all tests_of "${runnable[@]}")
+    programs+=("${shipped_packages[@]}")
+    if [[ " ${tests[*]} " = *' --all-targets '* ]]; then
+        # --all-targets would also compile every program as a benchmark.
+        cargo build --workspace --locked --bins --tests --examples || return
+    else
+        [ ${#tests[@]} = 0 ] || cargo test --workspace --locked --no-run "${tests[@]}" || return
+        [ ${#plain[@]} != 0 ] || return 0
+        # With any test among the targets, the libraries get the same features as in the other builds.
+        cargo build --workspace --locked --test=tidy "${programs[@]/#/--bin=}" || return
+    fi
+    collect "$target/debug" "$KEELSON_BIN" "${programs[@]}" && link_shared_programs "$KEELSON_BIN"
+}
+
+# Programs in KEELSON_OPTIMIZED_BIN are used as they are.
+build_long() {
+    local name programs=()
+    for name in $(all tools_of "${long[@]}"); do
+        [[ -n ${KEELSON_OPTIMIZED_BIN:-} && -e $KEELSON_OPTIMIZED_BIN/$name ]] || programs+=("$name")
+    done
+    [ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || programs+=("${shipped_packages[@]}")
+    rm -rf "$optimized" && mkdir "$optimized" || return
+    if [ ${#programs[@]} != 0 ]; then
+        cargo build --workspace --locked --profile long "${programs[@]/#/--bin=}" &&
+            collect "$target/long" "$optimized" "${programs[@]}" || return
+    fi
+    if [ -n "${KEELSON_OPTIMIZED_BIN:-}" ]; then
+        find "$KEELSON_OPTIMIZED_BIN/" -maxdepth 1 ! -type d -executable -exec cp -a -t "$optimized" {} +
+    else
+        link_shared_programs "$optimized"
+    fi
+}
+
+# Sets the directories previous and older for suites.sh.
+# shellcheck disable=SC2034
+build_earlier() {
+    if is_selected 'upgrade|rollouts|edge'; then
+        previous=${KEELSON_PREVIOUS_BIN:-$(deploy/release/build-earlier.sh "$last_release")} || return
+    fi
+    # The last release already has this Kubernetes version, so minor-upgrade starts from the one before it.
+    if is_selected 'upgrade-older|minor-upgrade'; then
+        older=${KEELSON_OLDER_BIN:-$(deploy/release/build-earlier.sh "$older_release")} || return
+    fi
+}
+
+# step NAME COMMAND...: a stage that no suite can do without.
+step() {
+    stage "$@"
+    [ "$stage_result" = passed ] || exit 1
+}
+
+# Compiling beside the tests would make them miss their timeouts.
+prepare() {
+    local name fetching runnable=() plain=() long=()
+    for name in "${names[@]}"; do
+        ! lack_of "$name" > /dev/null || continue
+        runnable+=("$name")
+        case $(rows "$name") in
+            # These start no program.
+            *-simulation\ * | combinations\ *) ;;
+            *\ optimized*) long+=("$name") ;;
+            *\ build* | *\ cluster* | *\ machines* | *\ qemu*) plain+=("$name") ;;
+        esac
+    done
+    fetch > "$logs/fetch.log" 2>&1 &
+    fetching=$!
+    step build build
+    [ ${#long[@]} = 0 ] || step optimized-build build_long
+    ! is_selected 'upgrade|upgrade-older|minor-upgrade|rollouts|edge' || step earlier-build build_earlier
+    wait $fetching || { cat "$logs/fetch.log"; exit 1; }
+    mkdir -p "$target/path"
+    ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+    PATH=$target/path:$PATH
+    # Unwritten compiler output would delay the stores' own syncs.
+    sync
+}

@@ -1,0 +1,90 @@
+# shellcheck shell=bash disable=SC2154
+# The table of results in tests/results.tsv; sourced, not run. Expects: logs, and list, list_with_minutes and sources_of.
+# A row's code is a hash of the files that its suite depends on, as they were in the working tree when the run began.
+
+results=tests/results.tsv
+# The estimate for a suite that has never passed and has none in tests/README.md.
+minutes_default=20
+
+# Notes the working tree in an index of its own, so that edits during a run do not count as tested.
+note_sources() {
+    commit=$(git rev-parse --short=8 HEAD)
+    cp -p "$(git rev-parse --git-path index)" "$1"
+    GIT_INDEX_FILE=$1 git add --all
+    noted_index=$1
+}
+
+# code_of SUITE
+code_of() {
+    local paths
+    sources_of "$1" | while read -ra paths; do
+        GIT_INDEX_FILE=$noted_index git ls-files --stage -- "${paths[@]}" ":!$results"
+    done | sha256sum | cut -c 1-12
+}
+
+row_of() { [ ! -e $results ] || awk -v suite="$1" '$1 == suite' $results; }
+
+# record SUITE passed|failed SECONDS: replaces the suite's row, unless it holds a failure of the same code.
+record() (
+    flock 9
+    local code result before
+    code=$(code_of "$1")
+    read -r _ result before _ <<< "$(row_of "$1")"
+    if [ "$2 $result $before" = "passed failed $code" ]; then
+        echo "$1 stays failed in $results, because its code has not changed since it failed" >> "$logs/notes"
+        return
+    fi
+    {
+        printf '%s\t' suite result code commit seed seconds && echo date
+        {
+            printf '%s\t' "$1" "$2" "$code" "$commit" "${KEELSON_SEED:--}" "$3" && date --utc +%F
+            [ ! -e $results ] || awk -v suite="$1" 'NR == FNR { known[$1]; next } $1 in known && $1 != suite' <(list) $results
+        } | LC_ALL=C sort
+    } > "$logs/results.tsv"
+    cp "$logs/results.tsv" $results.new
+    mv $results.new $results
+) 9> "$logs/results.lock"
+
+# states [COMMIT]: prints each suite with its state, its age in commits and its expected seconds. A long suite that has
+# passed at COMMIT or later is not stale. A suite is `changed` if it has failed on other code than today's.
+states() {
+    local name tier minutes result code at seconds age state
+    list_with_minutes | while read -r name tier minutes _; do
+        read -r _ result code at _ seconds _ <<< "$(row_of "$name")"
+        [ "$result" = passed ] || seconds=$((60 * ${minutes/-/$minutes_default}))
+        age=$(git rev-list --count "${at:-HEAD}..HEAD" 2> /dev/null) || age=$(git rev-list --count HEAD)
+        if [ -z "$result" ]; then
+            state=never
+        elif [ "$code" = "$(code_of "$name")" ]; then
+            state=$result
+        elif [ "$result" = failed ]; then
+            state=changed
+        elif [[ $tier = long && $# = 1 ]] && git merge-base --is-ancestor "$1" "$at" 2> /dev/null; then
+            state=passed
+        else
+            state=stale
+        fi
+        echo "$name $state $age $seconds"
+    done
+}
+
+# show_status [COMMIT]: fails unless every suite has passed.
+show_status() {
+    states "$@" | awk -v table=$results '
+        BEGIN { while ((getline < table) > 0) ran[$1] = "at " $4 " on " $7 ($5 == "-" ? "" : ", seed " $5) ", " $6 " s" }
+        { state = $2 == "never" ? "never run" : $2 == "changed" ? "failed" : $2; count[state]++; detail = ran[$1] }
+        $2 == "changed" { detail = detail "; its code has changed since" }
+        $2 == "stale" { detail = "passed " detail "; commits since: " $3 }
+        { line = sprintf("%-20s %-9s %s", $1, state, detail); sub(/ +$/, "", line); print line }
+        END {
+            printf "%d passed, %d failed, %d stale, %d never run\n", count["passed"], count["failed"], count["stale"], count["never run"]
+            exit count["passed"] != NR
+        }'
+}
+
+# needed [COMMIT]: the suites whose run can improve the table, with their expected seconds. Earlier failures come first,
+# then suites that never ran, then the oldest passes; among equals, the shortest.
+needed() {
+    states "$@" | awk 'BEGIN { rank["changed"] = 1; rank["never"] = 2; rank["stale"] = 3 } $2 in rank { print rank[$2], $3, $4, $1 }' |
+        sort -k1,1n -k2,2nr -k3,3n | awk '{ print $4, $3 }'
+}

@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# Tests that the shared assertions can fail, and how run.sh keeps its table, in a copy whose suites are mocks.
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/../system/machines/assert.sh"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+repo=$work/repo
+export WORK=$work KEELSON_SEED=7 CARGO_TARGET_DIR=$work/target
+
+create_repository() {
+    rm -rf "$repo"
+    install -D "$here/../run.sh" "$repo/tests/run.sh"
+    install -D -t "$repo/tests/harness" "$here"/{stages,needs,prepare,results}.sh
+    install -D -t "$repo/deploy/lib" "$here/../../deploy/lib/build.sh"
+    install /bin/true "$repo/tests/harness/install.sh"
+    cat > "$repo/tests/harness/suites.sh" << 'END'
+run_suite() {
+    echo "$1" >> "$WORK/ran"
+    [ -z "${EDIT:-}" ] || echo "$RANDOM" >> "$EDIT"
+    [ "$1" != "${FAIL:-}" ] || return "${STATUS:-1}"
+}
+END
+    printf '| %s | %s | - | %s | |\n' lint ci 1 fuzz long 5 semver long 10 unmeasured long '' > "$repo/tests/README.md"
+    git init --quiet "$repo"
+    change product.rs
+}
+
+# change FILE: commits a new version.
+change() {
+    mkdir -p "$(dirname "$repo/$1")"
+    echo "$RANDOM" >> "$repo/$1"
+    git -C "$repo" add --all
+    git -C "$repo" -c user.name=test -c user.email=test@example.com commit --quiet -m change
+}
+
+run() { : > "$work/ran" && "$repo/tests/run.sh" "$@"; }
+ran() { xargs < "$work/ran"; }
+states() { { run status "$@" || [ $? = 1 ]; } | sed '$d' | awk '{ print $2 }' | xargs; }
+
+assertions_refuse_a_failed_command() {
+    fails_with 'status 127' equals '' no-such-command
+    fails_with 'status 3' equals 0 sh -c 'echo 0; exit 3'
+    fails_with "got 'a'" equals '' echo a
+    absent grep needle /dev/null
+    fails_with 'status 2' absent grep needle "$work/missing"
+    fails_with 'status 0: needle' absent grep needle <<< needle
+    fails_with 'refused' absent sh -c 'echo refused >&2; exit 1'
+    omits needle echo hay
+    fails_with 'status 1' omits needle false
+    fails_with 'a needle' omits 'ne+dle' echo a needle
+}
+
+records_one_row_for_each_suite() {
+    equals 'never never never never' states
+    shows 'all tests passed' run long
+    FAIL=lint fails_with 'lint: FAILED' run lint
+    equals 'failed passed passed passed' states
+    shows 'all tests passed' run fuzz
+    equals 'suite,seed fuzz,7 lint,7 semver,7 unmeasured,7' xargs < <(cut -f 1,5 --output-delimiter , "$repo/tests/results.tsv")
+    fails_with '3 passed, 1 failed, 0 stale, 0 never run' run status
+}
+
+keeps_a_failure_until_the_code_changes() {
+    FAIL=fuzz fails_with FAILED run fuzz
+    change docs/page.md
+    shows 'fuzz stays failed' run fuzz
+    equals 'never failed never never' states
+    change product.rs
+    fails_with 'its code has changed since' run status
+    shows 'all tests passed' run ci long
+    shows '4 passed' run status
+}
+
+passes_go_stale_with_their_sources() {
+    shows 'all tests passed' run ci long
+    change docs/page.md
+    equals 'stale passed passed passed' states
+    change tests/tidy/check.rs
+    equals 'stale passed stale passed' states
+    echo uncommitted > "$repo/new.rs"
+    equals 'stale stale stale stale' states
+    fails_with 'commits since: 2' run status
+    equals 'stale stale stale stale' states --since HEAD~1
+    equals 'stale passed passed passed' states --since HEAD~2
+    EDIT=$repo/new.rs shows 'all tests passed' run fuzz
+    equals 'stale stale stale stale' states
+}
+
+records_no_partial_or_interrupted_run() {
+    STEPS=one shows 'all tests passed' run fuzz
+    KEELSON_OPTIMIZED_BIN=$work shows 'all tests passed' run fuzz
+    FAIL=fuzz STATUS=130 fails_with interrupted run fuzz
+    equals 'never never never never' states
+}
+
+runs_the_most_needed_suites_that_fit() {
+    shows 'all tests passed' run fuzz
+    FAIL=semver fails_with FAILED run semver
+    shows 'all tests passed' run due --minutes 19
+    equals lint ran
+    shows 'no suite is due' run due --minutes 19
+    change product.rs
+    shows 'all tests passed' run due --minutes 35
+    equals 'semver unmeasured fuzz lint' ran
+    fails_with 'needs --minutes' run due
+}
+
+for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
+    passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit; do
+    create_repository
+    $test
+    say "$test"
+done
