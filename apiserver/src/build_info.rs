@@ -1,7 +1,7 @@
 //! Build information for `/version` and `kubernetes_build_info`.
 //!
 //! It comes from `KEELSON_GIT_COMMIT`, `KEELSON_GIT_TREE_STATE` and `KEELSON_BUILD_DATE` at build time, with upstream's
-//! placeholders as defaults. The date is the commit's, which keeps builds reproducible.
+//! placeholders as defaults. Only `deploy/release.sh` sets them, because a new value recompiles most programs.
 
 use keelson_base::version::FULL;
 use keelson_machinery::Value;

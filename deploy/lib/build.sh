@@ -23,7 +23,7 @@ find_route_crd() {
 
 # build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.
 build_programs() {
-    (cd "$repo" && name_the_build && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
+    (cd "$repo" && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
 }
 
 # build_release DIR [CARGO OPTION...]: compiles the programs as they are shipped.
@@ -42,13 +42,4 @@ link_shared_programs() {
     for name in $names; do
         [ "$1/$name" -ef "$1/keelson-multicall" ] || ln -f "$1/keelson-multicall" "$1/$name" || return
     done
-}
-
-# In a git tree, exports the commit and date that the programs report as their version.
-name_the_build() {
-    git rev-parse HEAD > /dev/null 2>&1 || return 0
-    KEELSON_GIT_COMMIT=$(git rev-parse HEAD)
-    KEELSON_GIT_TREE_STATE=$([ -z "$(git status --porcelain)" ] && echo clean || echo dirty)
-    KEELSON_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
-    export KEELSON_GIT_COMMIT KEELSON_GIT_TREE_STATE KEELSON_BUILD_DATE
 }

@@ -18,7 +18,7 @@ find_profdata() {
 
 # build_servers FLAG: compiles them in $target/pgo. Cargo does not see the flag, so it would reuse what it has built.
 build_servers() (
-    cd "$repo" && name_the_build
+    cd "$repo" || exit
     export CARGO_TARGET_DIR=$target/pgo KEELSON_PGO_FLAG=$1
     cargo clean --release "${pgo_crates[@]/#/--package=}" && with_release_flags cargo build --locked --release \
         "${shipped_packages[@]/#/--package=}" --package keelson-bench "${pgo_programs[@]/#/--bin=}"

@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 repo=$work/repo out=$work/out
-export WORK=$work KEELSON_SPEC=$work/spec CARGO_TARGET_DIR=$work/target PATH=$work/path:$PATH
+export WORK=$work CARGO_TARGET_DIR=$work/target PATH=$work/path:$PATH
 
 # mock FILE: a script with the body on standard input.
 mock() { { echo '#!/usr/bin/env bash' && cat; } | install -D /dev/stdin "$1"; }
@@ -16,34 +16,36 @@ create_repository() {
     local script
     install -D "$here/../release.sh" "$repo/deploy/release.sh"
     install -D -t "$repo/deploy/lib" "$here"/../lib/{build,needs}.sh
-    for script in "$work"/target/debug/{bench,false-worker} "$work"/path/{qemu-system-x86_64,gpg,gpgv,apt-ftparchive,rpmsign,createrepo_c} \
-        "$work/deb/usr"/{lib/keelson/bin/kubeadm,share/doc/keelson/sbom.cdx.json}; do
-        mock "$script" <<< 'echo /usr/bin'
-    done
-    mock "$repo/tests/harness/reference/fetch.sh" << 'END'
-[ "$1" != "${FAIL:-}" ] && echo /usr/bin
-END
-    install -D /dev/null "$KEELSON_SPEC/gateway-api/httproutes.yaml"
+    for script in "$work/deb/usr"/{lib/keelson/bin/kubeadm,share/doc/keelson/sbom.cdx.json}; do mock "$script" <<< true; done
     mock "$work/path/cargo" <<< 'echo serde v1 MIT'
     printf 'Package: keelson\nVersion: 1\nArchitecture: all\n' | install -D -m 644 /dev/stdin "$work/deb/DEBIAN/control"
     mock "$repo/deploy/package/build.sh" << 'END'
-echo build >> "$WORK/ran"
+echo build "${@:6}" >> "$WORK/ran"
+echo "$KEELSON_GIT_COMMIT" > "$WORK/commit"
 dpkg-deb --build "$WORK/deb" "$3/keelson_1_$(dpkg --print-architecture).deb"
 END
-    for script in cluster differential/swaps system/vm/run \
-        system/machines/{upgrade,rollouts,minor-upgrade,edge,offsite,adopt,download,ha}; do
-        mock "$repo/tests/$script.sh" << 'END'
-name=$(basename "$0" .sh)
-echo "$name" >> "$WORK/ran"
-[ "$name" != "${INTERRUPT:-}" ] || kill -TERM "$(< "$WORK/pid")"
-[ "$name" != "${FAIL:-}" ] && [ "$name" != "${INTERRUPT:-}" ]
+    mock "$repo/tests/run.sh" << 'END'
+case $1 in
+    status) [[ -z ${STALE:-} || ${3:-} = "$STALE" ]] || { echo 'data stale'; exit 1; } ;;
+    --prepare) [ "${FAIL:-}" != prepare ] ;;
+    *)
+        [[ -x $KEELSON_OPTIMIZED_BIN/kubeadm && -z ${KEELSON_GIT_COMMIT:-} ]] || exit
+        echo "$1" >> "$WORK/ran"
+        [ "$1" != "${INTERRUPT:-}" ] || kill -TERM "$(< "$WORK/pid")"
+        [[ $1 != "${FAIL:-}" && $1 != "${INTERRUPT:-}" ]]
+        ;;
+esac
 END
-    done
     git init --quiet "$repo"
-    commit
+    commit source.rs
 }
 
-commit() { git -C "$repo" -c user.name=test -c user.email=test@example.com commit --quiet --allow-empty -m "$RANDOM"; }
+# commit FILE: commits a new version.
+commit() {
+    echo "$RANDOM" >> "$repo/$1"
+    git -C "$repo" add --all
+    git -C "$repo" -c user.name=test -c user.email=test@example.com commit --quiet -m change
+}
 
 release() (
     : > "$work/ran"
@@ -51,49 +53,63 @@ release() (
     exec "$repo/deploy/release.sh" --bin-dir "$work" --previous "$work" --older "$work" --out "$out" "$@"
 )
 
-ran() { sort "$work/ran" | xargs; }
+ran() { xargs < "$work/ran"; }
+
+repeats_only_the_installation_and_the_upgrade() {
+    shows 'the release is in' release
+    equals 'build download upgrade first-steps-vm' ran
+    equals "$(< "$work/commit")" git -C "$repo" rev-parse HEAD
+    env -C "$out" sha256sum --quiet --check SHA256SUMS
+    fails_with 'is complete' release --resume
+}
+
+needs_a_pass_for_every_suite() {
+    export STALE=earlier
+    fails_with 'data stale' release
+    equals '' ran
+    shows 'not a release, because not every suite' release --pgo --only download,upgrade,first-steps
+    equals 'build --pgo download upgrade first-steps-vm' ran
+    [ ! -e "$out/SHA256SUMS" ]
+    shows 'the release is in' release --resume --since earlier
+    unset STALE
+}
 
 completes_an_interrupted_run() {
     fails_with 'has no complete packages' release --resume
     shows 'not a release' release --only swaps,download
-    equals 'build download swaps' ran
+    equals 'build swaps download' ran
     fails_with 'is not empty' release
-    INTERRUPT=offsite fails_with 'adopt passed' release --resume --only download,adopt,offsite,edge
-    equals 'adopt offsite' ran
+    INTERRUPT=first-steps-vm fails_with 'upgrade passed' release --resume
     [ ! -e "$out/SHA256SUMS" ]
     shows 'the release is in' release --resume
-    equals 'cluster edge ha minor-upgrade offsite rollouts run run upgrade upgrade' ran
-    (cd "$out" && sha256sum --quiet --check SHA256SUMS)
-    fails_with 'is complete' release --resume
+    equals first-steps-vm ran
 }
 
 keeps_a_failure() {
     FAIL=edge fails_with 'tests failed: edge' release --only edge
-    fails_with 'tests failed: edge' release --resume
+    fails_with 'tests failed: edge' release --resume --only edge,download,upgrade,first-steps
     [[ $(ran) != *edge* && ! -e $out/SHA256SUMS ]]
 }
 
-refuses_other_packages_or_another_commit() {
+refuses_other_packages_or_sources() {
     shows 'not a release' release --only none
     touch "$out/other.deb"
     fails_with 'have changed' release --resume
     rm "$out/other.deb"
+    commit tests/results.tsv
     shows 'not a release' release --resume --only none
-    commit
+    commit source.rs
     fails_with 'have changed' release --resume
 }
 
 reports_missing_needs_before_the_build() {
-    FAIL=opensearch fails_with 'cannot fetch opensearch' release
+    FAIL=prepare fails_with 'cannot prepare' release
     equals '' ran
-    KEELSON_SPEC=$work/none fails_with 'CRDs are missing' release
-    equals '' ran
-    FAIL=opensearch KEELSON_SPEC=$work/none shows 'swaps passed' release --only swaps
 }
 
 create_repository
-for test in completes_an_interrupted_run keeps_a_failure refuses_other_packages_or_another_commit \
-    reports_missing_needs_before_the_build; do
+for test in repeats_only_the_installation_and_the_upgrade needs_a_pass_for_every_suite completes_an_interrupted_run \
+    keeps_a_failure refuses_other_packages_or_sources reports_missing_needs_before_the_build; do
     rm -rf "$out"
     $test
     say "$test"
