@@ -197,7 +197,7 @@ impl Pods {
     /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
     fn put_mirror(&self, mirror: &Pod) {
         let Some(pod) = self.mirrored(mirror) else {
-            // Its manifest was removed while the kubelet was down.
+            // Its manifest was removed while the kubelet was down, or it never had one.
             let (inputs, orphan) = (self.host.as_ref().into(), mirror.clone());
             tokio::spawn(async move { static_pods::delete_mirror(&inputs, &orphan).await });
             return;
@@ -211,7 +211,7 @@ impl Pods {
         self.host.sender.set_mirror(&pod, Some(mirror));
     }
 
-    /// The static pod a mirror stands for: the mirror's annotation holds its uid.
+    /// The static pod that a mirror stands for. Any tenant can write the annotation with its UID, so the names must match too.
     fn mirrored(&self, mirror: &Pod) -> Option<Arc<Pod>> {
         let uid = pod::annotation(mirror, pod::CONFIG_MIRROR)?;
         self.workers
@@ -219,6 +219,9 @@ impl Pods {
             .get(uid)
             .filter(|h| !h.mailbox.is_gone())
             .map(|h| h.mailbox.pod())
+            .filter(|pod| {
+                pod::is_static(pod) && keelson_client::Key::of(&**pod) == keelson_client::Key::of(mirror)
+            })
     }
 
     /// A pod's object is gone.
