@@ -130,6 +130,12 @@ pub(crate) enum NonRootError {
         "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root {1}"
     )]
     NamedUser(String, String),
+    #[error(
+        "container has runAsNonRoot and image has an invalid user id ({0}). (Must be 1-({max})): \
+         must be between 0 and {max}, inclusive {1}",
+        max = i32::MAX
+    )]
+    InvalidUser(i64, String),
 }
 
 /// Why a container's user is refused, if `runAsNonRoot` refuses it.
@@ -159,6 +165,8 @@ pub(crate) fn verify_non_root(
     }
     match (image.uid, image.username.as_str()) {
         (Some(0), _) => Err(NonRootError::RootImage(subject)),
+        // A runtime that keeps only 32 bits could turn it into 0.
+        (Some(uid), _) if uid < 0 || uid > i32::MAX.into() => Err(NonRootError::InvalidUser(uid, subject)),
         (None, name) if !name.is_empty() => Err(NonRootError::NamedUser(name.into(), subject)),
         _ => Ok(()),
     }
@@ -320,6 +328,18 @@ mod tests {
             });
             verify_non_root(&pod, &container, &image)
         };
+        for (uid, is_valid) in [
+            (-1, false),
+            (1 << 32, false),
+            (1 << 31, false),
+            ((1 << 31) - 1, true),
+        ] {
+            let image = ImageUser {
+                uid: Some(uid),
+                ..ImageUser::default()
+            };
+            assert_eq!(check(None, image).is_ok(), is_valid, "{uid}");
+        }
         assert!(
             check(Some(0), ImageUser::default())
                 .unwrap_err()
