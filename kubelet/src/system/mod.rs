@@ -8,4 +8,5 @@ pub(crate) mod numa;
 pub mod program;
 pub mod resolver;
 pub mod socket;
+pub(crate) mod thermal;
 pub mod topology;

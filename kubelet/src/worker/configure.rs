@@ -9,7 +9,7 @@ use crate::rules::plan::Start;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::container_config::{self, ContainerInputs};
 use crate::rules::runtime::{env, hosts_file, sandbox_config, security};
-use crate::system::topology;
+use crate::system::{thermal, topology};
 use k8s_openapi::api::core::v1::{Container, Service};
 use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
 use std::path::Path;
@@ -96,6 +96,9 @@ impl Worker {
             context
                 .supplemental_groups
                 .extend(host.volumes.extra_groups(&pod));
+            if !context.masked_paths.is_empty() {
+                context.masked_paths.extend_from_slice(&thermal::DIRECTORIES);
+            }
             config.devices = container_mounts::block_devices(root, &pod, &container)?;
             // CRI-O does not create the container's log directory.
             let logs =
