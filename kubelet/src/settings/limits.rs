@@ -69,6 +69,9 @@ pub(crate) const REFUSAL_BYTES_MAX: usize = 1 << 20;
 pub(crate) const TRUST_BUNDLES_BYTES_MAX: usize = 64 << 20;
 /// `podCertificate` sources on the node, and keys that are generated for them at once.
 pub(crate) const POD_CERTIFICATES_MAX: usize = 2048;
+/// The shares of one pod and of one namespace, so that no tenant can take them all.
+pub(crate) const POD_CERTIFICATES_PER_POD_MAX: usize = 128;
+pub(crate) const POD_CERTIFICATES_PER_NAMESPACE_MAX: usize = 1024;
 pub(crate) const KEY_GENERATIONS_MAX: usize = 2;
 
 /// NUMA nodes under the topology or memory manager, which consider every subset.
