@@ -217,7 +217,8 @@ impl Worker {
                         .push(format!("{name}: {}", keelson_base::error::chain(&error))),
                 }
             }
-            if !remains.objects.is_empty() {
+            // A pod that could not be deleted still runs, and needs its NetworkPolicies.
+            if !remains.objects.is_empty() || !remains.failures.is_empty() {
                 break;
             }
         }
