@@ -18,7 +18,6 @@ mod encryption;
 mod forwarding;
 pub mod host_ports;
 mod policy;
-mod sysctl;
 
 mod netlink;
 mod peers;
@@ -31,6 +30,7 @@ mod directory_watch;
 mod file;
 pub mod flags;
 mod members;
+mod sysctl;
 mod table;
 mod wake;
 

@@ -240,6 +240,7 @@ impl Netlink {
     async fn bring_up(&self, name: &str, pod_cidrs: &[IpNet], wanted_mtu: u32) -> Result<u32> {
         let link = self.link(name).await?.context("the device was deleted")?;
         let index = link.header.index;
+        crate::sysctl::refuse_router_advertisements(name)?;
         if mtu(&link) != Some(wanted_mtu) || !link.header.flags.contains(LinkFlags::Up) {
             let change = LinkUnspec::new_with_index(index).mtu(wanted_mtu).up();
             self.0.link().set(change.build()).execute().await?;

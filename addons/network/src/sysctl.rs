@@ -28,6 +28,19 @@ pub fn prepare_wireguard() -> Result<()> {
     set(&format!("ipv4/conf/{WIREGUARD}/rp_filter"), "2")
 }
 
+/// Call this before one of our devices comes up. Otherwise a pod could become the node's IPv6 router.
+pub fn refuse_router_advertisements(device: &str) -> Result<()> {
+    let key = format!("ipv6/conf/{device}/accept_ra");
+    // It is missing if the device is, or if the host has no IPv6.
+    set(&key, "0").or_else(|error| {
+        if Path::new(ROOT).join(&key).exists() {
+            Err(error)
+        } else {
+            Ok(())
+        }
+    })
+}
+
 /// Restores the settings when another program changes them.
 pub async fn keep(cluster_cidrs: &[IpNet], ready: &Condition) -> Result<()> {
     loop {
@@ -51,6 +64,7 @@ async fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
     for device in [BRIDGE, VXLAN, WIREGUARD] {
         // The device may not exist.
         _ = set(&format!("ipv4/conf/{device}/forwarding"), "1");
+        refuse_router_advertisements(device)?;
     }
     if cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) {
         filters_ipv6?;
@@ -68,8 +82,8 @@ fn keep_router_advertisements() -> Result<()> {
         std::fs::read_dir(Path::new(ROOT).join("ipv6/conf")).context("IPv6 is disabled on this host")?
     {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let is_uplink =
-            !["all", "default", BRIDGE, VXLAN].contains(&name.as_str()) && !name.starts_with("veth");
+        let is_uplink = !["all", "default", BRIDGE, VXLAN, WIREGUARD].contains(&name.as_str())
+            && !name.starts_with("veth");
         let key = |setting| format!("ipv6/conf/{name}/{setting}");
         if is_uplink && is(&key("accept_ra"), "1") && is(&key("forwarding"), "0") {
             set(&key("accept_ra"), "2")?;

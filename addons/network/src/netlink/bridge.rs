@@ -49,6 +49,7 @@ impl Netlink {
         let bridge = self.link(BRIDGE).await?.context("the device was deleted")?;
         let index = bridge.header.index;
         seen.mac = mac(&bridge);
+        crate::sysctl::refuse_router_advertisements(BRIDGE)?;
         if !bridge.header.flags.contains(LinkFlags::Up) {
             self.0
                 .link()

@@ -47,6 +47,25 @@ fn restores_sysctls() {
     });
 }
 
+/// CVE-2020-10749: a pod must not become its node's IPv6 router.
+#[test]
+fn devices_refuse_router_advertisements() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&["--cluster-cidr=10.244.0.0/16", "--backend=vxlan"]);
+    let _pod = node.pod("x", "p");
+    for device in ["cni0", "keelson.vxlan"] {
+        let setting = format!("/proc/sys/net/ipv6/conf/{device}/accept_ra");
+        let is_up = || node.netns.sh("ip link show up").contains(&format!(" {device}:"));
+        eventually(true, is_up);
+        node.netns.sh(&format!("ip link del {device}"));
+        eventually(true, is_up);
+        assert_eq!(node.netns.sh(&format!("cat {setting}")), "0\n", "{device}");
+        node.netns.sh(&format!("echo 1 > {setting}"));
+        eventually("0\n", || node.netns.sh(&format!("cat {setting}")));
+    }
+}
+
 #[test]
 fn restores_the_bridge() {
     let bed = Bed::new();
