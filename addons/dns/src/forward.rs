@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{Error, ErrorKind, Result};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -10,13 +10,12 @@ use std::time::{Instant, SystemTime};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
 
 use crate::cache::Cache;
 use crate::config::Config;
-use crate::limits::{RESOLVER_PENALTY, RESOLVER_TIMEOUT, RESOLVERS_MAX, TTL};
+use crate::exchange::{exchange, with_id};
+use crate::joined::Joined;
+use crate::limits::{RESOLVER_PENALTY, RESOLVERS_MAX, TTL};
 use crate::shares::Shares;
 
 /// A configuration with what was learned under it. Queries in flight keep the old one, so they cannot fill the new cache.
@@ -24,6 +23,7 @@ use crate::shares::Shares;
 struct Generation {
     config: Config,
     cache: Mutex<Cache>,
+    open: Joined,
     /// When each unresponsive resolver last failed or was probed.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
 }
@@ -105,13 +105,29 @@ impl Forwarder {
                 "too many queries are being forwarded",
             ));
         };
+        let exchange = self.ask_resolvers(&generation, &request, query, by_tcp);
+        let response = generation
+            .open
+            .run((by_tcp, query[2..].to_vec()), exchange)
+            .await?;
+        Ok(with_id(&response, request.metadata.id))
+    }
+
+    async fn ask_resolvers(
+        &self,
+        generation: &Generation,
+        request: &Message,
+        query: &[u8],
+        by_tcp: bool,
+    ) -> Result<Vec<u8>> {
+        let question = request.queries.first().ok_or(ErrorKind::InvalidInput)?;
         let configured = generation.config.resolvers(question.name());
         let mut resolvers = configured.map_or_else(|| self.resolvers(), <[_]>::to_vec);
         resolvers.retain(|resolver| resolver.port() != 53 || !self.own.contains(&resolver.ip()));
         generation.order(&mut resolvers, Instant::now());
         let mut last = Error::new(ErrorKind::NotFound, "no upstream resolver is configured");
         for resolver in resolvers {
-            match exchange(resolver, query, by_tcp).await {
+            match exchange(resolver, request, query, by_tcp).await {
                 Ok(response) => {
                     generation.failed.lock().remove(&resolver);
                     generation.cache.lock().insert(query, &response, Instant::now());
@@ -142,14 +158,6 @@ fn respond(request: &Message, question: &Query, records: &[RData]) -> Result<Vec
     response.to_vec().map_err(Error::other)
 }
 
-async fn exchange(resolver: SocketAddr, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
-    if by_tcp {
-        timeout(RESOLVER_TIMEOUT, ask_tcp(resolver, query)).await?
-    } else {
-        timeout(RESOLVER_TIMEOUT, ask_udp(resolver, query)).await?
-    }
-}
-
 /// The `nameserver` lines of a resolv.conf, without ourselves.
 fn nameservers(text: &str, own: &HashSet<IpAddr>) -> Vec<SocketAddr> {
     let lines = text
@@ -162,56 +170,10 @@ fn nameservers(text: &str, own: &HashSet<IpAddr>) -> Vec<SocketAddr> {
         .collect()
 }
 
-async fn ask_udp(resolver: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
-    let any: IpAddr = if resolver.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    // A port of its own per query, beside the random id, is what makes forged answers hard.
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(resolver).await?;
-    let id = fresh_id();
-    socket.send(&with_id(query, id)).await?;
-    let mut buffer = vec![0; 4096];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        if length >= 12 && buffer[..2] == id {
-            return Ok(with_id(&buffer[..length], [query[0], query[1]]));
-        }
-    }
-}
-
-async fn ask_tcp(resolver: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(resolver).await?;
-    let length = u16::try_from(query.len()).map_err(|_| ErrorKind::InvalidInput)?;
-    stream
-        .write_all(&[&length.to_be_bytes()[..], query].concat())
-        .await?;
-    let length = stream.read_u16().await?;
-    let mut answer = vec![0; length.into()];
-    stream.read_exact(&mut answer).await?;
-    if answer.len() < 12 || answer[..2] != query[..2] {
-        return Err(Error::new(
-            ErrorKind::InvalidData,
-            "the response ID does not match the query",
-        ));
-    }
-    Ok(answer)
-}
-
-fn with_id(message: &[u8], id: [u8; 2]) -> Vec<u8> {
-    let mut copy = message.to_vec();
-    copy[..2].copy_from_slice(&id);
-    copy
-}
-
-fn fresh_id() -> [u8; 2] {
-    hickory_proto::op::Message::query().metadata.id.to_be_bytes()
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::net::UdpSocket;
+
     use super::*;
 
     /// A resolver on loopback that counts its queries, and responds with `answer` if there is one.
@@ -307,5 +269,71 @@ mod tests {
         let text = "# nameserver 9.9.9.9\nnameserver 10.96.0.10\nnameserver 1.1.1.1 \nsearch x\nnameserver fd00::1\n";
         let read: Vec<String> = nameservers(text, &own).iter().map(ToString::to_string).collect();
         assert_eq!(read, ["1.1.1.1:53", "[fd00::1]:53"]);
+    }
+
+    fn query(name: &str) -> Message {
+        let mut query = Message::query();
+        query.add_query(Query::query(name.parse().unwrap(), "A".parse().unwrap()));
+        query
+    }
+
+    fn answer(request: &Message, host: u8) -> Vec<u8> {
+        respond(
+            request,
+            &request.queries[0],
+            &[IpAddr::from([192, 0, 2, host]).into()],
+        )
+        .unwrap()
+    }
+
+    async fn with_silent_resolver() -> (Forwarder, UdpSocket) {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let servers = format!("['{}']", socket.local_addr().unwrap());
+        (configured(&[("upstreamNameservers", &servers)]), socket)
+    }
+
+    /// CVE-2023-28452.
+    #[tokio::test]
+    async fn waits_for_a_well_formed_response_to_its_question() {
+        let (forwarder, socket) = with_silent_resolver().await;
+        let resolve = async {
+            let mut buffer = [0; 512];
+            let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
+            let request = Message::from_vec(&buffer[..length]).unwrap();
+            let changed = |change: fn(&mut Message)| {
+                let mut other = request.clone();
+                change(&mut other);
+                answer(&other, 66)
+            };
+            let whole = answer(&request, 66);
+            for reply in [
+                [&buffer[..2], &[0xff; 12]].concat(),
+                buffer[..length].to_vec(),
+                whole[..whole.len() - 1].to_vec(),
+                changed(|other| other.queries = query("b.test.").queries),
+                changed(|other| _ = other.queries[0].set_query_type("AAAA".parse().unwrap())),
+                changed(|other| other.queries.extend(query("b.test.").queries)),
+                answer(&request, 1),
+            ] {
+                socket.send_to(&reply, client).await.unwrap();
+            }
+        };
+        assert_eq!(
+            tokio::join!(look_up(&forwarder, "a.test.", "A"), resolve).0,
+            "192.0.2.1"
+        );
+    }
+
+    /// CVE-2023-30464.
+    #[tokio::test]
+    async fn joins_equal_queries() {
+        let (resolver, received) = resolver(Some([192, 0, 2, 1])).await;
+        let forwarder = configured(&[("upstreamNameservers", &format!("['{resolver}']"))]);
+        let ask = async |request: Message| {
+            let response = forwarder.ask(&request.to_vec().unwrap(), false).await.unwrap();
+            assert_eq!(response, answer(&request, 1));
+        };
+        futures::future::join_all((0..50).map(|_| ask(query("a.test.")))).await;
+        assert_eq!(*received.lock(), 1);
     }
 }

@@ -13,6 +13,9 @@ pub mod server;
 pub mod answer;
 pub mod forward;
 
+mod exchange;
+mod joined;
+
 mod cache;
 pub mod config;
 pub mod flags;

@@ -365,15 +365,15 @@ mod tests {
         let servers = format!("['{}']", resolver.local_addr().unwrap());
         let config = crate::config::Config::parse(&[("upstreamNameservers".to_owned(), servers)].into());
         server.forwarder.configure(config.unwrap());
-        let forward = |name: &'static str, client: &'static str| {
-            let server = server.clone();
-            tokio::spawn(async move { ask(&server, &query(name, None), client, false).await })
+        let forward = |name: &str, client: &'static str| {
+            let (server, name) = (server.clone(), name.to_owned());
+            tokio::spawn(async move { ask(&server, &query(&name, None), client, false).await })
         };
         let mut buffer = [0; 512];
-        for _ in 0..FORWARDED_MAX {
+        for number in 0..FORWARDED_MAX {
             // Each query is either refused or reaches the resolver, which does not respond.
             tokio::select! {
-                _ = forward("slow.test.", "10.1.1.1") => {}
+                _ = forward(&format!("slow-{number}.test."), "10.1.1.1") => {}
                 _ = resolver.recv(&mut buffer) => {}
             }
         }
