@@ -185,6 +185,20 @@ impl Layout {
         )
     }
 
+    /// The listener that holds each hostname: of the earliest object that names it, one with TLS, on the lowest port.
+    pub fn claims(&self) -> HashMap<String, frontend::Listener> {
+        let mut named = Vec::from_iter(self.ports.values().flat_map(|port| port.listeners.values()));
+        named.retain(|listener| !listener.hostname.is_empty());
+        named.sort_by_key(|listener| (listener.id.parent, listener.protocol == ListenerProtocol::Http));
+        let mut claims = HashMap::new();
+        for listener in named {
+            claims
+                .entry(listener.hostname.clone())
+                .or_insert_with(|| listener.clone());
+        }
+        claims
+    }
+
     /// Adds a listener to its port. A conflict within one object has no winner; otherwise the earlier object wins.
     fn serve(
         &mut self,

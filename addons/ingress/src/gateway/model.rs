@@ -301,6 +301,7 @@ impl Model {
     pub fn frontends(&self) -> Frontends {
         let mut frontends = Frontends::new();
         for (key, Gateway { layout, hosts }) in &self.gateways {
+            let claims = Arc::new(layout.claims());
             for (id, port) in &layout.ports {
                 let tenant = self.tenants.get(&key.namespace);
                 let is_exposed =
@@ -314,6 +315,7 @@ impl Model {
                     port: id.number,
                     transport: port.transport,
                     listeners: port.listeners.clone(),
+                    claims: claims.clone(),
                     hosts: hosts.published.clone(),
                     client_certificate: layout.client_certificate.clone().and_then(Result::ok),
                 };

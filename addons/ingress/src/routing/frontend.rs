@@ -59,6 +59,8 @@ pub struct Frontend {
     pub transport: Transport,
     /// By host pattern.
     pub listeners: HashMap<String, Listener>,
+    /// The listener that holds each host pattern among all ports of the Gateway.
+    pub claims: Arc<HashMap<String, Listener>>,
     pub hosts: VirtualHosts,
     /// The Secret that the Gateway shows to backends.
     pub client_certificate: Option<Key>,
@@ -121,6 +123,24 @@ impl Frontend {
         patterns_of(host).find_map(|pattern| self.listeners.get(&*pattern))
     }
 
+    /// Whoever answers a host's challenges gets a certificate for it. If a listener on any port names the host, only the
+    /// namespaces of the Gateway, of that listener and of its routes for the host may.
+    pub fn permits_challenges(&self, host: &str, namespace: &str) -> bool {
+        let Some(claim) = patterns_of(host).find_map(|pattern| self.claims.get(&*pattern)) else {
+            return true;
+        };
+        let has_route = |pattern: Cow<str>| {
+            self.hosts.read().get(&*pattern).is_some_and(|found| {
+                let mut routes = found.routes.iter();
+                routes
+                    .any(|(listeners, route)| listeners.overlaps(claim.id) && route.namespace() == namespace)
+            })
+        };
+        namespace == self.gateway.namespace
+            || namespace == claim.namespace
+            || patterns_of(host).any(has_route)
+    }
+
     /// Without `request`, returns the route of a connection or datagram.
     pub fn route(
         &self,
@@ -152,6 +172,7 @@ impl Frontend {
             let is_exempt = namespace == listener.namespace || admits(&self.exempt, namespace);
             (is_named || settings.reservations.permits_unlisted(host, namespace))
                 && (is_exempt || owner.is_none_or(|owner| admits(owner, namespace)))
+                && (!is_below_challenges(path) || self.permits_challenges(host, namespace))
         };
         let found = strictest_spelling(path, |path, only| {
             let mut search = Search::new(path);

@@ -23,7 +23,7 @@ pub(super) struct Matched<'a> {
 ///
 /// An Ingress's certificate goes to the host's owner among Ingresses, and a listener's is validated only at its
 /// Gateway. A Gateway answers only if it, or the listener or route that would get the request, belongs to the
-/// ordering namespace.
+/// ordering namespace, and no listener on another port keeps the host from it.
 pub(super) fn challenge(client: &Client, table: &Table, request: &Vouched) -> Option<Bytes> {
     let facts = request.facts();
     let token = str::from_utf8(facts.path.strip_prefix(ACME_CHALLENGES.as_bytes())?).ok()?;
@@ -48,7 +48,7 @@ pub(super) fn challenge(client: &Client, table: &Table, request: &Vouched) -> Op
             let route = frontend.route(listener, facts.host, Some(&facts), &table.settings);
             listener.namespace == *ordering || route.is_ok_and(|route| route.namespace() == ordering)
         });
-    is_entitled.then(|| answer.text.into())
+    (is_entitled && frontend.permits_challenges(facts.host, ordering)).then(|| answer.text.into())
 }
 
 impl<'a> Vouched<'a> {

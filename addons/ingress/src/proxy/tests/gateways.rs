@@ -29,6 +29,10 @@ async fn start(mut rule: Value, annotations: &[(&str, &str)], backend: SocketAdd
     spec["rules"] = json!([rule]);
     fixture.apply(Kind::HttpRoute, "one/web", &spec);
     fixture.annotate(Kind::HttpRoute, "one/web", annotations);
+    serve(fixture).await
+}
+
+async fn serve(mut fixture: Fixture) -> Proxy {
     fixture.open_ports();
     let (proxy, (port, http)) = (Proxy::start("", web(), &[]).await, listener().await);
     let frontend = tokio::sync::watch::channel(fixture.model.frontends().pop_first().unwrap().1).1;
@@ -108,4 +112,48 @@ async fn retries_a_broken_or_late_attempt_with_its_body_unless_it_is_a_post() {
     assert_eq!(last.read_u8().await.unwrap(), b'x');
     last.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     assert_has(&read_all(put).await, &["204 No"]);
+}
+
+#[tokio::test]
+async fn listener_hostname_keeps_challenges_from_other_namespaces_on_all_ports() {
+    use crate::gateway::tests::{gateway, listener as declared};
+    for (hostname, from, is_answered) in [
+        ("a.test", "Same", false),
+        ("*.test", "Same", false),
+        ("a.test", "All", true),
+        ("b.test", "Same", true),
+    ] {
+        let (mut fixture, mut spec, mut secure) =
+            (Fixture::new(), route(&["a.test"]), declared(443, hostname, from));
+        secure["protocol"] = "HTTPS".into();
+        secure["tls"] =
+            json!({"mode": "Terminate", "certificateRefs": [{"group": "", "kind": "Secret", "name": "tls"}]});
+        fixture.apply(
+            Kind::Gateway,
+            "edge/main",
+            &gateway(&[declared(80, "", "All"), secure]),
+        );
+        fixture.add_service(Key::new("one", "web"), echo().await);
+        spec["rules"] = json!([{"backendRefs": [{"kind": "Service", "name": "web", "port": 80}]}]);
+        fixture.apply(Kind::HttpRoute, "one/web", &spec);
+        let proxy = serve(fixture).await;
+        let answer = crate::routing::challenges::Answer {
+            host: "a.test".to_owned(),
+            token: "ours".to_owned(),
+            text: "our answer".to_owned(),
+            listener: Some(("one".to_owned(), Key::new("edge", "main"))),
+        };
+        *proxy.shared.state.challenges.write() = [(answer.token.clone(), answer)].into();
+        assert_has(&proxy.ask("GET /", "\n").await, &["200 OK"]);
+        for (token, text) in [("ours", "our answer"), ("theirs", "200 OK")] {
+            let response = proxy
+                .ask(&format!("GET /.well-known/acme-challenge/{token}"), "\n")
+                .await;
+            assert_eq!(
+                response.contains(text),
+                is_answered,
+                "{hostname} {from}: {response}"
+            );
+        }
+    }
 }
