@@ -5,7 +5,7 @@ pub mod files;
 pub mod https;
 pub mod inode;
 pub mod output;
-pub(crate) mod ownership;
+pub mod ownership;
 pub mod process;
 pub mod progress;
 pub mod stream;

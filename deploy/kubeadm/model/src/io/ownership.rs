@@ -8,7 +8,7 @@ use super::files;
 
 /// The first file, link or directory on the way to `path` that another user controls. `trusted` and the directories
 /// above it do not count.
-pub(crate) fn controlled_by_others(path: &Path, trusted: &Path) -> std::io::Result<Option<PathBuf>> {
+pub fn controlled_by_others(path: &Path, trusted: &Path) -> std::io::Result<Option<PathBuf>> {
     // This fails for a loop of links, so the recursion ends.
     let file = fs::metadata(path)?;
     let has_other_names = file.is_file() && file.nlink() > 1;
