@@ -90,23 +90,23 @@ impl RequestInfo {
         if old_watch && self.verb == "get" {
             self.verb = "watch".to_owned();
         }
-        if self.name.is_empty() && self.verb == "get" {
-            self.verb = match query.flag("watch") {
-                Some(true) => "watch",
-                _ => "list",
-            }
-            .to_owned();
-        }
         if self.name.is_empty() && self.verb == "delete" {
             self.verb = "deletecollection".to_owned();
         }
-        if self.name.is_empty()
-            && matches!(self.verb.as_str(), "list" | "watch" | "deletecollection")
-            && let Some(selector) = query.get("fieldSelector")
+        if !self.name.is_empty() || self.verb != "get" {
+            return;
+        }
+        self.verb = match query.flag("watch") {
+            Some(true) => "watch",
+            _ => "list",
+        }
+        .to_owned();
+        // A right to one name covers `-w name` and single-object informers, but no other request with a selector.
+        if let Some(selector) = query.get("fieldSelector")
             && let Ok(selector) = Selector::parse(selector)
             && let Some(name) = selector.requires_exact_match("metadata.name")
+            && keelson_machinery::names::is_valid_path_segment_name(name).is_empty()
         {
-            // Authorization by name covers `-w name` and single-object informers.
             name.clone_into(&mut self.name);
         }
     }
@@ -164,6 +164,21 @@ mod tests {
                 Method::GET,
                 "/api/v1/nodes?fieldSelector=metadata.name%3Dn1",
                 "list /v1  nodes n1 ",
+            ),
+            (
+                Method::GET,
+                "/api/v1/nodes?fieldSelector=metadata.name%3Da/b",
+                "list /v1  nodes  ",
+            ),
+            (
+                Method::GET,
+                "/api/v1/watch/nodes?fieldSelector=metadata.name%3Dn1",
+                "watch /v1  nodes  ",
+            ),
+            (
+                Method::DELETE,
+                "/api/v1/nodes?fieldSelector=metadata.name%3Dn1",
+                "deletecollection /v1  nodes  ",
             ),
             (
                 Method::HEAD,
