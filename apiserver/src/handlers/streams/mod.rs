@@ -60,7 +60,13 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     };
     let answer = match target.subresource.as_str() {
         "log" => {
-            let onward = onward(location::log(&pod, &container()?, query))?;
+            let path = location::log(&pod, &container()?, query);
+            if node.is_empty() {
+                let mut empty = Response::new(Body::Empty);
+                *empty.status_mut() = http::StatusCode::NO_CONTENT;
+                return Ok(empty);
+            }
+            let onward = onward(path)?;
             keelson_streams::serve_log(request(api, context), onward).await?
         }
         "exec" => {
