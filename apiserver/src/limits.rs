@@ -145,3 +145,5 @@ pub const AVAILABILITY_ATTEMPTS: usize = 5;
 pub const AVAILABILITY_INTERVAL: Duration = Duration::from_secs(30);
 /// Aggregated API servers that are looked at side by side, as upstream's workers.
 pub const AVAILABILITY_CHECKS_AT_ONCE: usize = 5;
+/// A larger list is left out of its audit event, because the event holds it parsed.
+pub(crate) const AUDIT_OBJECT_BYTES_MAX: usize = 8 << 20;

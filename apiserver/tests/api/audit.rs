@@ -188,3 +188,72 @@ async fn events_that_the_webhook_does_not_take_in_time_are_lost_and_counted() {
     assert!((7..=8).contains(&lost), "{lost}");
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_lists_in_every_encoding_up_to_a_limit() {
+    let (store, directory) = (Store::start().await, tempfile::tempdir().unwrap());
+    let [policy, log] = ["policy", "log"].map(|name| directory.path().join(name));
+    let rules = "[{level: RequestResponse, verbs: [list], resources: [{resources: [configmaps]}]}]";
+    std::fs::write(
+        &policy,
+        format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: {rules}}}"),
+    )
+    .unwrap();
+    let flags = [
+        format!("--audit-policy-file={}", policy.display()),
+        format!("--audit-log-path={}", log.display()),
+    ];
+    let server = Server::start_with(&store, "127.0.0.1", &flags).await;
+    let client = server.client().await;
+    for number in 0..10 {
+        let map = json!({"metadata": {"name": format!("map-{number}")}, "data": {"k": "v".repeat(900_000)}});
+        let made = client.send(
+            Method::POST,
+            MAPS,
+            &[("content-type", "application/json")],
+            map.to_string(),
+        );
+        assert_eq!(made.await.status(), StatusCode::CREATED);
+    }
+    let mut expected = Vec::new();
+    for (limit, items) in [(2, json!(2)), (10, json!("true"))] {
+        for accept in [
+            "application/json",
+            "application/yaml",
+            "application/vnd.kubernetes.protobuf",
+        ] {
+            for encoding in ["identity", "gzip"] {
+                let (path, headers) = (
+                    format!("{MAPS}?limit={limit}"),
+                    [("accept", accept), ("accept-encoding", encoding)],
+                );
+                let body = client.send(Method::GET, &path, &headers, "").await.into_body();
+                let mut bytes = http_body_util::BodyExt::collect(body)
+                    .await
+                    .unwrap()
+                    .to_bytes()
+                    .to_vec();
+                if encoding == "gzip" {
+                    let packed = std::mem::take(&mut bytes);
+                    std::io::copy(&mut flate2::read::GzDecoder::new(&packed[..]), &mut bytes).unwrap();
+                }
+                assert_eq!(bytes.len() / 900_000, limit, "{accept} {encoding}");
+                expected.push(items.clone());
+            }
+        }
+    }
+    server.stop().await;
+    let text = std::fs::read_to_string(&log).unwrap();
+    let events = text
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let logged = events
+        .filter(|event| event["stage"] == "ResponseComplete")
+        .map(|event| {
+            let items = event["responseObject"]["items"].as_array();
+            items.map_or(event["annotations"]["audit.k8s.io/truncated"].clone(), |items| {
+                json!(items.len())
+            })
+        });
+    assert_eq!(Vec::from_iter(logged), expected);
+}

@@ -60,10 +60,11 @@ impl Invocation<'_> {
             .as_ref()
             .is_some_and(|record| record.level() >= level)
         {
-            let mut value = fields();
-            value["configuration"] = self.webhook.configuration().into();
-            value["webhook"] = self.webhook.name.as_str().into();
-            context.annotate(self.key(prefix), value.to_string());
+            // Upstream's order of fields, on which searches of the log may rely.
+            let (configuration, webhook) = (json!(self.webhook.configuration()), json!(self.webhook.name));
+            let rest = &fields().to_string()[1..];
+            let text = format!(r#"{{"configuration":{configuration},"webhook":{webhook},{rest}"#);
+            context.annotate(self.key(prefix), text);
         }
     }
 }

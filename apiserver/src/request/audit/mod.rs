@@ -4,6 +4,7 @@
 //! carries a [`Record`], which collects details and emits an event at each stage.
 
 pub mod backends;
+mod body;
 pub mod event;
 pub mod log;
 pub mod metrics;
@@ -12,7 +13,7 @@ pub mod webhook;
 
 use std::sync::Arc;
 
-use http::header::{CONTENT_ENCODING, USER_AGENT};
+use http::header::USER_AGENT;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use keelson_auth::UserInfo;
@@ -24,8 +25,9 @@ use crate::options::{AuditOptions, AuditWebhookMode};
 use crate::request;
 use crate::request::audit::metrics::Audits;
 use crate::request::context::Context;
-use crate::wire::{Body, Response, Rope};
+use crate::wire::Response;
 use backends::Backends;
+use body::Copy;
 use event::{About, Answer, ObjectRef};
 use log::{Log, Rotation};
 use policy::{Decision, Level, Policy, Stage};
@@ -81,8 +83,12 @@ impl Audit {
             let refuse = |why| anyhow::anyhow!("--audit-webhook-config-file {}: {why}", config.display());
             Webhook::new(config, options, metrics).map_err(refuse)
         });
+        let parsed = Policy::parse(&file).map_err(refuse)?;
+        for warning in parsed.warnings() {
+            tracing::warn!("--audit-policy-file {}: {warning}", policy.display());
+        }
         Ok(Some(Self {
-            policy: Policy::parse(&file).map_err(refuse)?,
+            policy: parsed,
             backends: Backends {
                 log: log.transpose()?,
                 webhook: webhook.transpose()?,
@@ -113,7 +119,13 @@ impl Audit {
             about: About {
                 level: decision.level,
                 id,
-                uri: context.parts.uri.to_string(),
+                // HTTP/2 and absolute targets add a scheme and a host of the client's choice.
+                uri: context
+                    .parts
+                    .uri
+                    .path_and_query()
+                    .map_or("/", |target| target.as_str())
+                    .to_owned(),
                 verb: request.verb.to_string(),
                 user: context.user.clone(),
                 source_ips: source_ips(context),
@@ -227,6 +239,40 @@ impl Record {
         self.about.annotations.entry(key.into()).or_insert(value);
     }
 
+    /// A record that logs nothing, and collects the annotations of one object of a collection.
+    pub(crate) fn for_part(&self) -> Box<Self> {
+        let about = About {
+            level: self.about.level,
+            id: self.about.id.clone(),
+            uri: String::new(),
+            verb: self.about.verb.clone(),
+            user: self.about.user.clone(),
+            source_ips: Vec::new(),
+            user_agent: String::new(),
+            object: None,
+            received: self.about.received,
+            impersonated: None,
+            impersonation_constraint: None,
+            annotations: Default::default(),
+            request: None,
+        };
+        Box::new(Self {
+            about,
+            decision: self.decision.clone(),
+            answer: Answer::default(),
+            backends: self.backends.clone(),
+            metrics: self.metrics.clone(),
+            is_received: true,
+            is_ended: true,
+        })
+    }
+
+    pub(crate) fn absorb(&mut self, mut part: Self) {
+        for (key, value) in std::mem::take(&mut part.about.annotations) {
+            self.about.annotations.entry(key).or_insert(value);
+        }
+    }
+
     /// Records the constrained verb that permitted an impersonation.
     pub fn impersonated_under(&mut self, constraint: Option<&'static str>) {
         self.about.impersonation_constraint = constraint;
@@ -285,20 +331,12 @@ impl Record {
     /// Takes note of the answer: its status, and what it shows.
     fn take_answer(&mut self, response: &mut Response, refusal: Option<&Status>) {
         let code = response.status().as_u16();
-        let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
         let mut shown = refusal.map(Status::to_value);
         if shown.is_none() && self.decision.level == Level::RequestResponse {
-            match response.body_mut() {
-                Body::Whole(rope) if !is_compressed => {
-                    let bytes = std::mem::take(rope).join();
-                    *rope = Rope::from(bytes.clone());
-                    shown = self.object(&bytes);
-                }
-                // Lists that are made as they are sent.
-                Body::Whole(_) | Body::Pieces(_) => {
-                    self.about.annotations.insert(TRUNCATED.into(), "true".to_owned());
-                }
-                Body::Empty | Body::Stream(_) => {}
+            match body::copy(response) {
+                Copy::Whole(bytes) => shown = self.object(&bytes),
+                Copy::TooLarge => _ = self.about.annotations.insert(TRUNCATED.into(), "true".to_owned()),
+                Copy::None => {}
             }
         }
         let mut status = json!({"metadata": {}, "code": code});

@@ -108,6 +108,39 @@ impl Policy {
         }
     }
 
+    /// What upstream refuses in a policy, because it cannot mean what it says. Earlier releases accepted it.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (index, rule) in self.rules.iter().enumerate() {
+            let mut warn = |problem: String| warnings.push(format!("rules[{index}]: {problem}"));
+            for path in rule.paths.iter().filter(|path| *path != "*") {
+                if !path.starts_with('/') || path.strip_suffix('*').unwrap_or(path).contains('*') {
+                    warn(format!(
+                        "{path:?} matches no request: begin it with '/', and use '*' only at its end"
+                    ));
+                }
+            }
+            for Resources {
+                group,
+                resources,
+                resource_names,
+            } in &rule.resources
+            {
+                if !matches!(group.as_str(), "" | "*")
+                    && !keelson_machinery::names::is_dns1123_subdomain(group).is_empty()
+                {
+                    warn(format!(
+                        "{group:?} matches no request, because it is not the name of an API group"
+                    ));
+                }
+                if resources.is_empty() && !resource_names.is_empty() {
+                    warn("resourceNames has no effect without resources".to_owned());
+                }
+            }
+        }
+        warnings
+    }
+
     pub fn decide(&self, request: &Attributes) -> Decision {
         let rule = self.rules.iter().find(|rule| rule.fits(request));
         let own = rule.map_or(&[][..], |rule| &rule.omit_stages);
@@ -155,11 +188,12 @@ impl Resources {
         let fits = |written: &String| match written.split_once('/') {
             _ if written == "*" => true,
             None => written == resource && subresource.is_empty(),
+            Some((_, "")) => false,
             Some(("*", part)) => part == subresource,
             // A subresource, or the resource with all of them.
             Some((whole, part)) => whole == resource && (part == "*" || part == subresource),
         };
-        self.group == *request.group
+        (self.group == "*" || self.group == *request.group)
             && (self.resources.is_empty()
                 || takes(&self.resource_names, &request.name) && self.resources.iter().any(fits))
     }
@@ -240,6 +274,45 @@ rules:
         assert_eq!(apps.omitted, [Stage::RequestReceived, Stage::ResponseStarted]);
         let mine = policy.decide(&request("get", "configmaps core kube-system mine"));
         assert!(apps.omits_managed_fields && !mine.omits_managed_fields);
+    }
+
+    #[test]
+    fn matches_groups_and_subresources_as_upstream() {
+        for (group, resource, what, matches) in [
+            ("*", "secrets", "secrets core", true),
+            ("*", "secrets", "secrets example.com", true),
+            ("*", "secrets", "pods core", false),
+            ("", "secrets", "secrets example.com", false),
+            ("", "*/", "pods core", false),
+            ("", "pods/", "pods core", false),
+        ] {
+            let rule =
+                format!("{{level: Metadata, resources: [{{group: '{group}', resources: ['{resource}']}}]}}");
+            let file = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{rule}]");
+            let level = Policy::parse(file.as_bytes())
+                .unwrap()
+                .decide(&request("get", what))
+                .level;
+            assert_eq!(level == Level::Metadata, matches, "{rule} {what}");
+        }
+    }
+
+    #[test]
+    fn warns_of_rules_that_miss_their_requests() {
+        assert_eq!(Policy::parse(POLICY.as_bytes()).unwrap().warnings(), [""; 0]);
+        for rule in [
+            "nonResourceURLs: [api]",
+            "nonResourceURLs: [/*/a]",
+            "resources: [{group: apps/v1}]",
+            "resources: [{resourceNames: [a]}]",
+        ] {
+            let file = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{{level: None, {rule}}}]");
+            assert_eq!(
+                Policy::parse(file.as_bytes()).unwrap().warnings().len(),
+                1,
+                "{rule}"
+            );
+        }
     }
 
     #[test]
