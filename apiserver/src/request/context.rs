@@ -93,8 +93,16 @@ impl Context {
             permit: None,
             flow_class: None,
             seat: None,
-            audit: None,
+            audit: self.audit.as_ref().map(|record| record.for_part()),
             running: None,
+        }
+    }
+
+    /// Takes over the warnings and audit annotations of a context from [`Self::for_one_more`].
+    pub(crate) fn absorb(&mut self, part: Self) {
+        part.warnings.into_iter().for_each(|warning| self.warn(warning));
+        if let (Some(own), Some(part)) = (&mut self.audit, part.audit) {
+            own.absorb(*part);
         }
     }
 

@@ -14,7 +14,7 @@ pub mod webhook;
 #[cfg(test)]
 mod tests;
 
-pub use request::{Form, Seen, Versions, is_exempt, is_review};
+pub use request::{Form, Seen, Versions, is_exempt, is_exempt_from_policies, is_review};
 
 /// Ends the name of each configuration that comes from a `staticManifestsDir`.
 pub const STATIC_SUFFIX: &str = ".static.k8s.io";

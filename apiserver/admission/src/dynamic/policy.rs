@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::conditions::Conditions;
 use super::inputs::Variable;
 use super::matching::Matching;
-use super::{STATIC_SUFFIX, Seen, is_exempt, params};
+use super::{STATIC_SUFFIX, Seen, is_exempt_from_policies, params};
 use crate::value::{items, str_of};
 
 pub use keelson_policy_check::{Warning, type_check};
@@ -208,7 +208,8 @@ fn invocations<'a>(
     reader: &dyn ObjectReader,
 ) -> Vec<Result<Invocation<'a>, Refusal<'a>>> {
     let mut found = Vec::new();
-    let applies = |policy: &&Policy| !is_exempt(seen.attributes) || policy.name.ends_with(STATIC_SUFFIX);
+    let applies =
+        |policy: &&Policy| !is_exempt_from_policies(seen.attributes) || policy.name.ends_with(STATIC_SUFFIX);
     for policy in policies.iter().filter(applies) {
         let refused = |binding: Option<&'a Binding>, why: &str| {
             let what = if binding.is_some() { "binding" } else { "policy" };

@@ -102,7 +102,12 @@ pub fn is_review(a: &AdmissionAttributes<'_>) -> bool {
     )
 }
 
-/// Webhook and policy configurations skip those that are stored in the API, so that a broken one can always be fixed.
+/// Policies and their bindings skip the policies that are stored in the API, so that a broken one can always be fixed.
+pub fn is_exempt_from_policies(a: &AdmissionAttributes<'_>) -> bool {
+    is_exempt(a) && !a.resource.resource.ends_with("webhookconfigurations")
+}
+
+/// Webhook and policy configurations skip the webhooks that are stored in the API, for the same reason.
 pub fn is_exempt(a: &AdmissionAttributes<'_>) -> bool {
     const CONFIGURATIONS: &[&str] = &[
         "mutatingadmissionpolicies",

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use keelson_admission::AdmissionAttributes;
 use keelson_admission::dynamic::policy::{self, Policy};
 use keelson_admission::dynamic::webhook::{self, Webhook};
-use keelson_admission::dynamic::{is_exempt, is_review};
+use keelson_admission::dynamic::{is_exempt, is_exempt_from_policies, is_review};
 use keelson_admission::plugins::{MUTATING_POLICY, MUTATING_WEBHOOK, VALIDATING_POLICY, VALIDATING_WEBHOOK};
 use keelson_admission::settings::ManifestDirectories;
 use keelson_machinery::{GroupResource, ObjectReader, Value, meta};
@@ -90,12 +90,13 @@ impl Configured {
         })
     }
 
-    /// Those that may see a request: none for reviews, and only those from files for their own kinds.
-    pub(super) fn for_request(&self, attributes: &AdmissionAttributes<'_>) -> Option<&Self> {
-        match is_exempt(attributes) {
+    /// The sources of the policies and of the webhooks that may see a request: none for reviews, and only files for the
+    /// kinds that are exempt.
+    pub(super) fn for_request(&self, attributes: &AdmissionAttributes<'_>) -> [Option<&Self>; 2] {
+        [is_exempt_from_policies(attributes), is_exempt(attributes)].map(|is_exempt| match is_exempt {
             true => self.from_files.as_deref(),
             false => Some(self).filter(|_| !is_review(attributes)),
-        }
+        })
     }
 
     pub fn mutating_webhooks(&self, reader: &dyn ObjectReader) -> Arc<Vec<Webhook>> {

@@ -38,25 +38,21 @@ pub(crate) async fn mutate(
 ) -> Result<(), Stop> {
     let (reader, chain) = (&*api.reader, &api.admission);
     let mut attributes = write.attributes(api, context);
-    let Some(all) = api.configured.for_request(&attributes) else {
-        return Ok(());
-    };
+    let [policies, webhooks] = api.configured.for_request(&attributes);
     let configured = Configured {
-        policies: match chain.runs(MUTATING_POLICY) {
-            true => all.mutating_policies(reader),
-            false => Arc::default(),
-        },
-        webhooks: match chain.runs(MUTATING_WEBHOOK) {
-            true => all.mutating_webhooks(reader),
-            false => Arc::default(),
-        },
+        policies: policies
+            .filter(|_| chain.runs(MUTATING_POLICY))
+            .map_or_else(Arc::default, |all| all.mutating_policies(reader)),
+        webhooks: webhooks
+            .filter(|_| chain.runs(MUTATING_WEBHOOK))
+            .map_or_else(Arc::default, |all| all.mutating_webhooks(reader)),
     };
     if configured.policies.is_empty() && configured.webhooks.is_empty() {
         return Ok(());
     }
     let options = options(context, &attributes);
     attributes.options = &options;
-    let versions = Shown::new(api, context, &write.target.served, &write.kind);
+    let versions = Shown::of(api, context, &write.target.served, &attributes);
     let seen = Seen {
         attributes: &attributes,
         versions: &versions,

@@ -34,11 +34,9 @@ pub async fn validate(
     }
     let (reader, chain) = (&*api.reader, &api.admission);
     let mut attributes = write.attributes(api, context);
-    let Some(all) = api.configured.for_request(&attributes) else {
-        return Ok(());
-    };
-    let policies = all.validating_policies(reader);
-    let webhooks = all.validating_webhooks(reader);
+    let [policies, webhooks] = api.configured.for_request(&attributes);
+    let policies = policies.map_or_else(Default::default, |all| all.validating_policies(reader));
+    let webhooks = webhooks.map_or_else(Default::default, |all| all.validating_webhooks(reader));
     let (has_policies, has_webhooks) = (
         chain.runs(VALIDATING_POLICY) && !policies.is_empty(),
         chain.runs(VALIDATING_WEBHOOK) && !webhooks.is_empty(),
@@ -48,7 +46,7 @@ pub async fn validate(
     }
     let options = options(context, &attributes);
     attributes.options = &options;
-    let versions = Shown::new(api, context, &write.target.served, &write.kind);
+    let versions = Shown::of(api, context, &write.target.served, &attributes);
     let seen = Seen {
         attributes: &attributes,
         versions: &versions,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use keelson_admission::AdmissionAttributes;
 use keelson_admission::dynamic::{Form, Versions};
 use keelson_machinery::{GroupVersionKind, Status, Value};
 use keelson_schema::decode;
@@ -36,12 +37,15 @@ impl Shown {
             kind: served.gvk.clone(),
         };
         if *kind != served.gvk {
-            let own = Form {
+            // A rule for one version's subresource also matches the others', and gets the same kind of object.
+            let mut all = api.registry.equivalents(served);
+            all.retain(|other| other.info.subresource(&context.info.subresource).is_some());
+            let with_kind = |served| Form {
                 kind: kind.clone(),
                 ..form(served)
             };
             return Self {
-                forms: vec![own],
+                forms: [served].into_iter().chain(&all).map(with_kind).collect(),
                 served: Vec::new(),
                 part: types::of_kind(kind),
                 views: None,
@@ -57,6 +61,18 @@ impl Shown {
             views: Views::of(&served.hub),
             fixed_spec: context.parts.extensions.get().cloned(),
         }
+    }
+
+    /// As [`Self::new`]. The request may name another resource than the one that it changes, as `bindings` does.
+    pub(super) fn of(
+        api: &Api,
+        context: &Context,
+        served: &Arc<Served>,
+        attributes: &AdmissionAttributes<'_>,
+    ) -> Self {
+        let mut shown = Self::new(api, context, served, &attributes.kind);
+        shown.forms[0].resource = attributes.resource.clone();
+        shown
     }
 
     /// Whether objects are shown as a webhook converts them.

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::binding;
-use keelson_machinery::{GroupVersionKind, Status, time};
+use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status, time};
 use keelson_schema::types;
 use serde_json::json;
 
@@ -16,6 +16,7 @@ use crate::request::context::Context;
 use crate::wire::Response;
 
 const BINDING: GroupVersionKind = GroupVersionKind::new("", "v1", "Binding");
+const BINDINGS: GroupVersionResource = GroupVersionResource::new("", "v1", "bindings");
 
 /// Binds the pod the path names, or, posted to `bindings`, the one the Binding names.
 pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
@@ -30,6 +31,7 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     let dry_run = context.dry_run()?;
     let mut write = Write::new(&target, Operation::Create, None, dry_run);
     write.kind = BINDING;
+    write.alias = (context.info.resource == "bindings").then_some(BINDINGS);
     write.mutate(api, context, &mut posted).await?;
     write.validate(api, context, &posted).await?;
     let now = time::format_rfc3339(context.now);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resource_claims};
 use keelson_auth::authz::rbac::escalation;
-use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
+use keelson_machinery::{GroupResource, GroupVersionKind, GroupVersionResource, Status, Value};
 
 use super::unchanged_spec::{self, Stop};
 use super::{Target, rules};
@@ -38,6 +38,8 @@ pub struct Write<'a> {
     pub old: Option<&'a Value>,
     pub options: &'a Value,
     pub dry_run: bool,
+    /// The resource in the request's path, if that is not the target's.
+    pub(crate) alias: Option<GroupVersionResource>,
     name_suffix: String,
 }
 
@@ -50,17 +52,25 @@ impl<'a> Write<'a> {
             old,
             options: &Value::Null,
             dry_run,
+            alias: None,
             name_suffix: rules::generate_name("", &mut rand::rng()),
         }
     }
 
     pub fn attributes<'b>(&'b self, api: &'b Api, context: &Context) -> AdmissionAttributes<'b> {
+        let (resource, subresource) = match &self.alias {
+            Some(alias) => (alias.clone(), ""),
+            None => (
+                self.target.served.info.group_version_resource(),
+                &*self.target.subresource,
+            ),
+        };
         AdmissionAttributes {
             user: context.user.clone(),
             operation: self.operation,
             kind: self.kind.clone(),
-            resource: self.target.served.info.group_version_resource(),
-            subresource: &self.target.subresource,
+            resource,
+            subresource,
             namespace: &self.target.namespace,
             name: &self.target.name,
             old: self.old,

@@ -34,19 +34,19 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         resource_version: listing.revision.to_string(),
         ..ListMeta::default()
     };
-    let context = &*context;
     let mut waiting = listing.entries.iter();
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < DELETE_COLLECTION_WORKERS
             && let Some(entry) = waiting.next()
         {
-            running.push(one(api, context, target, entry, &options));
+            running.push(one(api, context.for_one_more(), target, entry, &options));
         }
-        match running.next().await {
-            Some(outcome) => outcome?,
-            None => break,
-        }
+        let Some((part, outcome)) = running.next().await else {
+            break;
+        };
+        context.absorb(part);
+        outcome?;
     }
     drop(running);
     encoding::list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
@@ -71,17 +71,17 @@ async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Lis
 /// Deletes one object, ignoring NotFound.
 async fn one(
     api: &Api,
-    context: &Context,
+    mut context: Context,
     target: &Target,
     entry: &Entry,
     options: &DeleteOptions,
-) -> Result<(), Status> {
+) -> (Context, Result<(), Status>) {
     let mut target = target.clone();
     entry.name().clone_into(&mut target.name);
     entry.namespace().clone_into(&mut target.namespace);
-    let mut own = context.for_one_more();
-    match delete::run(api, &mut own, &target, options, false).await {
+    let outcome = match delete::run(api, &mut context, &target, options, false).await {
         Err(status) if status.code != 404 => Err(status),
         _ => Ok(()),
-    }
+    };
+    (context, outcome)
 }
