@@ -470,6 +470,29 @@ impl Client {
         response
     }
 
+    /// As [`Self::send`], on a new HTTP/1.1 connection.
+    pub async fn send_http1(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> http::Response<hyper::body::Incoming> {
+        let mut tls = (*self.tls).clone();
+        tls.alpn_protocols = vec!["http/1.1".into()];
+        let stream = TokioIo::new(connect(self.address, Arc::new(tls)).await);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "localhost");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        sender.send_request(request.body(body).unwrap()).await.unwrap()
+    }
+
     async fn json(
         &self,
         method: Method,

@@ -26,7 +26,7 @@ pub struct Hook {
     pub port: u16,
     /// What its certificate is signed by, as configurations carry it.
     pub ca_bundle: String,
-    /// The requests to the paths `audit`, `images` and `mirror`, and the first to `starting`.
+    /// The requests to the paths `audit`, `images`, `mirror` and `record*`, and the first to `starting`.
     pub heard: Heard,
 }
 
@@ -60,6 +60,7 @@ impl Hook {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, heard) = (acceptor.clone(), hearing.clone());
+                stream.set_nodelay(true).unwrap();
                 tokio::spawn(async move {
                     // Who does not trust the certificate goes away here.
                     let Ok(stream) = acceptor.accept(stream).await else {
@@ -126,7 +127,7 @@ async fn serve(
         heard.lock().push(review);
         return Ok(http::Response::new(json!({"status": status}).to_string().into()));
     }
-    if path == "mirror" {
+    if path == "mirror" || path.starts_with("record") {
         heard.lock().push(review.clone());
     }
     if matches!(path.as_str(), "slow" | "convert-slowly") {
@@ -147,7 +148,7 @@ fn answer(path: &str, request: &Value) -> Value {
     };
     let denied = |message: String| json!({"allowed": false, "status": {"message": message, "code": 403}});
     match path {
-        "deny" => {
+        "deny" | "record-and-deny" => {
             let text = |field: &str| request[field].as_str().unwrap_or_default();
             denied(format!("{} {}", text("operation"), text("name")))
         }

@@ -55,6 +55,7 @@ mod unchanged_spec;
 mod unreadable;
 mod upstream;
 mod wait;
+mod walk;
 mod watch_compression;
 mod webhook_endpoints;
 mod webhooks;

@@ -19,20 +19,26 @@ struct Servers {
 }
 
 #[derive(Debug)]
-struct Answer {
-    code: u16,
-    body: Value,
-    warnings: Vec<String>,
+pub struct Answer {
+    pub code: u16,
+    pub body: Value,
+    pub warnings: Vec<String>,
 }
 
-async fn send(client: &Client, method: Method, path: &str, body: &Value) -> Answer {
+/// A request of the user `admin`.
+pub async fn send(client: &Client, method: Method, path: &str, body: &Value) -> Answer {
     let kind = if method == Method::PATCH {
         "application/apply-patch+yaml"
     } else {
         "application/json"
     };
     let headers = [("authorization", "Bearer admin"), ("content-type", kind)];
-    let response = client.send(method, path, &headers, body.to_string()).await;
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let response = client.send(method, path, &headers, body).await;
     let warnings = response.headers().get_all("warning").iter();
     Answer {
         code: response.status().as_u16(),
