@@ -9,12 +9,8 @@ pub fn absolute(value: Option<&IntOrString>, total: i32, up: bool) -> i32 {
         Some(IntOrString::Int(number)) => *number,
         Some(IntOrString::String(text)) => {
             let percent: i64 = text.trim_end_matches('%').parse().unwrap_or(0);
-            let hundredths = percent * i64::from(total);
-            let rounded = if up {
-                (hundredths + 99) / 100
-            } else {
-                hundredths / 100
-            };
+            let hundredths = percent.saturating_mul(total.into());
+            let rounded = hundredths.saturating_add(if up { 99 } else { 0 }) / 100;
             i32::try_from(rounded).unwrap_or(i32::MAX)
         }
     }
@@ -31,5 +27,7 @@ mod tests {
         assert_eq!(absolute(Some(&quarter), 10, false), 2);
         assert_eq!(absolute(Some(&IntOrString::Int(4)), 10, false), 4);
         assert_eq!(absolute(None, 10, false), 0);
+        let largest = IntOrString::String(format!("{}%", i64::MAX));
+        assert_eq!(absolute(Some(&largest), 2, true), i32::MAX);
     }
 }

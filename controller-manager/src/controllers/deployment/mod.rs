@@ -230,7 +230,7 @@ fn size(set: &ReplicaSet) -> i32 {
 }
 
 fn total_size(sets: &[Arc<ReplicaSet>]) -> i32 {
-    sets.iter().map(|set| size(set)).sum()
+    sets.iter().map(|set| size(set)).fold(0, i32::saturating_add)
 }
 
 fn available(set: &ReplicaSet) -> i32 {

@@ -105,14 +105,14 @@ fn proportions(deployment: &Deployment, active: &mut [Arc<ReplicaSet>]) -> Vec<i
         .iter()
         .map(|set| {
             let part = proportion(deployment, set, to_add, added);
-            added += part;
-            size(set) + part
+            added = part.saturating_add(added);
+            size(set).saturating_add(part)
         })
         .collect();
     if let Some(first) = sizes.first_mut()
         && to_add != 0
     {
-        *first = (*first + to_add - added).max(0);
+        *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
     }
     sizes
 }
@@ -122,7 +122,7 @@ fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, added: i32
         return 0;
     }
     let fraction = fraction(deployment, set);
-    let left = to_add - added;
+    let left = to_add.saturating_sub(added);
     if to_add > 0 {
         fraction.min(left)
     } else {

@@ -30,12 +30,14 @@ fn surge_and_unavailable(deployment: &Deployment) -> (i32, i32) {
     }
 }
 
-/// `maxSurge` as a number.
+/// `maxSurge` as a number, at most so large that its sum with the replicas is one too.
 pub(super) fn max_surge(deployment: &Deployment) -> i32 {
     if is_recreate(deployment) {
         0
     } else {
-        surge_and_unavailable(deployment).0
+        surge_and_unavailable(deployment)
+            .0
+            .min(i32::MAX - wanted(deployment))
     }
 }
 
@@ -54,7 +56,7 @@ pub(super) fn new_size(deployment: &Deployment, others: &[Arc<ReplicaSet>], new:
     if is_recreate(deployment) {
         return wanted;
     }
-    let room = wanted + max_surge(deployment) - total_size(others) - new;
+    let room = (wanted + max_surge(deployment) - total_size(others)).saturating_sub(new);
     if room <= 0 {
         new
     } else {
@@ -99,7 +101,7 @@ fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]
     }
     let min_available = wanted(deployment) - max_unavailable(deployment);
     let new_unavailable = size(new) - available(new);
-    let removable = old_total + size(new) - min_available - new_unavailable;
+    let removable = (old_total - min_available).saturating_add(size(new) - new_unavailable);
     if removable <= 0 {
         return Vec::new();
     }

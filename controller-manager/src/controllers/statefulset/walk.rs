@@ -188,10 +188,10 @@ impl Walk<'_> {
             return false;
         }
         match rolling.and_then(|r| r.partition) {
-            Some(partition) => ordinal < start + partition,
+            Some(partition) => ordinal < start.saturating_add(partition),
             None => {
                 let current = self.seen.set.status.as_ref().and_then(|s| s.current_replicas);
-                ordinal < start + current.unwrap_or(0)
+                ordinal < start.saturating_add(current.unwrap_or(0))
             }
         }
     }

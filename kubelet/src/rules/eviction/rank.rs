@@ -177,7 +177,7 @@ pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Optio
         }
     }
     let limits = || lasting_containers(pod).filter_map(|c| Some((c.name.as_str(), storage_limit(c)?)));
-    let whole: i64 = limits().map(|(_, limit)| quantity::value(limit)).sum();
+    let whole = limits().fold(0, |sum, (_, limit)| quantity::value(limit).saturating_add(sum));
     let bounded = limits().count() > 0;
     if bounded && is_beyond(candidate.used(Signal::NodeFs, false), whole) {
         let whole = Quantity::from_bytes(whole);

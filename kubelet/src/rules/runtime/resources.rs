@@ -49,7 +49,7 @@ pub fn shares(milli_cpu: i64) -> i64 {
     if milli_cpu == 0 {
         MIN_SHARES
     } else {
-        (milli_cpu * 1024 / 1000).clamp(MIN_SHARES, MAX_SHARES)
+        (milli_cpu.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
     }
 }
 
@@ -69,7 +69,7 @@ pub fn quota(milli_cpu: i64) -> i64 {
     if milli_cpu == 0 {
         0
     } else {
-        (milli_cpu * CPU_PERIOD_US / 1000).max(MIN_QUOTA_US)
+        milli_cpu.saturating_mul(CPU_PERIOD_US / 1000).max(MIN_QUOTA_US)
     }
 }
 
@@ -235,6 +235,11 @@ mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::PodSpec;
     use serde_json::json;
+
+    #[test]
+    fn largest_cpu_amounts_do_not_become_small() {
+        assert_eq!((shares(i64::MAX), quota(i64::MAX)), (MAX_SHARES, i64::MAX));
+    }
 
     #[test]
     fn shares_without_overhead_keep_the_minimum() {
