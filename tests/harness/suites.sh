@@ -99,6 +99,7 @@ run_suite() {
         combinations) KEELSON_COMBINATIONS=100000 isolated tests/harness/unit-test.sh keelson_ingress combinations ;;
         policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
         certificate-requests) tests/cluster.sh "$bin/certificate-requests" --seed "$seed" --count 100000 ;;
+        extremes) tests/system/extremes/run.sh --seed "$seed" ;;
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;

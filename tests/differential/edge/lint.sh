@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Checks the format and lints of all Python files here, and the types of those that are not tests.
+# Checks the format and lints of the Python files here and in tests/system/extremes, and the types of those that are not tests.
 set -euo pipefail
-bin=$("$(dirname "$(realpath "$0")")/install.sh")
-cd "$(dirname "$(realpath "$0")")"
-"$bin/ruff" format --no-cache --check .
-"$bin/ruff" check --no-cache .
-"$bin/mypy" --cache-dir "$bin/../mypy-cache" .
+here=$(dirname "$(realpath "$0")")
+bin=$("$here/install.sh")
+for dir in "$here" "$here/../../system/extremes"; do
+    cd "$dir"
+    "$bin/ruff" format --no-cache --config "$here/pyproject.toml" --check .
+    "$bin/ruff" check --no-cache --config "$here/pyproject.toml" .
+    "$bin/mypy" --cache-dir "$bin/../mypy-cache" --config-file "$here/pyproject.toml" .
+done
