@@ -2,6 +2,7 @@
 # Builds a release if tests/run.sh status shows a pass for every suite, and tests its installation and upgrade. Needs root.
 #   deploy/release.sh [OPTION...]
 #     --since COMMIT    accept the long suites' passes from this commit or later (default: only those of today's code)
+#     --advisories DIR  check the crates against this git clone of the RustSec database (default: download it)
 #     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
 #     --older DIR       those of the release before it, for upgrade-older and minor-upgrade (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
@@ -27,13 +28,14 @@ fail() { echo "error: $*" >&2; exit 1; }
 
 required=(download upgrade first-steps)
 all_tests=("${required[@]}" swaps upgrade-older restore stock-host rollouts minor-upgrade offsite adopt edge endurance)
-tests=("${required[@]}") since=() cross='' bin=() pgo=() out=$target/dist publish=() resume=no is_partial=no
+tests=("${required[@]}") since=() advisories=() cross='' bin=() pgo=() out=$target/dist publish=() resume=no is_partial=no
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
         --since) since=(--since "${2:?--since needs a commit}"); shift ;;
         --previous) KEELSON_PREVIOUS_BIN=$(realpath -e "${2:?--previous needs a directory}"); export KEELSON_PREVIOUS_BIN; shift ;;
         --older) KEELSON_OLDER_BIN=$(realpath -e "${2:?--older needs a directory}"); export KEELSON_OLDER_BIN; shift ;;
+        --advisories) advisories=("$(realpath -e "${2:?--advisories needs a directory}")"); shift ;;
         --pgo) pgo=(--pgo) ;;
         --cross) cross=${2:?--cross needs an architecture}; shift ;;
         --url | --key | --valid-days) publish+=("$1" "${2:?$1 needs a value}"); shift ;;
@@ -42,7 +44,7 @@ while [ $# -gt 0 ]; do
         --out) out=$(realpath -m "${2:?--out needs a directory}"); shift ;;
         --only) IFS=, read -ra tests <<< "${2:?--only needs a list}"; is_partial=yes; shift ;;
         --resume) resume=yes ;;
-        -h | --help) sed -n '2,18s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,19s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -82,6 +84,10 @@ fi
 
 # Prints the suites that lack a pass, and fails if there are any.
 check_table() { tests/run.sh status "${since[@]}" | awk '$2 != "passed"' >&2; }
+
+check_advisories() {
+    tests/tidy/dependencies.sh advisories "${advisories[@]}" || fail "the crates have advisories, or no database: see --advisories"
+}
 
 # The commit and date that the programs report. The date is the commit's, which keeps builds reproducible.
 name_the_build() {
@@ -125,7 +131,10 @@ run_test() {
     mv "$work/result" "$results/$1"
 }
 
-[ $is_partial = yes ] || check_table || fail "not every suite has passed: run tests/run.sh due"
+if [ $is_partial = no ]; then
+    check_table || fail "not every suite has passed: run tests/run.sh due"
+    check_advisories
+fi
 mkdir -p "$out" "$target"
 work=$(mktemp -d "$target/release.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -149,7 +158,10 @@ for name in "${all_tests[@]}"; do
 done
 [ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
 [ ${#missing[@]} = 0 ] || { echo "not a release, because these tests have not run: ${missing[*]}"; exit 0; }
-[ $is_partial = no ] || check_table || { echo "not a release, because not every suite has passed"; exit 0; }
+if [ $is_partial = yes ]; then
+    check_table || { echo "not a release, because not every suite has passed"; exit 0; }
+    check_advisories
+fi
 (cd "$out" && sha256sum -- * > "$work/SHA256SUMS")
 mv "$work/SHA256SUMS" "$out/"
 echo "the release is in $out"

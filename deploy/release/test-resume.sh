@@ -24,6 +24,9 @@ echo build "${@:6}" >> "$WORK/ran"
 echo "$KEELSON_GIT_COMMIT" > "$WORK/commit"
 dpkg-deb --build "$WORK/deb" "$3/keelson_1_$(dpkg --print-architecture).deb"
 END
+    mock "$repo/tests/tidy/dependencies.sh" << 'END'
+[ "${2:-}" != "$WORK/deb" ]
+END
     mock "$repo/tests/run.sh" << 'END'
 case $1 in
     status) [[ -z ${STALE:-} || ${3:-} = "$STALE" ]] || { echo 'data stale'; exit 1; } ;;
@@ -74,6 +77,13 @@ needs_a_pass_for_every_suite() {
     unset STALE
 }
 
+refuses_crates_with_advisories() {
+    fails_with 'have advisories' release --advisories "$work/deb"
+    equals '' ran
+    fails_with 'have advisories' release --advisories "$work/deb" --only download,upgrade,first-steps
+    [ ! -e "$out/SHA256SUMS" ]
+}
+
 completes_an_interrupted_run() {
     fails_with 'has no complete packages' release --resume
     shows 'not a release' release --only swaps,download
@@ -109,7 +119,7 @@ reports_missing_needs_before_the_build() {
 
 create_repository
 for test in repeats_only_the_installation_and_the_upgrade needs_a_pass_for_every_suite completes_an_interrupted_run \
-    keeps_a_failure refuses_other_packages_or_sources reports_missing_needs_before_the_build; do
+    refuses_crates_with_advisories keeps_a_failure refuses_other_packages_or_sources reports_missing_needs_before_the_build; do
     rm -rf "$out"
     $test
     say "$test"
