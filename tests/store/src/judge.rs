@@ -38,6 +38,13 @@ pub struct Judged {
 /// Ends clients and members, all of which must be able to run, and judges everything.
 pub fn judge(cluster: &mut Cluster, mut traffic: Traffic) -> anyhow::Result<Judged> {
     traffic.calm()?;
+    // A write that timed out may still be in a member's socket, and would be applied after the members have agreed.
+    if let Some(network) = &cluster.network {
+        eventually(AGREE, || match network.retransmitting()? {
+            0 => Ok(()),
+            count => bail!("{count} connections are still retransmitting"),
+        })?;
+    }
     let (urls, tls) = (cluster.client_urls(), cluster.client_tls()?);
     let tls = tls.as_ref();
     for url in &urls {

@@ -134,6 +134,20 @@ impl Network {
         Ok(())
     }
 
+    /// The number of TCP connections that still resend what a fault has dropped.
+    pub fn retransmitting(&self) -> anyhow::Result<usize> {
+        let mut count = 0;
+        for host in 0..self.hosts.len() {
+            let table = run(self.command(host, "cat".as_ref()).arg("/proc/net/tcp"))?;
+            let attempts = table
+                .lines()
+                .skip(1)
+                .filter_map(|row| row.split_whitespace().nth(6));
+            count += attempts.filter(|attempts| *attempts != "00000000").count();
+        }
+        Ok(count)
+    }
+
     fn nft(&self, host: usize, rule: &str) -> anyhow::Result<()> {
         run(Command::new("ip")
             .args(["netns", "exec", &self.hosts[host], "nft"])
