@@ -161,7 +161,9 @@ pub mod name {
 
     #[deprecated(since = "0.4.0")]
     pub fn with_default_tag(image: &str) -> Result<String, String> {
-        current::with_default_tag(image).map_err(text)
+        current::parse(image)
+            .map(|reference| reference.with_default_tag())
+            .map_err(text)
     }
 }
 

@@ -120,7 +120,7 @@ async fn in_use(inputs: &Inputs, pods: &dyn ListPods) -> Result<HashSet<String>,
                 .filter_map(|volume| volume.image.as_ref()?.reference.clone()),
         );
     }
-    names.retain(|name| crate::resources::images::name::with_default_tag(name).is_ok());
+    names.retain(|name| crate::resources::images::name::parse(name).is_ok());
     for name in names {
         used.extend(inputs.cri.image_status(&name).await?.map(|image| image.id));
     }

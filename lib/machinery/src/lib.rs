@@ -7,6 +7,7 @@ pub mod field;
 pub mod fields;
 pub mod go;
 pub mod gvk;
+pub mod image;
 pub mod int_or_string;
 pub mod labels;
 pub mod meta;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use keelson_client::EventType;
+use keelson_machinery::image::Reference;
 use keelson_proto::cri::v1::{AuthConfig, Image, PodSandboxConfig};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -89,7 +90,7 @@ impl Images {
         record_event: EventSink<'_>,
     ) -> Result<Ensured, ImageError> {
         let wanted = container.image.as_deref().unwrap_or_default();
-        let image = name::with_default_tag(wanted).map_err(|why| {
+        let reference = name::parse(wanted).map_err(|why| {
             let message = format!("Failed to apply default image tag \"{wanted}\": {why}");
             record_event(EventType::Warning, "InspectFailed", message.clone());
             ImageError {
@@ -98,6 +99,7 @@ impl Images {
                 retry_at: None,
             }
         })?;
+        let image = reference.with_default_tag();
         let present = self.cri.image_status(&image).await.map_err(|status| {
             let message = format!("Failed to inspect image \"{image}\": {}", cri::describe(&status));
             record_event(EventType::Warning, "InspectFailed", message.clone());
@@ -108,7 +110,7 @@ impl Images {
             }
         })?;
         let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-        let logins = secret_logins(secrets, &name::repository(&image));
+        let logins = secret_logins(secrets, reference.repository());
         let proofs: Vec<String> = logins
             .into_iter()
             .flat_map(|login| login.proofs)
@@ -133,10 +135,7 @@ impl Images {
                     retry_at: Some(in_seconds(10)),
                 })
             }
-            _ => {
-                self.pull(pod, wanted, &image, secrets, sandbox, record_event)
-                    .await
-            }
+            _ => self.pull(pod, &reference, secrets, sandbox, record_event).await,
         }
     }
 
@@ -149,12 +148,12 @@ impl Images {
     async fn pull(
         &self,
         pod: &Pod,
-        wanted: &str,
-        image: &str,
+        image: &Reference<'_>,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
         record_event: EventSink<'_>,
     ) -> Result<Ensured, ImageError> {
+        let wanted = image.as_str();
         let key = (pod::uid(pod).to_owned(), wanted.to_owned());
         let failure = self.backoffs.lock().get(&key).cloned();
         if let Some(failure) = &failure {
@@ -227,14 +226,14 @@ impl Images {
     async fn pull_with_any(
         &self,
         pod: &Pod,
-        image: &str,
+        image: &Reference<'_>,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
     ) -> Result<Image, tonic::Status> {
-        let repository = name::repository(image);
-        let mut logins = secret_logins(secrets, &repository);
-        let provided = self.providers.credentials(pod, &repository).await;
-        let provider_proof = if self.providers.uses_service_account(&repository) {
+        let repository = image.repository();
+        let mut logins = secret_logins(secrets, repository);
+        let provided = self.providers.credentials(pod, repository).await;
+        let provider_proof = if self.providers.uses_service_account(repository) {
             account_proof(pod)
         } else {
             ANY_POD.into()
@@ -243,14 +242,10 @@ impl Images {
             (provided, provider_proof),
             (credentials::of_node(&self.root_dir), ANY_POD.into()),
         ] {
-            logins.extend(
-                keyring::lookup(&found, &repository)
-                    .into_iter()
-                    .map(|auth| Login {
-                        auth: Some(auth),
-                        proofs: vec![proof.clone()],
-                    }),
-            );
+            logins.extend(keyring::lookup(&found, repository).into_iter().map(|auth| Login {
+                auth: Some(auth),
+                proofs: vec![proof.clone()],
+            }));
         }
         if logins.is_empty() {
             logins.push(Login {
@@ -271,17 +266,17 @@ impl Images {
 
     async fn pull_with(
         &self,
-        image: &str,
+        image: &Reference<'_>,
         login: Login,
         sandbox: &PodSandboxConfig,
     ) -> Result<Image, tonic::Status> {
-        let (repository, is_private) = (name::repository(image), login.proofs != [ANY_POD]);
+        let (repository, is_private) = (image.repository(), login.proofs != [ANY_POD]);
         if is_private {
-            self.access.begin_pull(&repository)?;
+            self.access.begin_pull(repository)?;
         }
         let pulled = match self
             .cri
-            .pull_image(image, login.auth, Some(sandbox.clone()))
+            .pull_image(&image.with_default_tag(), login.auth, Some(sandbox.clone()))
             .await
         {
             Ok(reference) => {
@@ -295,7 +290,7 @@ impl Images {
             Err(status) => Err(status),
         };
         if is_private {
-            self.access.end_pull(&repository)?;
+            self.access.end_pull(repository)?;
         }
         pulled
     }
