@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+pub use keelson_identity::authn::bootstrap_token::split_token;
 use keelson_machinery::{GroupResource, ObjectReader};
 use serde_json::Value;
 
@@ -24,16 +25,6 @@ const GROUP_PREFIX: &str = "system:bootstrappers:";
 pub struct BootstrapToken {
     pub reader: Arc<dyn ObjectReader>,
     pub audiences: Vec<String>,
-}
-
-/// `[a-z0-9]{6}` and `[a-z0-9]{16}`.
-pub fn split_token(token: &str) -> Option<(&str, &str)> {
-    let (id, secret) = token.split_once('.')?;
-    let plain = |part: &str| {
-        part.bytes()
-            .all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
-    };
-    (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then_some((id, secret))
 }
 
 impl TokenAuthenticator for BootstrapToken {

@@ -4,6 +4,7 @@
 //! invalid. The union reports errors only when no other authenticator accepts the request.
 
 pub mod bearer;
+pub mod bootstrap_token;
 pub mod client_ca;
 mod legacy_certificate;
 pub mod request_header;

@@ -2,10 +2,10 @@
 
 use anyhow::bail;
 use jiff::{SignedDuration, Timestamp};
+use keelson_identity::authn::bootstrap_token::{self, SECRET_LENGTH, split_token};
 use rand::Rng;
 
-pub const ID_LENGTH: usize = 6;
-const SECRET_LENGTH: usize = 16;
+pub const ID_LENGTH: usize = bootstrap_token::ID_LENGTH;
 
 /// `abcdef.0123456789abcdef`: a public id and a secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -25,14 +25,8 @@ impl std::str::FromStr for Token {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let well = |part: &str, length| {
-            part.len() == length
-                && part
-                    .bytes()
-                    .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
-        };
-        match text.split_once('.') {
-            Some((id, secret)) if well(id, ID_LENGTH) && well(secret, SECRET_LENGTH) => Ok(Self {
+        match split_token(text) {
+            Some((id, secret)) => Ok(Self {
                 id: id.to_owned(),
                 secret: secret.to_owned(),
             }),
