@@ -1,10 +1,11 @@
 //! Authentication and authorization: client certificates, TokenReview and SubjectAccessReview.
 
+use super::path::RequestPath;
 use crate::settings::ServerConfig;
 use http::{Method, Request, StatusCode};
 use keelson_base::tls::Followed;
 use keelson_identity::authn::{
-    Authenticator, Credentials, client_ca::ClientCa, union::with_group, x509::X509,
+    Authenticator, Credentials, bearer, client_ca::ClientCa, union::with_group, x509::X509,
 };
 use keelson_serving::{Attributes, Reviews, UserInfo};
 use rustls_pki_types::CertificateDer;
@@ -43,6 +44,7 @@ impl Access {
         &self,
         certs: &[CertificateDer<'static>],
         request: &Request<B>,
+        path: &RequestPath<'_>,
     ) -> Result<bool, (StatusCode, String)> {
         let user = self
             .authenticate(certs, request)
@@ -52,8 +54,8 @@ impl Access {
         if !self.authorize {
             return Ok(has_credentials);
         }
-        let verb = verb(request.method(), request.uri().path());
-        let subresources = subresources(request.uri().path());
+        let verb = verb(request.method(), path);
+        let subresources = subresources(path);
         for subresource in subresources {
             match self
                 .reviews
@@ -105,19 +107,16 @@ impl Access {
                 }
             }
         }
-        let header = request
-            .headers()
-            .get(http::header::AUTHORIZATION)
-            .and_then(|h| h.to_str().ok());
-        if let Some(token) = header.and_then(|h| h.strip_prefix("Bearer "))
+        if let Some(token) = bearer::token_of(request.headers())
             && self.token_webhook
         {
-            return self.reviews.user(token).await.unwrap_or_else(|why| {
+            return self.reviews.user(&token).await.unwrap_or_else(|why| {
                 tracing::warn!(%why, "authentication failed");
                 None
             });
         }
-        (anonymous && header.is_none()).then(|| Arc::new(UserInfo::anonymous()))
+        let has_header = request.headers().contains_key(http::header::AUTHORIZATION);
+        (anonymous && !has_header).then(|| Arc::new(UserInfo::anonymous()))
     }
 
     fn attributes(&self, user: &Arc<UserInfo>, verb: &'static str, subresource: &'static str) -> Attributes {
@@ -139,17 +138,10 @@ fn load_client_ca(path: &Path) -> io::Result<X509> {
     Ok(X509(Arc::new(ca)))
 }
 
-/// The routes that run a command in a pod or connect to one.
-pub(super) const STREAMS: [&str; 4] = ["attach", "exec", "portForward", "run"];
-
-fn first_segment(path: &str) -> &str {
-    path.trim_start_matches('/').split('/').next().unwrap_or_default()
-}
-
 /// A WebSocket begins with GET, and must not let a reader of `nodes/proxy` run commands.
-fn verb(method: &Method, path: &str) -> &'static str {
+fn verb(method: &Method, path: &RequestPath) -> &'static str {
     match *method {
-        _ if STREAMS.contains(&first_segment(path)) => "create",
+        _ if path.is_stream() => "create",
         Method::POST => "create",
         Method::PUT => "update",
         Method::PATCH => "patch",
@@ -159,8 +151,8 @@ fn verb(method: &Method, path: &str) -> &'static str {
 }
 
 /// The node subresources that open a path: the fine-grained one first, `proxy` as the old catch-all.
-fn subresources(path: &str) -> &'static [&'static str] {
-    match first_segment(path) {
+fn subresources(path: &RequestPath) -> &'static [&'static str] {
+    match path.first() {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],
@@ -187,20 +179,25 @@ mod tests {
             ("/containerLogs/ns/p/c", &["proxy"]),
             ("/", &["proxy"]),
         ] {
-            assert_eq!(subresources(path), want, "{path}");
+            assert_eq!(
+                subresources(&RequestPath::of(&path.parse().unwrap())),
+                want,
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn streams_need_create_with_any_method() {
+        let verb_of = |path: &str| verb(&Method::GET, &RequestPath::of(&path.parse().unwrap()));
         for path in [
             "/exec/ns/p/c",
             "/attach/ns/p/c",
             "//portForward/ns/p",
             "/run/ns/p/c",
         ] {
-            assert_eq!(verb(&Method::GET, path), "create", "{path}");
+            assert_eq!(verb_of(path), "create", "{path}");
         }
-        assert_eq!(verb(&Method::GET, "/containerLogs/ns/p/exec"), "get");
+        assert_eq!(verb_of("/containerLogs/ns/p/exec"), "get");
     }
 }

@@ -9,6 +9,7 @@ pub mod handshake;
 mod log_query;
 mod logs;
 mod metrics;
+mod path;
 pub(crate) mod pod_resources;
 pub(crate) mod pods_api;
 mod routes;
@@ -195,13 +196,15 @@ async fn answer(
     certs: Arc<[CertificateDer<'static>]>,
     request: Request<Incoming>,
 ) -> Answer {
-    match server.access.check(&certs, &request).await {
+    let uri = request.uri().clone();
+    let path = path::RequestPath::of(&uri);
+    match server.access.check(&certs, &request, &path).await {
         Ok(has_credentials) => {
             // Every pod has a valid token, so only an authorized client is exempt from the limit per source.
             if has_credentials {
                 connection.set_authenticated();
             }
-            routes::measured(server, request).await
+            routes::measured(server, &path, request).await
         }
         Err((status, why)) => text(status, why),
     }

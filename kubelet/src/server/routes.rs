@@ -1,6 +1,6 @@
 //! The server's paths.
 
-use super::access::STREAMS;
+use super::path::RequestPath;
 use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text, with_type};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::rules::pod;
@@ -29,17 +29,19 @@ const NOT_FOUND: &str = "404 page not found\n";
 const MEASURED: [&str; 5] = ["healthz", "metrics", "pods", "stats", "statusz"];
 
 /// Routes a request and records it in the metrics.
-pub(super) async fn measured(server: Arc<Server>, request: Request<Incoming>) -> Answer {
-    let path = request.uri().path().trim_start_matches('/');
-    let first = path.split('/').next().unwrap_or_default();
-    let name = match path {
-        "metrics/cadvisor" | "metrics/probes" | "metrics/resource" | "metrics/slis" => path,
-        _ if DEBUGGING.contains(&first) || MEASURED.contains(&first) => first,
+pub(super) async fn measured(
+    server: Arc<Server>,
+    path: &RequestPath<'_>,
+    request: Request<Incoming>,
+) -> Answer {
+    let name = match *path.segments() {
+        ["metrics", page @ ("cadvisor" | "probes" | "resource" | "slis")] => &format!("metrics/{page}"),
+        [first, ..] if DEBUGGING.contains(&first) || MEASURED.contains(&first) => first,
         _ => "other",
     };
     let is_known = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST);
     let labels = activity::labels(&[
-        ("long_running", &STREAMS.contains(&first).to_string()),
+        ("long_running", &path.is_stream().to_string()),
         (
             "method",
             if is_known {
@@ -54,7 +56,7 @@ pub(super) async fn measured(server: Arc<Server>, request: Request<Incoming>) ->
     ACTIVITY.requests.get_or_create(&labels).inc();
     ACTIVITY.requests_in_flight.get_or_create(&labels).inc();
     let _in_flight = InFlight(labels, std::time::Instant::now());
-    route(server, request).await
+    route(server, path, request).await
 }
 
 /// Records the end of a request, also of one whose client has gone.
@@ -70,17 +72,15 @@ impl Drop for InFlight {
     }
 }
 
-async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
-    let path = request.uri().path().to_owned();
-    let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
+async fn route(server: Arc<Server>, path: &RequestPath<'_>, request: Request<Incoming>) -> Answer {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    match parts.as_slice() {
+    match path.segments() {
         [first, ..] if DEBUGGING.contains(first) && !server.inputs.config.server.debugging_handlers => {
             text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
         }
         ["healthz"] | ["metrics", "slis"] if reads => {
             let answer = keelson_base::health::answer(
-                &format!("/{}", parts.join("/")),
+                &path.normalized(),
                 request.uri().query(),
                 &server.checks,
                 &server.inputs.metrics.registry(),
@@ -91,7 +91,7 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
         ["pods"] if reads => pods(&server),
         ["runningpods"] if reads => pods(&server),
         ["configz"] if reads => configz(&server),
-        ["flagz" | "statusz"] if reads => match server.pages.respond(&path, request.headers()) {
+        ["flagz" | "statusz"] if reads => match server.pages.respond(&path.normalized(), request.headers()) {
             Some(Ok(page)) => with_type(StatusCode::OK, page.content_type, page.body),
             Some(Err(status)) => text(StatusCode::NOT_ACCEPTABLE, status.to_string()),
             None => text(StatusCode::NOT_FOUND, NOT_FOUND),
@@ -125,9 +125,9 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
                 .insert(http::header::ALLOW, http::HeaderValue::from_static("GET"));
             answer
         }
-        [first, ..] if STREAMS.contains(first) => match (request.method(), *first) {
+        [first, ..] if path.is_stream() => match (request.method(), *first) {
             (&Method::POST, _) | (&Method::GET, "attach" | "exec" | "portForward") => {
-                streams::serve(&server, &parts, request).await
+                streams::serve(&server, path.segments(), request).await
             }
             _ => text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed"),
         },
