@@ -9,7 +9,10 @@ use crate::request::attributes;
 use crate::request::context::Context;
 
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
-    let Some(wanted) = impersonation::wanted(&context.parts.headers)? else {
+    let wanted = impersonation::wanted(&context.parts.headers)?;
+    // Also those that name nobody, which another server might read differently.
+    impersonation::strip(&mut context.parts.headers);
+    let Some(wanted) = wanted else {
         return Ok(());
     };
     let request = attributes(context);
@@ -26,6 +29,5 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         record.impersonated_under(constraint);
     }
     context.user = user;
-    impersonation::strip(&mut context.parts.headers);
     Ok(())
 }

@@ -117,6 +117,24 @@ impl RequestInfo {
             && (self.subresource.is_empty() || resource.subresource(&self.subresource).is_some())
     }
 
+    /// The path up to and including the subresource, and what follows it, both as sent.
+    pub(crate) fn split_at_rest(&self) -> (&str, &str) {
+        let trimmed = self.path.trim_end_matches('/');
+        let rest_segments = if self.rest.is_empty() {
+            0
+        } else {
+            self.rest.matches('/').count() + 1
+        };
+        // An encoded slash is a separator in `rest`, but not in the path as sent.
+        let mut counted = 0;
+        let rest = trimmed.rsplit('/').take_while(|part| {
+            counted += decode(part, false).matches('/').count() + 1;
+            counted <= rest_segments
+        });
+        let rest_bytes: usize = rest.map(|part| part.len() + 1).sum();
+        self.path.split_at(trimmed.len() - rest_bytes)
+    }
+
     /// Requests that stay open: no deadline, and places in flight of their own.
     pub fn is_long_running(&self) -> bool {
         self.verb == "watch"
@@ -221,5 +239,20 @@ mod tests {
         let info = parse(Method::GET, "/api/v1/namespaces/x/services/s:80/proxy/a/b");
         assert_eq!((info.name.as_str(), info.rest.as_str()), ("s:80", "a/b"));
         assert!(info.is_long_running());
+    }
+
+    #[test]
+    fn splits_a_proxy_path_where_it_was_authorized() {
+        for base in [
+            "/api/v1/namespaces/proxy/pods/proxy/proxy",
+            "/api/v1/nodes/proxy/proxy",
+            "/api/v1/%6eamespaces/x/pods/p/pro%78y",
+            "//api/v1/namespaces/x/pods/p/proxy",
+        ] {
+            for rest in ["", "/", "/proxy/x", "/a%2Fb//c/", "//x"] {
+                let info = parse(Method::GET, &format!("{base}{rest}"));
+                assert_eq!(info.split_at_rest(), (base, rest));
+            }
+        }
     }
 }

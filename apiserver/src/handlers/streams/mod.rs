@@ -94,10 +94,11 @@ async fn admit(api: &Api, context: &mut Context, target: &Target) -> Result<(), 
     let Some(info) = target.served.info.subresource(&target.subresource) else {
         return Err(Status::no_such_path());
     };
-    let (_, path) = proxy::mount(context.parts.uri.path());
+    // Decoded, as the backend will read it.
+    let path = crate::wire::query::decode(context.info.split_at_rest().1, false);
     let mut write = Write::new(target, Operation::Connect, None, false);
     let mut options;
-    (write.kind, options) = options::of(info, &context.query, path);
+    (write.kind, options) = options::of(info, &context.query, &path);
     write.mutate(api, context, &mut options).await?;
     write.validate(api, context, &options).await
 }

@@ -60,7 +60,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         "nodes" => node(api.kubelets.backend(&*api.reader, proxy_id.name)?, &proxy_id).await?,
         _ => return Err(method_not_allowed()),
     };
-    let (mount, rest) = mount(context.parts.uri.path());
+    let (mount, rest) = context.info.split_at_rest();
     let query = context
         .parts
         .uri
@@ -73,20 +73,6 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     };
     let answer = keelson_streams::proxy(super::request(api, context), onward, &mount).await?;
     Ok(answer.map(Body::wrap))
-}
-
-/// The path up to and including `/proxy`, and what follows, as sent.
-pub(super) fn mount(path: &str) -> (&str, &str) {
-    // Counted, not searched: a namespace or an object can be named `proxy`.
-    let segments = if path.starts_with("/api/v1/namespaces/") {
-        7
-    } else {
-        5
-    };
-    match path.match_indices('/').nth(segments) {
-        Some((at, _)) => path.split_at(at),
-        None => (path, ""),
-    }
 }
 
 fn with_scheme(scheme: &str, host: String, port: u16) -> Result<Backend, Status> {
@@ -231,17 +217,6 @@ mod tests {
     use super::*;
     use serde_json::json;
     use std::sync::Arc;
-
-    #[test]
-    fn mounts_objects_named_proxy() {
-        for base in [
-            "/api/v1/namespaces/proxy/pods/proxy/proxy",
-            "/api/v1/nodes/proxy/proxy",
-        ] {
-            assert_eq!(mount(base), (base, ""));
-            assert_eq!(mount(&format!("{base}/proxy/x")), (base, "/proxy/x"));
-        }
-    }
 
     #[test]
     fn refuses_addresses_of_the_host_and_its_link() {
