@@ -68,6 +68,8 @@ impl Grants {
             let mut after = before.clone();
             if inode.is_target && need.is_owned {
                 after.owner = account.user;
+                // An entry from an earlier need would show in the group's mode.
+                after.dismiss(account);
             }
             after.admit(account, bits);
             let outcome = match set_permissions(&inode, &after) {
