@@ -79,6 +79,8 @@ pub const START_WAIT: Duration = Duration::from_secs(10);
 pub(crate) const PEERS_WAIT: Duration = Duration::from_secs(1);
 /// Attempts of one read-modify-write before it returns a conflict.
 pub const UPDATE_ATTEMPTS_MAX: usize = 100;
+/// Levels of nesting in a stored object, with its managedFields. JSON parsers take 127, and lists and reviews add some.
+pub(crate) const OBJECT_DEPTH_MAX: usize = 120;
 /// Names generated for one create before it is refused, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// How long `/metrics` waits for the store to tell its size.

@@ -101,11 +101,21 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     Ok(json::to_vec(&value, &hub.def).into())
 }
 
+/// Releases before 0.5.0 stored objects whose managedFields are too deep to parse. These are read without them.
+fn without_deep_owners(stored: &[u8]) -> Option<Value> {
+    let short =
+        codec::without_managed_fields(stored).filter(|_| codec::depth(stored) >= decode::DEPTH_MAX)?;
+    let mut value = serde_json::from_slice(&short).ok()?;
+    keelson_machinery::meta::of_mut(&mut value).remove("managedFields");
+    Some(value)
+}
+
 /// The object in the version it was stored in. A version without a definition becomes the cached one.
 fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     let shape = |why: String| CodecError::Shape(why);
     if !protobuf::is_framed(stored) {
-        return serde_json::from_slice(stored).map_err(|error| shape(error.to_string()));
+        let parsed = serde_json::from_slice(stored).or_else(|error| without_deep_owners(stored).ok_or(error));
+        return parsed.map_err(|error| shape(error.to_string()));
     }
     match protobuf::decode(stored) {
         Err(protobuf::Error::UnknownKind { .. }) => {

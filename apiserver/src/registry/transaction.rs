@@ -15,7 +15,7 @@ use keelson_schema::{decode, json};
 
 use crate::cache::Entry;
 use crate::cache::feed::Decode;
-use crate::limits::UPDATE_ATTEMPTS_MAX;
+use crate::limits::{OBJECT_DEPTH_MAX, UPDATE_ATTEMPTS_MAX};
 use crate::registry::Backend;
 use crate::registry::Hub;
 use crate::registry::convert;
@@ -304,6 +304,7 @@ impl<'a> Transaction<'a> {
         meta::of_mut(&mut value).remove("resourceVersion");
         let bytes = self.restored(encode_defaulted(&mut value, self.hub))?;
         drop(value);
+        check_depth(&bytes, self.current())?;
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
             && may_be_equal(&bytes, current)
@@ -400,6 +401,17 @@ impl<'a> Transaction<'a> {
             Written::Conflict(found) => self.take(found).await.map(|()| None),
         }
     }
+}
+
+/// Refuses an object that its readers could not parse. One that an earlier release has stored may keep its depth.
+fn check_depth(json: &[u8], current: Option<&Current>) -> Result<(), Status> {
+    let depth = codec::depth(json);
+    if depth <= OBJECT_DEPTH_MAX || current.is_some_and(|current| depth <= codec::depth(&current.json)) {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "the object is nested {depth} levels deep, including its managedFields; the limit is {OBJECT_DEPTH_MAX}"
+    )))
 }
 
 fn unreadable() -> Status {

@@ -288,6 +288,21 @@ impl<'a> Members<'a> {
     }
 }
 
+/// The deepest nesting of objects and lists in a JSON text.
+pub(crate) fn depth(text: &[u8]) -> usize {
+    let (mut depth, mut deepest, mut at) = (0_usize, 0, 0);
+    while let Some(byte) = text.get(at) {
+        match byte {
+            b'"' => at = string_end(text, at).unwrap_or(text.len()) - 1,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => (deepest, depth) = (deepest.max(depth), depth.saturating_sub(1)),
+            _ => {}
+        }
+        at += 1;
+    }
+    deepest
+}
+
 fn string_end(text: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     loop {

@@ -6,6 +6,7 @@ mod auditing;
 mod authorizers;
 mod backend;
 mod connections;
+mod depth;
 mod fairness;
 mod flags;
 mod manifests;

@@ -23,7 +23,8 @@ pub(super) fn put(out: &mut Writer<'_>, value: &Value, def: &TypeDef) -> Result<
         return Err(Error::NoForm(def.name.to_string()));
     }
     out.reserve(1024);
-    put_object(out, value, def, DEPTH_MAX)
+    // A level of a schema is up to three messages. The value is bounded already, and a list must not fail on it.
+    put_object(out, value, def, 3 * DEPTH_MAX)
 }
 
 fn put_object(out: &mut Writer<'_>, value: &Value, def: &TypeDef, depth: usize) -> Result<(), Error> {
