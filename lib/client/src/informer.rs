@@ -4,9 +4,11 @@
 //! key). Those who want to work at their own pace take a [`Subscription`]. managedFields are neither requested nor
 //! stored: nobody here reads them, and they are often a third of an object. Watches resume after a lost connection;
 //! after "410 Gone" the list is compared with the cache, so that handlers see differences only.
+//!
+//! An object keeps its last version that could be decoded, and a handler that panics misses only that event.
 
 use std::any::TypeId;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
@@ -20,10 +22,11 @@ use tokio::sync::watch;
 
 use crate::managed_fields::without_managed_fields;
 use crate::projection::{Projected, Projection};
+use crate::set_aside::{self, Undecodable};
 use crate::store::{Cached, Change, Event, IndexFn, Key, Store, index_values, typed};
 use crate::subscription::{Shared as Queue, Subscription};
 use crate::watch_failures::WatchFailures;
-use crate::watcher::{AnyObject, Events, downcast, events};
+use crate::watcher::{AnyObject, Events, downcast, events, undecodable};
 use crate::{decoding_thread, limits};
 
 /// What an informer can hold: any k8s-openapi kind.
@@ -61,6 +64,8 @@ struct Inner {
     handlers: Mutex<Vec<Handler>>,
     progress: watch::Sender<Progress>,
     prepare: Prepare,
+    /// The objects whose latest version cannot be decoded: their UID, and the number of the list that was begun last.
+    set_aside: Mutex<BTreeMap<Key, (String, u64)>>,
 }
 
 /// A cache of one kind; clones share it.
@@ -186,6 +191,16 @@ impl<K: Object> Informer<K> {
         Subscription { shared }
     }
 
+    /// The UIDs of the objects that exist, but whose latest version cannot be decoded. The cache may lack them.
+    pub fn set_aside_uids(&self) -> Vec<String> {
+        self.inner
+            .set_aside
+            .lock()
+            .values()
+            .map(|(uid, _)| uid.clone())
+            .collect()
+    }
+
     /// Whether the first list is in the cache.
     pub fn has_synced(&self) -> bool {
         self.inner.progress.borrow().synced
@@ -204,6 +219,7 @@ impl Inner {
             handlers: Mutex::default(),
             progress: watch::Sender::new(Progress::default()),
             prepare,
+            set_aside: Mutex::default(),
         }
     }
 
@@ -231,7 +247,7 @@ impl Inner {
         let mut handlers = self.handlers.lock();
         let objects = self.store.read().list();
         for object in objects {
-            handler(&Change::Added(object));
+            tell(&handler, &Change::Added(object));
         }
         handlers.push(handler);
     }
@@ -244,7 +260,9 @@ impl Inner {
     fn handle(&self, event: watcher::Event<Box<dyn AnyObject>>) {
         let handlers = self.handlers.lock();
         let mut progress = *self.progress.borrow();
+        self.note_set_aside(&event, progress.lists_started);
         let events: Vec<Change> = match event {
+            _ if undecodable(&event).is_some() => self.keep_last_version(&event).into_iter().collect(),
             watcher::Event::Init => {
                 progress.lists_started += 1;
                 self.store.write().list_start();
@@ -271,7 +289,7 @@ impl Inner {
         };
         for event in &events {
             progress.resource_version = progress.resource_version.max(version(event.object().as_ref()));
-            handlers.iter().for_each(|handler| handler(event));
+            handlers.iter().for_each(|handler| tell(handler, event));
         }
         self.progress.send_if_modified(|p| {
             let changed = *p != progress;
@@ -279,6 +297,42 @@ impl Inner {
             changed
         });
     }
+
+    fn note_set_aside(&self, event: &watcher::Event<Box<dyn AnyObject>>, list: u64) {
+        use watcher::Event::{Apply, Delete, InitApply, InitDone};
+        let mut set_aside = self.set_aside.lock();
+        match (event, undecodable(event)) {
+            (InitDone, _) => set_aside.retain(|_, (_, seen)| *seen == list),
+            (InitApply(_) | Apply(_), Some(found)) => {
+                set_aside.insert(
+                    found.key(),
+                    (found.metadata.uid.clone().unwrap_or_default(), list),
+                );
+            }
+            (Apply(object) | Delete(object), _) if !set_aside.is_empty() => {
+                set_aside.remove(&Key::from_metadata(object.metadata()));
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles an event whose object cannot be decoded. The cached one goes only if it is deleted or replaced.
+    fn keep_last_version(&self, event: &watcher::Event<Box<dyn AnyObject>>) -> Option<Change> {
+        let found: &Undecodable = undecodable(event)?;
+        let mut store = self.store.write();
+        let last = store.get(&found.key())?;
+        match (event, last.metadata().uid == found.metadata.uid) {
+            (watcher::Event::InitApply(_), true) => store.list_item(last),
+            (watcher::Event::InitApply(_), false) | (watcher::Event::Apply(_), true) => {}
+            _ => return store.delete(last),
+        }
+        None
+    }
+}
+
+fn tell(handler: &Handler, change: &Change) {
+    let name = || Key::from_metadata(change.object().metadata()).to_string();
+    set_aside::on_panic(name, || handler(change));
 }
 
 fn version(object: &dyn AnyObject) -> u64 {
@@ -489,5 +543,22 @@ mod tests {
         }
         informer.inner.handle(watcher::Event::InitDone);
         assert_eq!(informer.progress().resource_version, 5);
+    }
+
+    #[test]
+    fn panics_of_handlers_and_indexes_spare_the_other_objects() {
+        fn checked_name(object: &ConfigMap) -> String {
+            object.metadata.name.clone().filter(|name| name != "bad").unwrap()
+        }
+        let (informer, seen) = (detached(), Arc::new(Mutex::new(Vec::new())));
+        informer.add_index("name", |object| vec![checked_name(object)]);
+        let names = seen.clone();
+        informer.on(move |event| names.lock().push(checked_name(event.object())));
+        for name in ["bad", "good"] {
+            informer.inner.handle(watcher::Event::Apply(object(name, "1")));
+        }
+        informer.inner.handle(watcher::Event::Delete(object("bad", "2")));
+        assert_eq!(*seen.lock(), ["good"]);
+        assert_eq!((informer.len(), informer.by_index("name", "good").len()), (1, 1));
     }
 }

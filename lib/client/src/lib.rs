@@ -24,6 +24,7 @@ mod path;
 pub mod projection;
 pub mod recent_specs;
 mod selection;
+pub mod set_aside;
 pub mod store;
 pub mod subscription;
 mod token_file;

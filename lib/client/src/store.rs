@@ -11,6 +11,7 @@ use std::sync::Arc;
 use kube::Resource;
 use kube::api::ObjectMeta;
 
+use crate::set_aside;
 use crate::watcher::AnyObject;
 
 /// Namespace (empty for cluster-scoped kinds) and name.
@@ -36,7 +37,7 @@ impl Key {
         Self::from_metadata(object.meta())
     }
 
-    fn from_metadata(meta: &ObjectMeta) -> Self {
+    pub(crate) fn from_metadata(meta: &ObjectMeta) -> Self {
         Self {
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
@@ -108,11 +109,11 @@ pub(crate) fn typed<K: Send + Sync + 'static>(object: Cached) -> Arc<K> {
 /// An index function for a store that holds only `K`s.
 pub(crate) fn index_values<K: 'static>(values: IndexFn<K>) -> IndexValues {
     Box::new(move |object| {
-        values(
-            (object as &dyn Any)
-                .downcast_ref()
-                .expect("a store holds one kind"),
-        )
+        let typed = (object as &dyn Any)
+            .downcast_ref()
+            .expect("a store holds one kind");
+        let name = || Key::from_metadata(object.metadata()).to_string();
+        set_aside::on_panic(name, || values(typed)).unwrap_or_default()
     })
 }
 

@@ -19,6 +19,7 @@ use kube::runtime::watcher::{Config, Event, Result};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 
+use crate::set_aside::Undecodable;
 use reflector::{Reflector, Source};
 
 /// What a watch can deliver.
@@ -61,6 +62,14 @@ pub(crate) fn downcast<K: 'static>(object: Box<dyn AnyObject>) -> K {
         .expect("a watch delivers the kind that it decodes")
 }
 
+/// What the event carries in place of an object, if that cannot be decoded.
+pub(crate) fn undecodable(event: &Event<Box<dyn AnyObject>>) -> Option<&Undecodable> {
+    match event {
+        Event::InitApply(object) | Event::Apply(object) | Event::Delete(object) => Undecodable::of(&**object),
+        Event::Init | Event::InitDone => None,
+    }
+}
+
 pub(crate) fn map_event<A, B>(event: Event<A>, convert: fn(A) -> B) -> Event<B> {
     match event {
         Event::Init => Event::Init,
@@ -72,6 +81,8 @@ pub(crate) fn map_event<A, B>(event: Event<A>, convert: fn(A) -> B) -> Event<B> 
 }
 
 /// The events of a collection. The stream never ends: after an error it tries again at once, so its user must pause.
+///
+/// A version of an object that cannot be decoded is logged and left out.
 pub struct Watch<K> {
     events: Events,
     kind: PhantomData<fn() -> K>,
@@ -89,11 +100,12 @@ impl<K: 'static> Stream for Watch<K> {
     type Item = Result<Event<K>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(match ready!(self.events.poll_next_unpin(context)) {
-            Some(Ok(event)) => Some(Ok(map_event(event, downcast))),
-            Some(Err(error)) => Some(Err(error)),
-            None => None,
-        })
+        loop {
+            match ready!(self.events.poll_next_unpin(context)) {
+                Some(Ok(event)) if undecodable(&event).is_some() => {}
+                next => return Poll::Ready(next.map(|next| next.map(|event| map_event(event, downcast)))),
+            }
+        }
     }
 }
 

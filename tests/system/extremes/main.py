@@ -38,7 +38,7 @@ kubectl rollout restart deployment bystander --namespace default
 kubectl rollout status deployment bystander --namespace default --timeout 180s ||
     { kubectl get pods --all-namespaces && kubectl events --namespace default | tail && exit 1; } >&2
 """
-COMPLAINT = re.compile(r"panicked at|cannot decode the object")
+COMPLAINT = re.compile(r"panicked at|set aside|cannot decode")
 
 
 def shell(script: str) -> None:

@@ -15,7 +15,7 @@ use kube::runtime::watcher::{Config, Error, Event, InitialListStrategy, ListSema
 use serde::de::Error as _;
 
 use super::wire::{self, Decode, Line};
-use super::{AnyObject, Events};
+use super::{AnyObject, Events, undecodable};
 use crate::limits::{WATCH_EVENT_BYTES_MAX, WATCH_TIMEOUT_DEFAULT_S, WATCH_TIMEOUT_GRACE};
 
 /// The annotation of the bookmark that ends a streamed list.
@@ -73,6 +73,11 @@ impl Reflector {
         let events = futures::stream::unfold(Box::new(self), |mut reflector| async {
             loop {
                 if let Some(next) = reflector.step().await.transpose() {
+                    if let Some(found) = next.as_ref().ok().and_then(undecodable) {
+                        let (collection, object) = (&reflector.source.collection.url_path, found.key());
+                        let error = &found.error;
+                        tracing::error!(collection, %object, %error, "set aside an object that cannot be decoded");
+                    }
                     return Some((next, reflector));
                 }
             }

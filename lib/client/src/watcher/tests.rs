@@ -227,3 +227,52 @@ async fn follows_the_versions_of_one_object() {
     let found = await_condition(api.clone(), "a", |object: Option<&ConfigMap>| object.is_some()).await;
     assert_eq!(found.unwrap().unwrap().resource_version().unwrap(), "6");
 }
+
+fn undecodable_version(name: &str, version: &str) -> Value {
+    json!({"metadata": {"name": name, "uid": name, "resourceVersion": version}, "data": 1})
+}
+
+#[tokio::test]
+async fn leaves_out_undecodable_versions_but_not_their_deletion() {
+    let items = [undecodable_version("a", "1"), object("b", "2")];
+    let list = json!({"metadata": {"resourceVersion": "5"}, "items": items});
+    let changes =
+        event("DELETED", &undecodable_version("a", "6")) + &event("ADDED", &undecodable_version("c", "7"));
+    let seen = ours(
+        &[(200, list.to_string(), End::Close), (200, changes, End::Close)],
+        Config::default(),
+    )
+    .await;
+    let (requests, events): (Vec<_>, Vec<_>) = seen.iter().partition(|line| line.starts_with('/'));
+    assert_eq!(events, ["Init", "InitApply(b)", "InitDone", "Delete(a)"]);
+    assert!(requests[2].contains("resourceVersion=7"), "{requests:?}");
+}
+
+#[tokio::test]
+async fn informer_keeps_the_last_decodable_version_until_the_deletion() {
+    let mut kept = object("kept", "1");
+    kept["metadata"]["uid"] = "kept".into();
+    let page = |items: &[Value]| {
+        let list = json!({"metadata": {"resourceVersion": "5"}, "items": items});
+        (200, list.to_string(), End::Close)
+    };
+    let [never, gone, deleted] = ["never", "gone", "deleted"].map(|name| undecodable_version(name, "2"));
+    let answers = [
+        page(&[kept, never.clone(), gone]),
+        refusal(410),
+        page(&[undecodable_version("kept", "3"), never, deleted.clone()]),
+        (200, event("DELETED", &deleted), End::Close),
+    ];
+    let log = Arc::<Log>::default();
+    let informer = crate::informer(Api::<ConfigMap>::all(scripted(&answers, &log)), Config::default());
+    log.exhausted.notified().await;
+    let versions = informer
+        .list()
+        .into_iter()
+        .map(|object| (object.name_any(), object.resource_version()));
+    assert_eq!(
+        Vec::from_iter(versions),
+        [("kept".to_owned(), Some("1".to_owned()))]
+    );
+    assert_eq!(informer.set_aside_uids(), ["kept", "never"]);
+}

@@ -2,12 +2,15 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use keelson_codec::decode_next;
+use kube::api::ObjectMeta;
 use kube::core::Status;
 use kube::core::watch::Bookmark;
+use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
-use serde_json::{Error, Value};
+use serde_json::{Error, Value, json};
 
 use super::AnyObject;
+use crate::set_aside::Undecodable;
 
 /// Go's zero time, which the API writes as null.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -51,7 +54,7 @@ pub(super) fn page(text: &str, decode: Decode) -> Result<Page, Error> {
 pub(super) fn line(text: &str, decode: Decode) -> Result<Line, Error> {
     let content = |change: &str, text: &mut &str| match change {
         "ADDED" | "MODIFIED" => object(text, decode).map(Line::Applied),
-        "DELETED" => object(text, decode).map(Line::Deleted),
+        "DELETED" => deleted(text, decode).map(Line::Deleted),
         "BOOKMARK" => decode_next(text).map(Line::Bookmark),
         "ERROR" => decode_next(text).map(Line::Error),
         _ => Err(Error::custom(format!("unknown event type {change:?}"))),
@@ -74,20 +77,64 @@ pub(super) fn line(text: &str, decode: Decode) -> Result<Line, Error> {
     }
 }
 
-/// The API server accepts conditions without a time in some kinds, such as Service, but k8s-openapi does not. One such
-/// object would fail every list of its kind. Any other error names the object.
+/// The next object, or an [`Undecodable`] in its place. It is an error only if the object has no name.
 fn object(text: &mut &str, decode: Decode) -> Result<Box<dyn AnyObject>, Error> {
     decode(text).or_else(|error| {
-        let Ok(mut object) = decode_next::<Value>(text) else {
+        // The API server accepts conditions without a time in some kinds, such as Service, but k8s-openapi does not.
+        let mut rest = *text;
+        let mended = decode_next(&mut rest).and_then(|mut object: Value| {
+            add_condition_times(&mut object);
+            decode(&mut object.to_string().as_str())
+        });
+        if mended.is_ok() {
+            *text = rest;
+            return mended;
+        }
+        let Ok(Identified { metadata }) = decode_next(text) else {
             return Err(error);
         };
-        add_condition_times(&mut object);
-        decode(&mut object.to_string().as_str()).map_err(|_| {
-            let parts = ["namespace", "name"].map(|field| object["metadata"][field].as_str());
-            let name = Vec::from_iter(parts.into_iter().flatten()).join("/");
-            Error::custom(format!("cannot decode the object {name:?}: {error}"))
-        })
+        let metadata = metadata.into();
+        Ok(Box::new(Undecodable { metadata, error }))
     })
+}
+
+/// A deletion must arrive even if the last state cannot be decoded. The object then has only its identity.
+fn deleted(text: &mut &str, decode: Decode) -> Result<Box<dyn AnyObject>, Error> {
+    let object = object(text, decode)?;
+    let bare = Undecodable::of(&*object).map(|found| json!({"metadata": found.metadata}).to_string());
+    Ok(bare
+        .and_then(|bare| decode(&mut bare.as_str()).ok())
+        .unwrap_or(object))
+}
+
+/// Other fields are skipped, whatever their type and depth.
+#[derive(Deserialize)]
+struct Identified {
+    metadata: Identity,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Identity {
+    name: String,
+    namespace: Option<String>,
+    uid: Option<String>,
+    resource_version: Option<String>,
+    /// Some caches file an object under one of its labels.
+    labels: Option<std::collections::BTreeMap<String, String>>,
+}
+
+impl From<Identity> for ObjectMeta {
+    fn from(identity: Identity) -> Self {
+        Self {
+            name: Some(identity.name),
+            namespace: identity.namespace,
+            uid: identity.uid,
+            resource_version: identity.resource_version,
+            labels: identity.labels,
+            ..Self::default()
+        }
+    }
 }
 
 fn add_condition_times(object: &mut Value) {
@@ -246,13 +293,19 @@ mod tests {
     }
 
     #[test]
-    fn names_an_object_that_cannot_be_decoded() {
-        let list =
-            json!({"items": [{"metadata": {"namespace": "shop", "name": "web"}, "spec": {"ports": 1}}]});
-        let error = names(&list.to_string()).unwrap_err().to_string();
-        assert!(
-            error.starts_with(r#"cannot decode the object "shop/web": invalid type"#),
-            "{error}"
+    fn names_objects_that_cannot_be_decoded() {
+        let deep = format!("{}{}", "[".repeat(10_000), "]".repeat(10_000));
+        let list = format!(
+            r#"{{"items": [{{"metadata": {{"namespace": "shop", "name": "web"}}, "spec": {{"ports": 1}}}},
+            {{"metadata": {{"name": "deep", "managedFields": [{{"fieldsV1": {deep}}}]}}}}, {{}}]}}"#
+        );
+        let items = page(&list, SERVICE).unwrap().items;
+        let keys = items
+            .iter()
+            .map(|item| Undecodable::of(&**item).map(|found| found.key().to_string()));
+        assert_eq!(
+            Vec::from_iter(keys),
+            [Some("shop/web".into()), Some("deep".into()), None]
         );
     }
 }
