@@ -93,12 +93,12 @@ pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
 fn forward<K: keelson_client::Object>(
     mut changes: keelson_client::changes::Changes<K>,
     sender: &mpsc::Sender<Message>,
-    message: impl Fn(Change<K>) -> Option<Message> + Send + 'static,
+    message: impl Fn(Change<K>) -> Option<Message> + Send + Sync + 'static,
 ) {
     let sender = sender.clone();
     tokio::spawn(async move {
-        while let Some(change) = changes.next().await {
-            if let Some(message) = message(change)
+        while let Some(converted) = changes.next_with(|change, _| message(change)).await {
+            if let Some(message) = converted
                 && sender.send(message).await.is_err()
             {
                 return;

@@ -239,22 +239,21 @@ impl Watched {
     fn follow<K: keelson_client::Object>(
         &self,
         mut changes: keelson_client::changes::Changes<K>,
-        take: impl Fn(&Self, Result<K, String>) + Send + 'static,
+        take: impl Fn(&Self, Result<K, String>) + Send + Sync + 'static,
     ) {
         let watched = self.clone();
         tokio::spawn(async move {
-            while let Some(change) = changes.next().await {
-                match change {
-                    Change::Applied(object) => take(&watched, Ok(object)),
-                    Change::Gone(key) => take(&watched, Err(key)),
-                    Change::Synced => {
-                        if watched.synced.fetch_add(1, Ordering::AcqRel) + 1 == KINDS {
-                            watched.ready.store(true, Ordering::Release);
-                            watched.became_ready.notify_waiters();
-                        }
+            let handle = |change, _: &str| match change {
+                Change::Applied(object) => take(&watched, Ok(object)),
+                Change::Gone(key) => take(&watched, Err(key)),
+                Change::Synced => {
+                    if watched.synced.fetch_add(1, Ordering::AcqRel) + 1 == KINDS {
+                        watched.ready.store(true, Ordering::Release);
+                        watched.became_ready.notify_waiters();
                     }
                 }
-            }
+            };
+            while changes.next_with(&handle).await.is_some() {}
         });
     }
 }

@@ -67,6 +67,22 @@ impl<K: Object> Changes<K> {
         }
     }
 
+    /// What `handle` makes of the next change and the object's name. A change on which it panics is logged and left out.
+    pub async fn next_with<T>(&mut self, mut handle: impl FnMut(Change<K>, &str) -> T) -> Option<T> {
+        loop {
+            let change = self.next().await?;
+            let kind = K::kind(&());
+            let name = match &change {
+                Change::Applied(object) => format!("{kind} {}", namespaced_key(object)),
+                Change::Gone(key) => format!("{kind} {key}"),
+                Change::Synced => kind.into_owned(),
+            };
+            if let Some(handled) = crate::set_aside::on_panic(|| name.clone(), || handle(change, &name)) {
+                return Some(handled);
+            }
+        }
+    }
+
     fn take(&mut self, event: watcher::Event<K>) {
         if !matches!(event, watcher::Event::Init) {
             self.failures.succeeded();
@@ -112,6 +128,30 @@ mod tests {
         object
     }
 
+    fn changes_of(events: Vec<watcher::Event<ConfigMap>>) -> Changes<ConfigMap> {
+        let erase = |event| {
+            Ok(map_event(event, |object: ConfigMap| {
+                Box::new(object) as Box<dyn AnyObject>
+            }))
+        };
+        Changes {
+            events: Watch::of(futures::stream::iter(events).map(erase).boxed()),
+            key: namespaced_key::<ConfigMap>,
+            known: HashSet::new(),
+            listed: HashSet::new(),
+            ready: VecDeque::new(),
+            synced: false,
+            failures: WatchFailures::new("ConfigMap"),
+        }
+    }
+
+    #[tokio::test]
+    async fn leaves_out_a_change_whose_handling_panics() {
+        let mut changes = changes_of(["bad", "good"].map(object).map(watcher::Event::Apply).into());
+        let handle = |_, name: &str| name.strip_suffix("good").unwrap().to_owned();
+        assert_eq!(changes.next_with(handle).await.unwrap(), "ConfigMap /");
+    }
+
     #[tokio::test]
     async fn what_vanished_between_lists_is_told() {
         use watcher::Event::{Apply, Init, InitApply, InitDone};
@@ -125,16 +165,7 @@ mod tests {
             InitApply(object("b")),
             InitDone,
         ];
-        let erase = |object: ConfigMap| Box::new(object) as Box<dyn AnyObject>;
-        let mut changes = Changes {
-            events: Watch::of(futures::stream::iter(events.map(|event| Ok(map_event(event, erase)))).boxed()),
-            key: namespaced_key::<ConfigMap>,
-            known: HashSet::new(),
-            listed: HashSet::new(),
-            ready: VecDeque::new(),
-            synced: false,
-            failures: WatchFailures::new("ConfigMap"),
-        };
+        let mut changes = changes_of(events.into());
         let mut told = Vec::new();
         while let Some(change) = changes.next().await {
             told.push(match change {

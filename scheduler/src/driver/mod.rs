@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use keelson_base::Shutdown;
+use keelson_client::set_aside;
 use kube::Client;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
@@ -33,7 +35,7 @@ use crate::decision::scheduler::{Decision, Nomination, Scheduler};
 use crate::extenders::Extenders;
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
 use crate::model::pod::{Pod, Uid};
-use crate::queue::{Failure, Millis};
+use crate::queue::{Failure, Millis, Popped};
 
 /// The earlier name of `Context`.
 pub use self::Context as Surroundings;
@@ -133,6 +135,13 @@ impl Driver {
         let message = match input {
             Input::Message(message) => message,
             Input::Detail(detail) => return self.scheduler.observe_detail(detail, now),
+            Input::Object(name, inputs) => {
+                set_aside::on_panic(
+                    || name,
+                    || inputs.into_iter().for_each(|input| self.take_in(input)),
+                );
+                return;
+            }
         };
         match message {
             Message::Observed(observed) => {
@@ -174,28 +183,20 @@ impl Driver {
             return false;
         };
         let (context, pod, attempts) = (self.context.clone(), popped.pod.clone(), popped.attempts);
-        let mut advice = None;
-        if context.extenders.are_interested(&pod) {
-            match context
-                .extenders
-                .consult(&pod, self.scheduler.feasible_nodes(&pod))
-                .await
-            {
-                Ok(given) => advice = Some(given),
-                Err(error) => {
-                    let now = self.now();
-                    self.scheduler.queue.requeue(popped, Failure::Error, now);
-                    self.writes += 1;
-                    self.write(pod.uid.clone(), async move {
-                        report_error(&context, &pod, keelson_base::error::chain(&error)).await;
-                        count(&context, &pod, "error", began);
-                        Message::Written(pod.uid.clone())
-                    });
-                    return true;
-                }
+        let decision = match self.decide(popped.clone()).await {
+            Ok(decision) => decision,
+            Err(error) => {
+                let now = self.now();
+                self.scheduler.queue.requeue(popped, Failure::Error, now);
+                self.writes += 1;
+                self.write(pod.uid.clone(), async move {
+                    report_error(&context, &pod, keelson_base::error::chain(error.as_ref())).await;
+                    count(&context, &pod, "error", began);
+                    Message::Written(pod.uid.clone())
+                });
+                return true;
             }
-        }
-        let decision = self.scheduler.decide_on(popped, advice.as_ref(), self.now());
+        };
         context.metrics.algorithm.observe(began.elapsed().as_secs_f64());
         let waiter = match &decision {
             Decision::Bind {
@@ -210,6 +211,21 @@ impl Driver {
             carry_out(context, decision, waiter, began, attempts),
         );
         true
+    }
+
+    /// Asks the extenders, and decides. A panic fails only this attempt of this pod.
+    async fn decide(&mut self, popped: Popped) -> anyhow::Result<Decision> {
+        const PANICKED: &str = "internal error; see the scheduler's log";
+        let pod = popped.pod.clone();
+        let name = || format!("Pod {}", pod.full_name());
+        let mut advice = None;
+        if self.context.extenders.are_interested(&pod) {
+            let nodes =
+                set_aside::on_panic(name, || self.scheduler.feasible_nodes(&pod)).context(PANICKED)?;
+            advice = Some(self.context.extenders.consult(&pod, nodes).await?);
+        }
+        let now = self.now();
+        set_aside::on_panic(name, || self.scheduler.decide_on(popped, advice.as_ref(), now)).context(PANICKED)
     }
 
     /// Runs a pod's write in the background, after its previous one.

@@ -46,6 +46,8 @@ pub enum Message {
 pub(crate) enum Input {
     Message(Message),
     Detail(Detail),
+    /// What follows from the change of one object, with its name.
+    Object(String, Vec<Input>),
 }
 
 fn observed(event: Observed) -> [Input; 1] {
@@ -61,10 +63,16 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
     start_all(client, &inputs);
     tokio::spawn(async move {
         while let Some(input) = receiver.recv().await {
-            if let Input::Message(message) = input
-                && sender.send(message).await.is_err()
-            {
-                return;
+            let inputs = match input {
+                Input::Object(_, inputs) => inputs,
+                other => vec![other],
+            };
+            for input in inputs {
+                if let Input::Message(message) = input
+                    && sender.send(message).await.is_err()
+                {
+                    return;
+                }
             }
         }
     });
@@ -270,16 +278,17 @@ fn follow<K: keelson_client::Object, I: IntoIterator<Item = Input>>(
 ) {
     let (sender, mut synced) = (sender.clone(), Some(synced));
     tokio::spawn(async move {
-        while let Some(change) = changes.next().await {
+        let mut convert = move |change, name: &str| {
             let inputs = match change {
                 Change::Applied(object) => Vec::from_iter(apply(object)),
                 Change::Gone(key) => Vec::from_iter(gone(key)),
                 Change::Synced => Vec::from_iter(synced.take()),
             };
-            for input in inputs {
-                if sender.send(input).await.is_err() {
-                    return;
-                }
+            Input::Object(name.to_owned(), inputs)
+        };
+        while let Some(input) = changes.next_with(&mut convert).await {
+            if sender.send(input).await.is_err() {
+                return;
             }
         }
     });

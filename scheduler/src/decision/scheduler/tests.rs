@@ -409,3 +409,20 @@ fn extenders_reject_and_rank_nodes() {
         matches!(world.scheduler.decide_on(popped, Some(&advice), 0), Decision::Bind { node, .. } if &*node == "n2")
     );
 }
+
+#[test]
+fn schedules_other_pods_and_retries_after_a_panic_in_a_decision() {
+    let mut world = World::new(&[node("a", "{}")]);
+    for name in ["first", "second"] {
+        world.pod(name, json!({}), json!({"containers": [{"name": "c"}]}));
+    }
+    let popped = world.scheduler.next(0).unwrap();
+    let profiles = std::mem::take(&mut world.scheduler.profiles);
+    let decide = || world.scheduler.decide_on(popped.clone(), None, 0);
+    assert!(keelson_client::set_aside::on_panic(String::new, decide).is_none());
+    world.scheduler.profiles = profiles;
+    world.scheduler.queue.requeue(popped, Failure::Error, 0);
+    assert_eq!(world.decide().unwrap(), "a");
+    world.now = 60_000;
+    assert_eq!((world.decide().unwrap(), world.decide()), ("a".to_owned(), None));
+}
