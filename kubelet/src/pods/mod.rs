@@ -2,6 +2,7 @@
 
 mod classes;
 pub(crate) mod static_pods;
+mod supervision;
 mod views;
 
 pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
@@ -17,10 +18,10 @@ use crate::settings::limits;
 use crate::worker::{Eviction, Host, Mailbox, Worker};
 use classes::Classes;
 use k8s_openapi::api::core::v1::Pod;
-use keelson_client::{Event, EventType, Informer};
+use keelson_client::{Event, EventType, Informer, set_aside};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
 struct Handle {
@@ -43,6 +44,8 @@ pub struct Pods {
     awaited: Mutex<Option<HashSet<String>>>,
     pub(crate) placements: Arc<Placements>,
     classes: Classes,
+    /// The watch of the API server's pods.
+    watched: OnceLock<Informer<Pod>>,
 }
 
 impl Pods {
@@ -56,6 +59,7 @@ impl Pods {
             host,
             workers: Mutex::default(),
             awaited: Mutex::default(),
+            watched: OnceLock::new(),
             placements: Arc::new(placements),
             adopted: found.keys().cloned().collect(),
         })
@@ -63,6 +67,7 @@ impl Pods {
 
     /// Takes the pods of a watch from now on. Returns when the first list is in.
     pub(crate) async fn follow(self: &Arc<Self>, watched: &Informer<Pod>) {
+        self.watched.get_or_init(|| watched.clone());
         let first_list = Arc::new(Mutex::new(Some(Vec::new())));
         let (pods, collected) = (self.clone(), first_list.clone());
         watched.on(move |event| match collected.lock().as_mut() {
@@ -87,7 +92,9 @@ impl Pods {
                 .map(|event| pod::uid(event.object()).into())
                 .collect(),
         );
-        events.iter().for_each(|event| self.apply(event));
+        for event in &events {
+            set_aside::on_panic(|| pod::full_name(event.object()), || self.apply(event));
+        }
         *self.awaited.lock() = Some(HashSet::new());
         self.rebalance(&self.workers.lock());
     }
@@ -151,18 +158,34 @@ impl Pods {
         };
         self.allocate(&handle, workers);
         workers.insert(pod::uid(pod).to_owned(), handle);
-        self.rebalance(workers);
         let fresh = !self.adopted.contains(pod::uid(pod))
             && !pod::is_static(pod)
             && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
-        let worker = Box::pin(Worker::new(self.host.clone(), mailbox, rejected, fresh).run());
         let (pods, pod) = (self.clone(), pod.clone());
         tokio::spawn(async move {
             // A victim that is slow to stop must not hold a critical pod back for long.
             let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
-            worker.await;
+            let attempt = |is_first| {
+                let (host, mailbox, rejected) = (pods.host.clone(), mailbox.clone(), rejected.clone());
+                // A later worker learns the pod's state from the runtime, as after a restart of the kubelet.
+                Box::pin(async move {
+                    Box::pin(Worker::new(host, mailbox, rejected, fresh && is_first).run()).await
+                })
+            };
+            supervision::until_done(limits::WORKER_PANIC_PAUSE, attempt, || pods.report_panic(&pod)).await;
             Box::pin(pods.finish(&pod)).await;
         });
+        self.rebalance(workers);
+    }
+
+    fn report_panic(&self, pod: &Pod) {
+        tracing::error!(
+            object = pod::full_name(pod),
+            "set aside an object that caused a panic"
+        );
+        let message = "The kubelet failed on this pod and will try again. Its log has the cause.";
+        self.host
+            .pod_event(pod, EventType::Warning, "FailedSync", message);
     }
 
     /// Cleans up after a worker has ended.
@@ -285,9 +308,14 @@ impl Pods {
         staying.map(|h| h.mailbox.pod()).collect()
     }
 
-    /// Uids of the pods that have a worker.
+    /// Uids of the pods that have a worker or cannot be decoded. What belongs to any other pod is garbage.
     pub fn uids(&self) -> HashSet<String> {
-        self.workers.lock().keys().cloned().collect()
+        let set_aside = self
+            .watched
+            .get()
+            .map(Informer::set_aside_uids)
+            .unwrap_or_default();
+        self.workers.lock().keys().cloned().chain(set_aside).collect()
     }
 
     /// All pods, with their allocated resources.

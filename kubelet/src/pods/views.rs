@@ -12,7 +12,7 @@ pub(crate) trait ListPods: Send + Sync {
     fn list(&self) -> Vec<Arc<Pod>>;
     /// The pods that are not terminating.
     fn staying(&self) -> Vec<Arc<Pod>>;
-    /// Uids of the pods that have a worker.
+    /// Uids of the pods that have a worker or cannot be decoded.
     fn uids(&self) -> HashSet<String>;
 }
 

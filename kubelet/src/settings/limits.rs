@@ -86,3 +86,5 @@ pub(crate) const DEVICE_REPORTS_MAX: usize = 16_384;
 pub(crate) const LOG_QUERIES_MAX: usize = 4;
 /// Watches of the pods API.
 pub(crate) const POD_WATCHES_MAX: usize = 32;
+/// How long a pod waits for a new worker after a panic.
+pub(crate) const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(30);
