@@ -27,7 +27,7 @@ pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
 
 pub fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() {
-        std::fs::remove_dir_all(path)
+        keelson_base::untrusted::remove(path)
     } else {
         std::fs::remove_file(path)
     };

@@ -49,10 +49,7 @@ pub(super) fn set_memory(slice: &str, memory: Memory) -> io::Result<()> {
 pub(super) fn remove(slice: &str) -> io::Result<()> {
     systemctl(&["stop"], slice, &[])?;
     // `systemctl revert` would reload the whole manager for each pod.
-    match std::fs::remove_dir_all(Path::new(DROP_INS).join(format!("{slice}.d"))) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    keelson_base::untrusted::remove(&Path::new(DROP_INS).join(format!("{slice}.d")))
 }
 
 fn bound(value: Option<i64>) -> String {

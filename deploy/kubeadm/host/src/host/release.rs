@@ -132,7 +132,7 @@ pub fn prune(layout: &Layout, keep: &[&Path]) -> anyhow::Result<()> {
         .iter()
         .filter(|dir| !keep.contains(&dir.as_path()))
     {
-        std::fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
+        keelson_base::untrusted::remove(dir).with_context(|| format!("remove {}", dir.display()))?;
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ pub fn remove_abandoned(path: &Path) -> anyhow::Result<()> {
         .filter(|dir| is_abandoned(dir, &lock))
     {
         // Another command may be removing it too, or it may be read-only for this one.
-        if let Err(error) = std::fs::remove_dir_all(&dir) {
+        if let Err(error) = keelson_base::untrusted::remove(&dir) {
             tracing::warn!(%error, dir = %dir.display(), "cannot remove the files of an interrupted command");
         }
     }

@@ -246,7 +246,10 @@ pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow:
             systemctl(&arguments)?;
             // systemd keeps the directory of a unit that is stopped between two restarts.
             for name in present.iter().filter(|_| !layout.is_local()) {
-                _ = layout.fatal_file(name).parent().map(std::fs::remove_dir_all);
+                _ = layout
+                    .fatal_file(name)
+                    .parent()
+                    .map(keelson_base::untrusted::remove);
             }
             sync_boot_links(layout)
         }

@@ -144,7 +144,9 @@ impl Adoption {
     /// Deletes the state and the copies.
     pub fn end(&self) -> anyhow::Result<()> {
         files::remove_file(&state_file(&self.settings.layout))?;
-        Ok(std::fs::remove_dir_all(directory(&self.settings.layout))?)
+        Ok(keelson_base::untrusted::remove(&directory(
+            &self.settings.layout,
+        ))?)
     }
 
     /// Where the original of a replaced file is kept.
