@@ -4,6 +4,7 @@
 
 mod layers;
 mod public;
+mod readers;
 mod releases;
 mod style;
 
