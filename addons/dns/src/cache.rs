@@ -140,4 +140,17 @@ mod tests {
         }
         assert!(cache.get(b"id0", now).is_none() && cache.get(b"id1", now).is_some());
     }
+
+    #[test]
+    fn query_flags_separate_entries() {
+        let query = |checking_disabled| {
+            let mut message = Message::query();
+            message.metadata.checking_disabled = checking_disabled;
+            message.to_vec().unwrap()
+        };
+        let (mut cache, now) = (Cache::default(), Instant::now());
+        cache.insert(&query(true), &response(ResponseCode::NoError, 9, 9), now);
+        assert!(cache.get(&query(true), now).is_some());
+        assert!(cache.get(&query(false), now).is_none());
+    }
 }

@@ -373,3 +373,58 @@ async fn redirects_only_get_and_head_to_the_trailing_slash() {
         assert_eq!(&line[9..], expected, "{method}");
     }
 }
+
+/// Sends an upgrade request and, once it is answered, a plain one on the same connection. Returns both answers.
+async fn upgrade_then_get(address: SocketAddr) -> (String, String) {
+    let mut client = TcpStream::connect(address).await.unwrap();
+    let upgrade = "POST /x HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n";
+    client.write_all(upgrade.as_bytes()).await.unwrap();
+    let mut first = Vec::new();
+    while !first.ends_with(b"\r\n\r\n") {
+        first.push(client.read_u8().await.unwrap());
+    }
+    client
+        .write_all(b"GET /pods HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
+    let mut second = String::new();
+    client.read_to_string(&mut second).await.unwrap();
+    (String::from_utf8(first).unwrap(), second)
+}
+
+#[tokio::test]
+async fn refused_upgrade_leaves_no_tunnel() {
+    let (kubelet, later) = backend(|_, mut stream| async move {
+        stream
+            .write_all(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+            .await
+            .unwrap();
+        stream.read(&mut [0]).await.unwrap()
+    })
+    .await;
+    let (first, second) = upgrade_then_get(front(Call::Exec, kubelet).await).await;
+    assert!(first.starts_with("HTTP/1.1 403"), "{first}");
+    assert!(second.ends_with("Upgrade request required"), "{second}");
+    assert_eq!(later.await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn redirect_of_a_kubelet_is_neither_followed_nor_passed_on() {
+    let elsewhere = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    elsewhere.set_nonblocking(true).unwrap();
+    let place = elsewhere.local_addr().unwrap().to_string();
+    for call in [Call::Exec, Call::PortForward, Call::Log] {
+        let answer = format!("HTTP/1.1 302 Found\r\nLocation: http://{place}/\r\nContent-Length: 0\r\n\r\n");
+        let (kubelet, _) =
+            backend(move |_, mut stream| async move { stream.write_all(answer.as_bytes()).await }).await;
+        let (first, _) = upgrade_then_get(front(call, kubelet).await).await;
+        assert!(
+            first.starts_with("HTTP/1.1 302") && !first.contains(&place),
+            "{first}"
+        );
+        assert_eq!(
+            elsewhere.accept().unwrap_err().kind(),
+            std::io::ErrorKind::WouldBlock
+        );
+    }
+}

@@ -378,3 +378,19 @@ async fn what_is_served_here_has_api_services_too() {
     );
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redirect_of_an_aggregated_server_becomes_502() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let (client, extension) = (server.client().await, Extension::start().await);
+    register(&client, &extension).await;
+    let answer = client
+        .send(Method::GET, &format!("{FLUNDERS}/moved"), &[], "")
+        .await;
+    assert_eq!(
+        (answer.status(), answer.headers().get("location")),
+        (StatusCode::BAD_GATEWAY, None)
+    );
+    server.stop().await;
+}

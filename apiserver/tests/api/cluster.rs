@@ -341,7 +341,7 @@ pub fn command_line(store: &Store, dir: &Path, port: u16, advertised: &str) -> V
 }
 
 /// How a client of the server whose certificate is in `dir` speaks TLS, and which protocol within.
-fn tls_config(dir: &Path, protocol: &str) -> Arc<rustls::ClientConfig> {
+pub fn tls_config(dir: &Path, protocol: &str) -> Arc<rustls::ClientConfig> {
     let mut config = tls::client_config(&dir.join(CERTIFICATE), None).unwrap();
     config.alpn_protocols = vec![protocol.into()];
     Arc::new(config)

@@ -180,6 +180,12 @@ async fn answer(
             echo["http"] = format!("{:?}", request.version()).into();
             (200, echo)
         }
+        (&Method::GET, ["namespaces", _, "flunders", "moved"]) => {
+            let redirect = Response::builder()
+                .status(302)
+                .header(header::LOCATION, "https://elsewhere.invalid/");
+            return Ok(redirect.body(Full::default().boxed()).unwrap());
+        }
         (&Method::GET, ["namespaces", _, "flunders", _, "shell"]) => return Ok(shell(&mut request)),
         (&Method::POST, ["namespaces", _, "flunders"]) => {
             let body = request.into_body().collect().await.unwrap().to_bytes();

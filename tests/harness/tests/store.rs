@@ -1,7 +1,8 @@
 //! Runs every transcript of `tests/store` against kube-store and against a real etcd, with the same text.
 //!
 //! Each run has servers of its own: empty directories, free ports. Transcripts of `tests/store` run on one member;
-//! those of `tests/store/three` on three members with client certificates, as do some of the others. The reference and
+//! those of `tests/store/three` on three members with client certificates, as do some of the others. Those of
+//! `tests/store/stricter` cover vulnerabilities of the reference, so they run only against kube-store. The reference and
 //! `etcdctl` are those of `tests/harness/reference/fetch.sh etcd`. What is missing fails: nothing is skipped in silence.
 
 use std::path::{Path, PathBuf};
@@ -57,6 +58,11 @@ fn main() {
         }
         for file in texts(&dir.join("three")) {
             add(file, 3);
+        }
+        if matches!(server, Server::Ours) {
+            for file in texts(&dir.join("stricter")) {
+                add(file, 1);
+            }
         }
     }
     libtest_mimic::run(&arguments, trials).exit();

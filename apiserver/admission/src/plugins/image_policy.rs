@@ -136,3 +136,19 @@ impl Verdict {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Case;
+
+    #[test]
+    fn reviews_the_images_of_ephemeral_containers() {
+        let pod =
+            json!({"spec": {"containers": [{"image": "app"}], "ephemeralContainers": [{"image": "debug"}]}});
+        let mut case = Case::pod(Operation::Update, pod.clone());
+        case.subresource = "ephemeralcontainers";
+        let review = review(&case.attributes(), &pod).unwrap();
+        assert_eq!(review["spec"]["containers"], json!([{"image": "debug"}]));
+    }
+}

@@ -286,4 +286,38 @@ mod tests {
             assert_eq!(done.message(), format!("pods \"web\" is forbidden: {message}"));
         }
     }
+
+    #[test]
+    fn mountable_secrets_bind_the_variables_of_every_container() {
+        let enforcing = [account(json!({
+            "metadata": {"namespace": "dev", "name": "default", "annotations": {ENFORCE_ANNOTATION: "true"}},
+            "secrets": [{"name": "own"}],
+        }))];
+        for list in ["initContainers", "containers", "ephemeralContainers"] {
+            for secret in ["own", "other"] {
+                let variable =
+                    json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": secret, "key": "k"}}});
+                for (field, source) in [
+                    ("env", variable),
+                    ("envFrom", json!({"secretRef": {"name": secret}})),
+                ] {
+                    let mut pod = pod();
+                    pod["spec"]["serviceAccountName"] = "default".into();
+                    pod["spec"][list] = json!([{"name": "c", field: [source]}]);
+                    let mut case = Case::pod(Operation::Create, pod);
+                    if list == "ephemeralContainers" {
+                        (case.operation, case.subresource) = (Operation::Update, "ephemeralcontainers");
+                    }
+                    let done = case.run(&ServiceAccount, &enforcing);
+                    let is_refused = done.message().ends_with("does not reference that secret");
+                    assert_eq!(
+                        is_refused,
+                        secret == "other",
+                        "{list} {field}: {}",
+                        done.message()
+                    );
+                }
+            }
+        }
+    }
 }

@@ -288,4 +288,14 @@ mod tests {
         let found = endpoints(&[slice], "web", "http");
         assert_eq!(found, [("10.0.0.1".to_owned(), 8080)]);
     }
+
+    #[tokio::test]
+    async fn node_proxy_dials_the_checked_address_and_not_the_name() {
+        keelson_base::tls::install_provider();
+        // The resolver reads this name as a number, so no query is sent.
+        let kubelet = with_scheme("https", "0xc0000207".to_owned(), 10250).unwrap();
+        let backend = node(kubelet, &split("n").unwrap()).await.unwrap();
+        assert_eq!(backend.host, "192.0.2.7");
+        assert_eq!(backend.tls.unwrap().server_name.as_deref(), Some("0xc0000207"));
+    }
 }

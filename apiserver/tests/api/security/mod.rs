@@ -2,6 +2,7 @@
 //!
 //! With `KEELSON_TEST_UPSTREAM=1` the same tests run against upstream's API server, to check their expectations.
 
+mod advisories;
 mod auditing;
 mod authorizers;
 mod backend;

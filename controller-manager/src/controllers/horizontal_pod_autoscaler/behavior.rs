@@ -355,4 +355,13 @@ mod tests {
         );
         assert_eq!(history.allow(&spec, 8, 3, at(7200)).replicas, 3);
     }
+
+    #[test]
+    fn half_a_behavior_gets_the_defaults_for_the_rest() {
+        for half in ["scaleUp", "scaleDown"] {
+            let spec = spec(serde_json::json!({half: {"selectPolicy": "Max"}}));
+            assert_eq!(history(2).allow(&spec, 2, 50, at(0)).replicas, 6, "{half}");
+            assert_eq!(history(8).allow(&spec, 8, 2, at(1)).replicas, 8, "{half}");
+        }
+    }
 }

@@ -371,3 +371,26 @@ fn on_delete_update_completes_once_all_pods_are_replaced() {
         assert_eq!(plan.status.unwrap().body["status"]["currentRevision"], revision);
     }
 }
+
+#[test]
+fn revision_cannot_choose_the_namespace_of_a_pod() {
+    let mut set = set(1, "OrderedReady");
+    set.metadata.namespace = Some("tenant".into());
+    let update = revision(&set);
+    let mut forged = ControllerRevision::clone(&update);
+    (forged.metadata.name, forged.revision) = (Some("db-forged".into()), Default::default());
+    let data = &mut forged.data.as_mut().unwrap().0;
+    data["metadata"] = json!({"namespace": "kube-system"});
+    data["spec"]["template"]["metadata"]["namespace"] = "kube-system".into();
+    data["spec"]["template"]["metadata"]["labels"]["forged"] = "yes".into();
+    set.status = Some(object(json!({"replicas": 0, "currentRevision": "db-forged"})));
+    set.spec.as_mut().unwrap().update_strategy = Some(object(json!({"rollingUpdate": {"partition": 1}})));
+    let plan = decide(&set, &[], &[Arc::new(forged), update]);
+    let pod = plan
+        .actions
+        .iter()
+        .find(|action| action.target.name == "db-0")
+        .unwrap();
+    assert_eq!(pod.body["metadata"]["labels"]["forged"], "yes");
+    assert_eq!(pod.body["metadata"]["namespace"], "tenant");
+}

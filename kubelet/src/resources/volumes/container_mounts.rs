@@ -482,4 +482,44 @@ mod tests {
             assert_eq!(env_files(root.path(), &pod, container).is_ok(), is_read);
         }
     }
+
+    #[test]
+    fn sub_path_mounts_nothing_outside_while_it_is_swapped_with_a_link() {
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+        let root = tempfile::tempdir().unwrap();
+        let [volume, outside] = ["volume", "outside"].map(|name| root.path().join(name));
+        let [part, link] = ["part", "link"].map(|name| volume.join(name));
+        fs::create_dir_all(&part).unwrap();
+        fs::create_dir_all(outside.join("private")).unwrap();
+        std::os::unix::fs::symlink(&outside, &link).unwrap();
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}})).unwrap();
+        let (mut mounts, mut escapes) = (0, 0);
+        let is_done = std::sync::atomic::AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(std::sync::atomic::Ordering::Relaxed) {
+                    renameat2(AT_FDCWD, &part, AT_FDCWD, &link, RenameFlags::RENAME_EXCHANGE).unwrap();
+                }
+            });
+            for _ in 0..100_000 {
+                if let Ok(target) = sub_path(
+                    &pod,
+                    &Container::default(),
+                    &volume,
+                    "part",
+                    ("v", 0),
+                    root.path(),
+                ) {
+                    mounts += 1;
+                    escapes += usize::from(target.join("private").exists());
+                    _ = mount::unmount_below(&target);
+                }
+                if mounts == 300 {
+                    break;
+                }
+            }
+            is_done.store(true, std::sync::atomic::Ordering::Relaxed);
+        });
+        assert_eq!((mounts, escapes), (300, 0));
+    }
 }

@@ -767,4 +767,35 @@ mod tests {
             Err(ApiError::PermissionDenied)
         );
     }
+
+    #[test]
+    fn previous_value_of_a_put_needs_the_right_to_read() {
+        let mut store = store();
+        let Op::RoleGrantPermission(mut write_only) = grant("w", "", "app") else {
+            unreachable!()
+        };
+        write_only.perm.as_mut().unwrap().perm_type = Type::Write as i32;
+        store
+            .apply(Op::RoleGrantPermission(write_only), &mut Dirty::default())
+            .unwrap();
+        for (prev_kv, expected) in [(false, Ok(())), (true, Err(ApiError::PermissionDenied))] {
+            let put = pb::PutRequest {
+                key: "w".into(),
+                prev_kv,
+                ..Default::default()
+            };
+            let request = Some(pb::request_op::Request::RequestPut(put.clone()));
+            let txn = pb::TxnRequest {
+                success: vec![pb::RequestOp { request }],
+                ..Default::default()
+            };
+            for op in [Op::Put(put), Op::Txn(txn)] {
+                assert_eq!(
+                    store.admit("ann", store.revision(), &op, &leases()),
+                    expected,
+                    "{op:?}"
+                );
+            }
+        }
+    }
 }

@@ -73,3 +73,16 @@ impl std::fmt::Display for Reference {
         write!(formatter, "{} {}", self.purpose.kind(), self.secret)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_of_a_secret_is_no_path() {
+        assert!(Reference::parse(Purpose::PasswordFile, "shop/users").is_ok());
+        for value in ["shop/../../users", "../shop/users", "shop/.."] {
+            assert!(Reference::parse(Purpose::PasswordFile, value).is_err(), "{value}");
+        }
+    }
+}

@@ -285,3 +285,16 @@ fn only_its_own_resource_slices_can_be_deleted() {
         assert_eq!(run(case).message().is_empty(), node == "n1");
     }
 }
+
+#[test]
+fn node_cannot_change_its_own_owners() {
+    let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": "absent", "uid": "u"});
+    let owned = json!({"metadata": {"name": "n1", "ownerReferences": [owner]}});
+    for subresource in ["", "status"] {
+        let mut case = case(Operation::Update, ("", "Node", "nodes"), owned.clone());
+        (case.namespace, case.name, case.subresource) = ("", "n1", subresource);
+        case.old = Some(json!({"metadata": {"name": "n1"}}));
+        let expected = "nodes \"n1\" is forbidden: node \"n1\" is not allowed to modify ownerReferences";
+        assert_eq!(run(case).message(), expected);
+    }
+}
