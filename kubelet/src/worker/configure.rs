@@ -21,6 +21,8 @@ pub(super) enum Error {
     #[error(transparent)]
     NonRoot(#[from] security::NonRootError),
     #[error(transparent)]
+    Seccomp(#[from] security::NoSeccompFile),
+    #[error(transparent)]
     Device(#[from] crate::resources::devices::Error),
     #[error(transparent)]
     Environment(#[from] env::Error),
@@ -77,6 +79,7 @@ impl Worker {
             };
             let mounts = container_mounts::prepare_volumes(&pod, &container, &inputs)?;
             security::verify_non_root(&pod, &container, &image.user)?;
+            security::verify_seccomp(&pod, &container)?;
             let inputs = ContainerInputs {
                 kind,
                 restart_count,

@@ -172,6 +172,27 @@ pub(crate) fn verify_non_root(
     }
 }
 
+/// A seccomp profile of the type `Localhost` names no file.
+#[derive(Debug, thiserror::Error)]
+#[error("localhostProfile must be set if seccompProfile type is Localhost.")]
+pub(crate) struct NoSeccompFile;
+
+/// The API server accepts an empty name, which a runtime might take for no profile.
+pub(crate) fn verify_seccomp(pod: &Pod, container: &Container) -> Result<(), NoSeccompFile> {
+    let own = container
+        .security_context
+        .as_ref()
+        .and_then(|context| context.seccomp_profile.as_ref());
+    let profile = own.or_else(|| pod::spec(pod).security_context.as_ref()?.seccomp_profile.as_ref());
+    let file = profile
+        .filter(|profile| profile.type_ == "Localhost")
+        .map(|profile| &profile.localhost_profile);
+    match file {
+        Some(name) if name.as_ref().is_none_or(String::is_empty) => Err(NoSeccompFile),
+        _ => Ok(()),
+    }
+}
+
 /// The security message of a container. `target_id` is the container whose process namespace an ephemeral one joins.
 pub fn of_container(
     pod: &Pod,
