@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a tree that cannot be read fails the test")]
 
+mod advisories;
 mod layers;
 mod public;
 mod readers;
