@@ -10,6 +10,7 @@ tools_of() {
         api-long) echo keelson-differential ;;
         certificate-requests | churn) echo "$1" ;;
         node-checks | node-checks-upstream | selinux) echo csi-driver device-driver ;;
+        node-trees) echo csi-driver ;;
         upgrade | upgrade-older) echo bench false-worker ;;
         endurance) echo bench ;;
     esac

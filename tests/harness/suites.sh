@@ -104,6 +104,7 @@ run_suite() {
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
         node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;
+        node-trees) DRIVERS=$bin tests/cluster.sh --addons local-storage tests/system/node/trees.sh ;;
         node-checks-upstream) DRIVERS=$bin tests/cluster.sh --upstream kubelet tests/system/node/checks.sh ;;
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
