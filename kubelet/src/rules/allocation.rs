@@ -151,7 +151,7 @@ pub fn check(
                 ),
             });
         }
-        let used: i64 = others.iter().map(|pod| asked(pod)).sum();
+        let used = others.iter().map(|pod| asked(pod)).fold(0, i64::saturating_add);
         if wanted > asked(given) && wanted > capacity - used {
             return Err(Pending {
                 reason: "Deferred",

@@ -293,7 +293,7 @@ fn expected(
         })?;
         sizes.insert(uid, size);
     }
-    let total: i32 = sizes.values().sum();
+    let total = sizes.into_values().fold(0, i32::saturating_add);
     if let Some(most) = &spec.max_unavailable {
         return Ok((total, (total - absolute(Some(most), total, true)).max(0)));
     }
@@ -503,5 +503,13 @@ mod tests {
             let reasons: Vec<_> = plan.report.notes.iter().map(|note| note.reason).collect();
             assert_eq!(reasons, expected);
         }
+    }
+
+    #[test]
+    fn huge_workloads_allow_no_disruption() {
+        let size_of = |pod: &CachedPod| pod.identity.name.clone().map(|name| (name, i32::MAX));
+        let spec = budget(None, Some(IntOrString::Int(1))).spec.unwrap();
+        let pods = [pod("a", true), pod("b", true)];
+        assert_eq!(expected(&spec, &pods, &size_of), Ok((i32::MAX, i32::MAX - 1)));
     }
 }

@@ -168,7 +168,7 @@ impl History {
     fn before(&self, policy: &HPAScalingPolicy, current: i32, now_s: i64) -> i32 {
         let since = now_s - i64::from(policy.period_seconds);
         let recent = self.changes.iter().filter(|(at, _)| *at > since);
-        current - recent.map(|(_, by)| by).sum::<i32>()
+        recent.fold(current, |before, (_, by)| before.saturating_sub(*by))
     }
 
     fn bounded_up(

@@ -208,7 +208,10 @@ impl UsageTarget {
         match self {
             Self::Average(target_value) => Ok((average as f64 / target_value as f64, average, None)),
             Self::Utilization(target_value) => {
-                let requested: i64 = values.keys().filter_map(|name| requests.get(name)).sum();
+                let requested = values
+                    .keys()
+                    .filter_map(|name| requests.get(name).copied())
+                    .fold(0, i64::saturating_add);
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
