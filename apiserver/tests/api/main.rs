@@ -23,6 +23,7 @@ mod encryption;
 mod extension;
 mod failover;
 mod field_validation;
+mod histories;
 mod history;
 mod hook;
 mod hostile;

@@ -12,6 +12,7 @@ mod compare;
 mod element;
 mod entries;
 mod fields;
+mod last_applied;
 pub mod packed;
 mod set;
 mod typed;
@@ -34,8 +35,6 @@ pub use unchanged::is_unchanged_by;
 use versions::Changes;
 pub use versions::{Known, Versions};
 
-/// The applied configuration as kubectl's client-side apply keeps it.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Owns what an object held when it is applied for the first time without known owners.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
@@ -107,11 +106,14 @@ fn took(
     mut writer: Entry,
     now: &str,
 ) -> Vec<Entry> {
+    // A schema changes while its objects exist. A built-in kind does so rarely, and its next apply catches up.
+    if known.def.custom.is_some() {
+        known.fit_to_schema(&mut owners);
+    }
     let mut changes = Changes::between(live, new, known, &owners);
     changes.ignore(|fields| unreset(fields, known.def, &writer.subresource));
     for owner in &mut owners {
         changes.take_from(owner);
-        strip(&mut owner.fields);
     }
     writer.fields = changes.own.taken.into();
     strip(&mut writer.fields);
@@ -161,6 +163,7 @@ fn unreset(fields: &mut Set, def: &TypeDef, subresource: &str) {
         _ => {}
     }
     let more: &[&[&str]] = match (def.go_name(), subresource) {
+        (_, "status") if def.custom.is_some() => &[&["f:metadata"]],
         _ if def.custom.is_some() => &[],
         ("CertificateSigningRequest", "") => &[&["f:spec"]],
         ("CertificateSigningRequest", "status") => &[&["f:status", "f:conditions"]],
@@ -172,7 +175,10 @@ fn unreset(fields: &mut Set, def: &TypeDef, subresource: &str) {
         ],
         ("Pod", "resize" | "ephemeralcontainers") | ("Namespace", "finalize") => &[&["f:status"]],
         (
-            "FlowSchema"
+            "APIService"
+            | "FlowSchema"
+            | "ResourceClaim"
+            | "ServiceCIDR"
             | "PriorityLevelConfiguration"
             | "ValidatingAdmissionPolicy"
             | "VolumeAttachment"
@@ -371,6 +377,7 @@ fn merged(
 ) -> Result<Value, Status> {
     let def = known.def;
     let of = Type::Struct(def);
+    known.fit_to_schema(&mut owners);
     let mut writer = Entry::new(
         request.manager,
         true,
@@ -396,20 +403,27 @@ fn merged(
                 let version = known.version_of(owner, &whole);
                 claimed.entry(version).or_default().add(&owner.fields);
             }
-            pruned(&whole, last, &claimed, known)
+            let pruned = pruned(&whole, last, &claimed, known);
+            match def.custom {
+                // Pruning also removes an object that it empties, even if the configuration asks for an empty one.
+                Some(_) => typed::merge(&pruned, config, of),
+                None => pruned,
+            }
         }
         _ => whole,
     };
 
     let mut changes = Changes::between(live, &result, known, &owners);
     changes.ignore(|fields| unreset(fields, def, request.subresource));
-    let conflicts = conflicts(&owners, &changes);
-    if !request.force && !conflicts.is_empty() && !excused(&conflicts, live, def, request.manager) {
+    let mut conflicts = conflicts(&owners, &changes);
+    if request.manager == last_applied::MANAGER && !request.force && !conflicts.is_empty() {
+        last_applied::excuse(&mut conflicts, live, def);
+    }
+    if !request.force && !conflicts.is_empty() {
         return Err(refusal(&conflicts));
     }
     for owner in &mut owners {
         changes.take_from(owner);
-        strip(&mut owner.fields);
     }
     writer.time = match same_but_for_owners(live, &result) {
         true => last.map(|last| last.time).unwrap_or_default(),
@@ -424,7 +438,9 @@ fn merged(
     owners.push(writer);
     owners.retain(|owner| !owner.fields.is_empty());
     restore_creation_time(&mut result, live);
-    refresh_last_applied(&mut result, live, config, request.manager);
+    if request.manager == last_applied::MANAGER {
+        last_applied::refresh(&mut result, config);
+    }
     entries::write(&mut result, owners);
     Ok(result)
 }
@@ -479,34 +495,6 @@ fn conflicts<'a>(owners: &'a [Entry], changes: &Changes) -> Vec<(&'a Entry, Set)
         .collect();
     found.sort_by_cached_key(|(owner, _)| owner.printed());
     found
-}
-
-/// kubectl may take over what its own client-side apply noted in the annotation.
-fn excused(conflicts: &[(&Entry, Set)], live: &Value, def: &TypeDef, manager: &str) -> bool {
-    let noted = meta::annotation(live, LAST_APPLIED).filter(|_| manager == "kubectl");
-    let Some(noted) = noted.and_then(|text| decode::untyped(text.as_bytes()).ok()) else {
-        return false;
-    };
-    let Ok(allowed) = typed::fields_of(&noted, Type::Struct(def)) else {
-        return false;
-    };
-    conflicts.iter().all(|(_, fields)| fields.is_within(&allowed))
-}
-
-/// Keeps kubectl's annotation true where an object still carries it.
-fn refresh_last_applied(result: &mut Value, live: &Value, config: &Value, manager: &str) {
-    if manager != "kubectl" || meta::annotation(live, LAST_APPLIED).is_none() {
-        return;
-    }
-    let mut noted = config.clone();
-    if let Some(annotations) = noted
-        .pointer_mut("/metadata/annotations")
-        .and_then(Value::as_object_mut)
-    {
-        annotations.remove(LAST_APPLIED);
-    }
-    let text = format!("{noted}\n");
-    meta::set_annotation(result, LAST_APPLIED, &text);
 }
 
 fn refusal(conflicts: &[(&Entry, Set)]) -> Status {

@@ -1,6 +1,7 @@
 //! The verbs, generic over all kinds. Per-kind behaviour is in `Kind`, `registry::hooks` and `subresources`.
 
 pub mod admit;
+mod applied_nulls;
 pub mod continue_token;
 pub mod create;
 pub mod decode;

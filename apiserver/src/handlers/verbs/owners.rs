@@ -41,10 +41,11 @@ pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>
     unpack_custom(target, new);
 }
 
-/// Records an update in managedFields.
+/// Records an update in managedFields. If the conversion webhook fails for another manager's version, they stay as they
+/// were, so that a finalizer can still be removed.
 ///
 /// # Errors
-/// The conversion webhook fails for another manager's version.
+/// None at present.
 pub async fn updated(
     api: &Api,
     context: &Context,
@@ -65,10 +66,15 @@ pub async fn updated(
             versions: Some(&views),
         };
         managed::update(Some(old), &mut noted, known, &manager, subresource, &now);
-        if !views.complete(api).boxed().await? {
-            *new = noted;
-            return Ok(());
+        match views.complete(api).boxed().await {
+            Ok(true) => continue,
+            Ok(false) => *new = noted,
+            Err(error) => {
+                tracing::warn!(name = target.name, %error, "cannot update managedFields");
+                meta::set(new, "managedFields", meta::field(old, "managedFields").clone());
+            }
         }
+        return Ok(());
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::decode::{check_kind, read_body, strictness};
 use super::unchanged_spec::{self, Stop};
 use super::update::{Change, Managed, respond};
-use super::{Target, create, owners, rules};
+use super::{Target, applied_nulls, create, owners, rules};
 use crate::handlers::Api;
 use crate::registry::fixed_spec::FixedSpec;
 use crate::registry::transaction::Transaction;
@@ -208,6 +208,7 @@ async fn patched(
         rules::check_identity(&mut new, target)?;
         note_applied_twice(context, patch)?;
         warn_of_pruned_fields(context, target, patch);
+        applied_nulls::check(target, &patch.body, &new)?;
         served.kind.set_defaults(&mut new);
         return Ok(new);
     }
@@ -333,6 +334,7 @@ async fn create_applied(
     rules::check_identity(&mut new, target)?;
     note_applied_twice(context, patch)?;
     warn_of_pruned_fields(context, target, patch);
+    applied_nulls::check(target, &patch.body, &new)?;
     target.served.kind.set_defaults(&mut new);
     let done = create::store_new(api, context, target, new).await?;
     respond(target, &done)

@@ -5,7 +5,7 @@
 mod advisories;
 mod auditing;
 mod authorizers;
-mod backend;
+pub mod backend;
 mod connections;
 mod depth;
 mod fairness;
@@ -14,7 +14,7 @@ mod manifests;
 mod nodes;
 mod page_gate;
 mod permissions;
-mod server;
+pub mod server;
 mod signers;
 mod starting;
 mod stores;

@@ -1,5 +1,7 @@
 //! `metadata.managedFields`: who owns which fields, read and written.
 
+use std::collections::HashSet;
+
 use keelson_machinery::meta;
 use serde_json::{Value, json};
 
@@ -105,7 +107,16 @@ impl Entry {
 pub(super) fn read(object: &Value) -> Vec<Entry> {
     let entries = meta::field(object, "managedFields").as_array();
     let read: Option<Vec<Entry>> = entries.into_iter().flatten().map(Entry::from_value).collect();
-    read.unwrap_or_default()
+    let mut read = read.unwrap_or_default();
+    // A client may have given two entries one name. The later one counts.
+    let mut names = HashSet::new();
+    let mut is_last = Vec::from_iter(read.iter().rev().map(|entry| {
+        let version = if entry.applied { "" } else { &entry.api_version };
+        names.insert((&entry.manager, entry.applied, &entry.subresource, version))
+    }));
+    drop(names);
+    read.retain(|_| is_last.pop().unwrap_or(true));
+    read
 }
 
 /// The request asks to forget all owners: an empty list, or one empty entry.

@@ -169,7 +169,7 @@ fn conflicts_read_as_upstreams() {
     );
     // The last applied configuration lets kubectl take over what it wrote itself.
     let text = deployment(1, "i").to_string();
-    meta::set_annotation(&mut live, LAST_APPLIED, &text);
+    meta::set_annotation(&mut live, last_applied::ANNOTATION, &text);
     assert!(apply_to(Some(&live), &deployment(3, "i"), "kubectl", false).is_ok());
 }
 

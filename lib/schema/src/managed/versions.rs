@@ -64,6 +64,16 @@ impl<'a> Known<'a> {
         self.versions?.definition(api_version)
     }
 
+    /// Whoever owns a part of a list or map that has since become atomic owns all of it.
+    pub(super) fn fit_to_schema(&self, owners: &mut [Entry]) {
+        for owner in owners {
+            let of = Type::Struct(self.definition(&owner.api_version).unwrap_or(self.def));
+            if let Some(fitted) = with_atomics_whole(&owner.fields, of) {
+                owner.fields = fitted.into();
+            }
+        }
+    }
+
     /// The object in a version, and what that has for fields.
     pub(super) fn shown<'o>(&self, object: &'o Value, api_version: &str) -> (Cow<'o, Value>, Type<'a>) {
         let of = Type::Struct(self.definition(api_version).unwrap_or(self.def));
@@ -74,6 +84,26 @@ impl<'a> Known<'a> {
             _ => (Cow::Borrowed(object), of),
         }
     }
+}
+
+/// The set with a member in place of the paths inside an atomic value; `None` if it has no such path.
+fn with_atomics_whole(set: &Set, of: Type<'_>) -> Option<Set> {
+    if matches!(of, Type::Leaf) {
+        return (!set.children().is_empty()).then(Set::leaf);
+    }
+    let mut fitted = None;
+    for (element, child) in set.children() {
+        let child_type = match element.strip_prefix("f:") {
+            Some(name) => of.child(name).map(|(child, _)| child),
+            None => of.is_list().then(|| of.item()),
+        };
+        if let Some(whole) = child_type.and_then(|child_type| with_atomics_whole(child, child_type)) {
+            fitted
+                .get_or_insert_with(|| set.clone())
+                .put(element.clone(), whole);
+        }
+    }
+    fitted
 }
 
 /// What a change does to the fields of one version.
