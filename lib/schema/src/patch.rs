@@ -23,6 +23,14 @@ pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 /// # Errors
 /// 400 where `patch` is no list of operations, 413 for too many, 422 where one cannot be applied.
 pub fn json_patch(original: &Value, patch: &Value) -> Result<Value, Status> {
+    try_json_patch(original, patch)?.map_err(|_| unprocessable())
+}
+
+/// As [`json_patch`], but returns the operation that cannot be applied.
+///
+/// # Errors
+/// 400 where `patch` is no list of operations, 413 for too many.
+pub fn try_json_patch<'a>(original: &Value, patch: &'a Value) -> Result<Result<Value, &'a Value>, Status> {
     let operations = patch
         .as_array()
         .ok_or_else(|| undecodable(patch, "[]handlers.jsonPatchOp"))?;
@@ -36,7 +44,16 @@ pub fn json_patch(original: &Value, patch: &Value) -> Result<Value, Status> {
         );
         return Err(Status::new(413, "RequestEntityTooLarge", message, Value::Null));
     }
-    operations::apply(original.clone(), operations).ok_or_else(unprocessable)
+    Ok(operations::apply(original.clone(), operations))
+}
+
+/// Tells the author of a webhook or policy which operation has failed.
+pub fn does_not_apply(operation: &Value) -> String {
+    let name = operation["op"].as_str().unwrap_or_default();
+    format!(
+        "{name} operation does not apply at the path {}",
+        operation["path"]
+    )
 }
 
 fn undecodable(patch: &Value, go_type: &str) -> Status {

@@ -202,7 +202,9 @@ impl Webhook {
                 "admission webhook {name:?} attempted to modify the object, which is not supported for this operation"
             )));
         }
-        patch::json_patch(object, operations).map_err(|error| Status::internal(error.message))
+        let patched =
+            patch::try_json_patch(object, operations).map_err(|error| Status::internal(error.message))?;
+        patched.map_err(|operation| Status::internal(patch::does_not_apply(operation)))
     }
 
     /// The error for a failed call or an invalid response.

@@ -10,34 +10,38 @@ use crate::decode::DEPTH_MAX;
 /// Maximum JSON text that the `copy` operations of one patch may add; each one can double the object.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// `None` if an operation fails.
-pub(super) fn apply(mut object: Value, operations: &[Value]) -> Option<Value> {
+/// The patched object, or the first operation that fails.
+pub(super) fn apply(mut object: Value, operations: &[Value]) -> Result<Value, &Value> {
     let mut copied_bytes = 0;
     for operation in operations {
-        let (op, path) = (operation["op"].as_str()?, operation["path"].as_str()?);
-        let value = match op {
-            "add" | "replace" => operation["value"].clone(),
-            "move" => remove(&mut object, operation["from"].as_str()?)?,
-            "copy" => {
-                let value = get(&mut object, operation["from"].as_str()?)?;
-                copied_bytes += value.to_string().len();
-                value.clone()
-            }
-            "remove" => {
-                remove(&mut object, path)?;
-                continue;
-            }
-            "test" if *get(&mut object, path)? == operation["value"] => continue,
-            _ => return None,
-        };
-        if copied_bytes > COPIED_BYTES_MAX
-            || is_deeper_than(&value, DEPTH_MAX.saturating_sub(path.matches('/').count()))
-        {
-            return None;
-        }
-        put(&mut object, path, value, op == "replace")?;
+        apply_one(&mut object, operation, &mut copied_bytes).ok_or(operation)?;
     }
-    Some(object)
+    Ok(object)
+}
+
+fn apply_one(object: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Option<()> {
+    let (op, path) = (operation["op"].as_str()?, operation["path"].as_str()?);
+    let value = match op {
+        "add" | "replace" => operation["value"].clone(),
+        "move" => remove(object, operation["from"].as_str()?)?,
+        "copy" => {
+            let value = get(object, operation["from"].as_str()?)?;
+            *copied_bytes += value.to_string().len();
+            value.clone()
+        }
+        "remove" => {
+            remove(object, path)?;
+            return Some(());
+        }
+        "test" if *get(object, path)? == operation["value"] => return Some(()),
+        _ => return None,
+    };
+    if *copied_bytes > COPIED_BYTES_MAX
+        || is_deeper_than(&value, DEPTH_MAX.saturating_sub(path.matches('/').count()))
+    {
+        return None;
+    }
+    put(object, path, value, op == "replace")
 }
 
 /// The container that a pointer's last token refers into, and that token.

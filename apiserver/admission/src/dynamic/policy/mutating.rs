@@ -6,14 +6,13 @@ use keelson_cel::{Authorize, Budget, Value as Cel};
 use keelson_machinery::{ObjectReader, Status, meta};
 use keelson_schema::types::TypeDef;
 use keelson_schema::{managed, patch};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{BUDGET_UNITS, Invocation, Mutation, Policy, Refusal, denied, invocations};
 use crate::dynamic::conditions::run;
 use crate::dynamic::inputs::{Composed, Inputs};
 use crate::dynamic::reinvocation::Reinvocation;
 use crate::dynamic::{Seen, is_review};
-use crate::value::{items, str_of};
 
 /// The result of the mutating policies.
 #[derive(Debug)]
@@ -163,25 +162,11 @@ fn operations(value: &Cel) -> Result<Value, String> {
 
 /// The patched object, or the original if a `test` operation fails.
 fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
-    let error = match patch::json_patch(object, operations) {
-        Ok(patched) => return Ok(patched),
-        Err(error) => error,
-    };
-    // The first operation that fails is the last of the shortest list that does.
-    let list = items(operations).as_slice();
-    let fails = |length: usize| patch::json_patch(object, &json!(list[..length])).is_err();
-    let (mut good, mut bad) = (0, list.len());
-    while bad > good + 1 {
-        let middle = good.midpoint(bad);
-        if fails(middle) {
-            bad = middle
-        } else {
-            good = middle
-        }
-    }
-    match list.get(good).map(|operation| str_of(&operation["op"])) {
-        Some("test") => Ok(object.clone()),
-        _ => Err(format!("JSON Patch: {}", error.message)),
+    match patch::try_json_patch(object, operations) {
+        Ok(Ok(patched)) => Ok(patched),
+        Ok(Err(operation)) if operation["op"] == "test" => Ok(object.clone()),
+        Ok(Err(operation)) => Err(format!("JSON Patch: {}", patch::does_not_apply(operation))),
+        Err(error) => Err(format!("JSON Patch: {}", error.message)),
     }
 }
 
