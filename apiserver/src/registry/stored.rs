@@ -10,6 +10,7 @@ use bytes::Bytes;
 use keelson_machinery::Value;
 use keelson_schema::{decode, json, protobuf};
 
+use crate::limits::STORED_JSON_BYTES_MAX;
 use crate::registry::Hub;
 use crate::registry::convert;
 use crate::storage::codec::{self, CodecError};
@@ -20,6 +21,17 @@ pub(super) fn stamped(value: Bytes, hub: &Hub) -> Bytes {
         true => stamp::append(&value).into(),
         false => value,
     }
+}
+
+/// A large built-in object in protobuf, as upstream stores it. JSON's escapes could take it past the store's limit.
+pub(super) fn compact(value: Bytes, hub: &Hub) -> Bytes {
+    if value.len() <= STORED_JSON_BYTES_MAX || hub.def.custom.is_some() {
+        return value;
+    }
+    let framed = serde_json::from_slice(&value)
+        .ok()
+        .and_then(|object| protobuf::encode(&object).ok());
+    framed.map_or(value, Bytes::from)
 }
 
 /// The schema of a custom resource may be another than when the object was written.
@@ -103,11 +115,8 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
 
 /// Releases before 0.5.0 stored objects whose managedFields are too deep to parse. These are read without them.
 fn without_deep_owners(stored: &[u8]) -> Option<Value> {
-    let short =
-        codec::without_managed_fields(stored).filter(|_| codec::depth(stored) >= decode::DEPTH_MAX)?;
-    let mut value = serde_json::from_slice(&short).ok()?;
-    keelson_machinery::meta::of_mut(&mut value).remove("managedFields");
-    Some(value)
+    let short = codec::without_owners(stored).filter(|_| codec::depth(stored) >= decode::DEPTH_MAX)?;
+    serde_json::from_slice(&short).ok()
 }
 
 /// The object in the version it was stored in. A version without a definition becomes the cached one.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use http::StatusCode;
 use keelson_admission::AbridgePermit;
 use keelson_encryption::Decrypted;
 use keelson_machinery::{Status, Value, meta};
@@ -102,6 +103,8 @@ pub struct Transaction<'a> {
     /// Whether `current` was read from the store.
     fresh: bool,
     attempts: usize,
+    /// Otherwise, as upstream, an object that is too large for the store loses its managedFields.
+    needs_owners: bool,
 }
 
 impl<'a> Transaction<'a> {
@@ -143,7 +146,13 @@ impl<'a> Transaction<'a> {
             stored: None,
             fresh: true,
             attempts: 0,
+            needs_owners: false,
         }
+    }
+
+    /// An apply cannot do without managedFields.
+    pub(crate) fn set_needs_owners(&mut self, needs_owners: bool) {
+        self.needs_owners = needs_owners;
     }
 
     pub fn current(&self) -> Option<&Current> {
@@ -323,7 +332,12 @@ impl<'a> Transaction<'a> {
         }
         // A parsed pod takes tens of kilobytes. Freed before the wait, that memory is reused while it is still in the CPU's cache.
         self.current = None;
-        self.write(bytes, expected).await
+        match self.write(bytes.clone(), expected).await {
+            Err(status) if status.code == StatusCode::PAYLOAD_TOO_LARGE && !self.needs_owners => {
+                Box::pin(self.write(codec::without_owners(&bytes).ok_or(status)?, expected)).await
+            }
+            written => written,
+        }
     }
 
     async fn write(&mut self, bytes: Bytes, expected: i64) -> Result<Option<Done>, Status> {
@@ -339,7 +353,7 @@ impl<'a> Transaction<'a> {
             None => stored_form(&bytes, self.hub),
         };
         let key = self.full_key();
-        let stored = stored::stamped(stored, self.hub);
+        let stored = stored::stamped(stored::compact(stored, self.hub), self.hub);
         let encrypted =
             self.hub
                 .store()

@@ -156,6 +156,12 @@ pub(crate) fn without_managed_fields(text: &[u8]) -> Option<Vec<u8>> {
     Some([&text[..list.start], b"[]", &text[list.end..]].concat())
 }
 
+/// The object without the member `managedFields`; `None` if it has none.
+pub(crate) fn without_owners(text: &[u8]) -> Option<Bytes> {
+    let member = whole_member(text, member_start(text, 0, "metadata")?, "managedFields")?;
+    Some([&text[..member.start], &text[member.end..]].concat().into())
+}
+
 /// The value of a member of the object that starts at `at`.
 pub fn member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
     let start = member_start(text, at, name)?;

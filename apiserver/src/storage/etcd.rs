@@ -51,6 +51,13 @@ impl StoreError {
     }
 }
 
+/// Whether the store or its gRPC server refused a request for its size.
+fn is_too_large(status: &tonic::Status) -> bool {
+    ["request is too large", "message larger than max"]
+        .iter()
+        .any(|text| status.message().contains(text))
+}
+
 impl From<tonic::Status> for StoreError {
     fn from(status: tonic::Status) -> Self {
         if status.code() == Code::OutOfRange && status.message().contains("compacted") {
@@ -66,7 +73,7 @@ impl From<StoreError> for Status {
         match &error {
             StoreError::Compacted => Status::expired("The provided resource version is too old."),
             StoreError::Timeout => Status::timeout("etcdserver: request timed out", 0),
-            StoreError::Rpc(status) if status.message().contains("request is too large") => {
+            StoreError::Rpc(status) if is_too_large(status) => {
                 let mut refusal = Status::request_entity_too_large(0);
                 refusal.message = "etcdserver: request is too large".to_owned();
                 refusal

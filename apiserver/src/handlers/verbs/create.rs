@@ -148,7 +148,8 @@ async fn attempt_once(
         let message = "resourceVersion should not be set on objects to be created";
         return Err(Status::new(500, "", message, Value::Null));
     }
-    store(api, target, object, reservation).await
+    let is_apply = context.info.verb == "patch";
+    store(api, target, (object, is_apply), reservation).await
 }
 
 /// The kind's rules.
@@ -203,7 +204,12 @@ fn already_exists(target: &Target, name: &str, existing: Option<&Value>) -> Stat
     status
 }
 
-async fn store(api: &Api, target: &Target, object: Value, reservation: Reservation) -> Result<Done, Status> {
+async fn store(
+    api: &Api,
+    target: &Target,
+    (object, is_apply): (Value, bool),
+    reservation: Reservation,
+) -> Result<Done, Status> {
     let namespace = if target.served.info.namespaced {
         &target.namespace
     } else {
@@ -211,6 +217,7 @@ async fn store(api: &Api, target: &Target, object: Value, reservation: Reservati
     };
     let key = keys::local(namespace, meta::name(&object));
     let mut transaction = Transaction::create(api, &target.served.hub, key);
+    transaction.set_needs_owners(is_apply);
     let name = meta::name(&object).to_owned();
     let decided = (Outcome::Put(object), reservation);
     match transaction.commit_reserved(decided).await? {

@@ -83,6 +83,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let served = &target.served;
     let mut transaction = unchanged_spec::begin(api, target, patch.may_keep_spec(target));
     loop {
+        transaction.set_needs_owners(patch.form == Form::Apply);
         unchanged_spec::attach(context, &transaction);
         let decided = match transaction.current() {
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
