@@ -1,4 +1,4 @@
-//! Converts stored objects of alpha versions whose fields differ from those of `v1`.
+//! Converts stored objects of alpha versions, and completes those from before a field of `v1` existed.
 
 use keelson_machinery::{Value, meta};
 
@@ -14,8 +14,33 @@ pub fn convert(object: &mut Value) {
                 set::absent(condition, "lastTransitionTime", time);
             }
         }
+        ("v1", "PersistentVolumeClaim") => {
+            let spec = set::object(object, "spec");
+            crate::core::sync_data_sources(spec, &spec.clone());
+        }
+        ("v1", "Service") => single_stack(set::object(object, "spec")),
         _ => {}
     }
+}
+
+/// A Service from before dual stack has only `clusterIP`. A headless one gets its families at its next write.
+fn single_stack(spec: &mut Value) {
+    let Some(address) = spec["clusterIP"]
+        .as_str()
+        .filter(|address| !address.is_empty())
+        .map(str::to_owned)
+    else {
+        return;
+    };
+    if address != "None" && set::is_zero(&spec["ipFamilies"]) {
+        set::put(
+            spec,
+            "ipFamilies",
+            vec![if address.contains(':') { "IPv6" } else { "IPv4" }],
+        );
+        set::absent(spec, "ipFamilyPolicy", "SingleStack");
+    }
+    set::zero(spec, "clusterIPs", vec![address]);
 }
 
 /// `v1` cannot select by class or expression. Without these criteria the rule would evict pods from devices that it did not

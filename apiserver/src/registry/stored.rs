@@ -103,7 +103,11 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         return Ok(json::to_vec(&value, &hub.def).into());
     }
     convert::from_stored(&mut value);
-    decode::normalize(&mut value, &hub.def).map_err(CodecError::Shape)?;
+    if let Err(why) = decode::normalize(&mut value, &hub.def) {
+        hub.def.custom.as_ref().ok_or(CodecError::Shape(why))?;
+        drop_malformed_metadata(&mut value, hub);
+        decode::normalize(&mut value, &hub.def).map_err(CodecError::Shape)?;
+    }
     let Some(object) = value.as_object_mut() else {
         return Err(CodecError::Shape("not a JSON object".to_owned()));
     };
@@ -111,6 +115,15 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     object.insert("apiVersion".to_owned(), hub.gvk.api_version().into());
     hub.kind.set_defaults(&mut value);
     Ok(json::to_vec(&value, &hub.def).into())
+}
+
+/// Old servers stored a custom resource's metadata unchecked. Upstream reads it without the fields of a wrong type.
+fn drop_malformed_metadata(object: &mut Value, hub: &Hub) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.retain(|name, value| {
+            decode::normalize(&mut serde_json::json!({"metadata": {name: value}}), &hub.def).is_ok()
+        });
+    }
 }
 
 /// Releases before 0.5.0 stored objects whose managedFields are too deep to parse. These are read without them.

@@ -36,3 +36,5 @@ pub use resource_quota::ResourceQuota;
 pub use secret::Secret;
 pub use service::Service;
 pub use service_account::ServiceAccount;
+
+pub(crate) use persistent_volume_claim::sync_data_sources;

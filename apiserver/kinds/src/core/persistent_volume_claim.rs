@@ -252,7 +252,7 @@ fn resource_name(e: &mut FieldErrors, at: &Cursor, name: &str) -> bool {
 /// Copies whichever of `dataSource` and `dataSourceRef` is set to the other.
 ///
 /// On its own, a new `dataSource` can only name a claim or a snapshot; upstream drops any other.
-fn sync_data_sources(spec: &mut Value, old: &Value) {
+pub(crate) fn sync_data_sources(spec: &mut Value, old: &Value) {
     let (source, mut reference) = (spec["dataSource"].clone(), spec["dataSourceRef"].clone());
     let supported = matches!(
         (source["apiGroup"].as_str().unwrap_or(""), source["kind"].as_str()),

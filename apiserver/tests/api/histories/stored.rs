@@ -1,0 +1,108 @@
+//! Objects at the store's size limit, and in forms that older servers wrote.
+
+use http::Method;
+use serde_json::{Map, Value, json};
+
+use super::{THINGS, World, thing};
+use crate::security::server::CONFIG_MAPS;
+
+#[tokio::test]
+async fn stores_config_maps_whose_json_exceeds_the_stores_limit() {
+    let world = World::start().await;
+    let many_keys: Map<_, _> = (0..10_000)
+        .map(|number| (format!("{number:080}"), "x".into()))
+        .collect();
+    for (name, data) in [
+        ("html", json!({"a": "<td>1</td>".repeat(90_000)})),
+        ("csv", json!({"a": "\"\",".repeat(340_000)})),
+        ("keys", many_keys.into()),
+    ] {
+        let path = format!("{CONFIG_MAPS}/{name}");
+        let created = world
+            .server
+            .create(CONFIG_MAPS, json!({"metadata": {"name": name}, "data": data}))
+            .await;
+        assert_eq!(created["metadata"]["managedFields"].is_null(), name == "keys");
+        assert!(world.get(&path).await == created, "{name}");
+        assert!(world.patch(&path, json!({})).await == created, "{name}");
+        assert!(
+            world
+                .patch(&path, json!({"metadata": {"labels": {"a": "b"}}}))
+                .await["data"]
+                == data,
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn apply_that_is_too_large_keeps_its_owners_and_fails() {
+    let world = World::start().await;
+    let data: Map<_, _> = (0..10_000)
+        .map(|number| (format!("{number:080}"), "x".into()))
+        .collect();
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
+    let reply = world.apply(&format!("{CONFIG_MAPS}/m"), "m", &map).await;
+    assert!(reply.text.contains("too large"), "{}", reply.code);
+}
+
+/// Writes an object into the store, as an older server did.
+async fn plant(world: &World, prefix: &str, mut object: Value) {
+    (object["metadata"]["namespace"], object["metadata"]["uid"]) = ("default".into(), "u".into());
+    let key = format!(
+        "/registry/{prefix}/default/{}",
+        object["metadata"]["name"].as_str().unwrap()
+    );
+    world.store.put(&key, format!("{object}\n").into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn completes_claims_and_services_of_older_servers() {
+    let world = World::start().await;
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
+        "dataSource": source});
+    let claim =
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "c"}, "spec": spec});
+    plant(&world, "persistentvolumeclaims", claim).await;
+    let label = || json!({"metadata": {"labels": {"a": "b"}}});
+    let claim = world
+        .patch("/api/v1/namespaces/default/persistentvolumeclaims/c", label())
+        .await;
+    assert_eq!(claim["spec"]["dataSourceRef"], source);
+    for (name, address) in [("plain", "10.0.0.77"), ("headless", "None")] {
+        let spec = json!({"clusterIP": address, "ports": [{"port": 80}], "selector": {"a": "b"}});
+        plant(
+            &world,
+            "services/specs",
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}),
+        )
+        .await;
+        let path = format!("/api/v1/namespaces/default/services/{name}");
+        assert_eq!(world.get(&path).await["spec"]["clusterIPs"], json!([address]));
+        let spec = world.patch(&path, label()).await["spec"].take();
+        assert_eq!(
+            (&spec["ipFamilies"], &spec["ipFamilyPolicy"]),
+            (&json!(["IPv4"]), &json!("SingleStack"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn drops_malformed_metadata_of_a_stored_custom_resource() {
+    let world = World::start().await;
+    world.define_spec(json!({})).await;
+    let mut stored = thing("t", json!({}));
+    (stored["metadata"]["annotations"], stored["metadata"]["labels"]) = (json!({"a": 1}), json!({"b": "c"}));
+    plant(&world, "example.com/things", stored).await;
+    let metadata = world.get(THINGS).await["items"][0]["metadata"].take();
+    assert_eq!(
+        (&metadata["annotations"], &metadata["labels"]),
+        (&Value::Null, &json!({"b": "c"}))
+    );
+    let deleted = world
+        .server
+        .send("root", Method::DELETE, &format!("{THINGS}/t"), &[], &Value::Null)
+        .await;
+    assert_eq!(deleted.code, 200);
+}
