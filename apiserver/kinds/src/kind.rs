@@ -65,6 +65,11 @@ pub trait Kind: Send + Sync + 'static {
     /// Versioned defaulting: on create, on update, and on reading old stored objects.
     fn set_defaults(&self, _obj: &mut Value) {}
 
+    /// The schema of another version of a custom resource that has no conversion webhook.
+    fn other_schema(&self, _api_version: &str) -> Option<&keelson_schema::structural::Structural> {
+        None
+    }
+
     /// A new object with the defaults that [`Kind::canonicalize`] will add, if any. Its creator owns them too.
     fn with_deferred_defaults(&self, _obj: &Value) -> Option<Value> {
         None

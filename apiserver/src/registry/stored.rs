@@ -103,6 +103,13 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         return Ok(json::to_vec(&value, &hub.def).into());
     }
     convert::from_stored(&mut value);
+    let stored_schema = hub
+        .kind
+        .other_schema(value["apiVersion"].as_str().unwrap_or_default());
+    if let Some(schema) = stored_schema {
+        decode::prune(&mut value, schema);
+        schema.set_defaults(&mut value);
+    }
     if let Err(why) = decode::normalize(&mut value, &hub.def) {
         hub.def.custom.as_ref().ok_or(CodecError::Shape(why))?;
         drop_malformed_metadata(&mut value, hub);
@@ -113,7 +120,10 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     };
     object.insert("kind".to_owned(), hub.gvk.kind.as_ref().into());
     object.insert("apiVersion".to_owned(), hub.gvk.api_version().into());
-    hub.kind.set_defaults(&mut value);
+    // As upstream, a custom resource is read with the defaults of its stored version only.
+    if stored_schema.is_none() {
+        hub.kind.set_defaults(&mut value);
+    }
     Ok(json::to_vec(&value, &hub.def).into())
 }
 

@@ -315,14 +315,11 @@ impl<'a> Transaction<'a> {
         drop(value);
         check_depth(&bytes, self.current())?;
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
-        if let Some(current) = &self.current
-            && may_be_equal(&bytes, current)
-            && served(&bytes, current.revision)? == current.json
-        {
+        if self.may_be_unchanged(&bytes)? {
             if !self.fresh && self.reconsider().await? {
                 return Ok(None);
             }
-            if !self.is_outdated() {
+            if !self.is_outdated(&bytes) {
                 return Ok(self.current.as_ref().map(|current| Done {
                     json: current.json.clone(),
                     created: false,
@@ -381,11 +378,35 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Whether the object is stored under an earlier encryption key or version, so that an unchanged write migrates it.
-    fn is_outdated(&self) -> bool {
-        self.stored
-            .as_ref()
-            .is_some_and(|found| found.is_stale || stored::has_other_version(&found.plain, self.hub))
+    /// Whether the object reads as before. Another version of a custom resource may add defaults that are not stored.
+    fn may_be_unchanged(&self, bytes: &Bytes) -> Result<bool, Status> {
+        let Some(current) = &self.current else {
+            return Ok(false);
+        };
+        if self
+            .hub
+            .kind
+            .other_schema(&self.hub.kind.info().storage_version)
+            .is_some()
+        {
+            let read_back = self.hub.serve(&stored_form(bytes, self.hub), current.revision);
+            return Ok(read_back.is_ok_and(|read_back| read_back.json == current.json));
+        }
+        Ok(may_be_equal(bytes, current) && served(bytes, current.revision)? == current.json)
+    }
+
+    /// Whether the object is stored under an earlier encryption key, version or schema, so that an unchanged write migrates it.
+    fn is_outdated(&self, bytes: &Bytes) -> bool {
+        let Some(found) = &self.stored else { return false };
+        let hub = self.hub;
+        let needs_webhook =
+            hub.converted.is_some() && *hub.kind.info().storage_version != hub.gvk.api_version();
+        let parsed = |json: &[u8]| serde_json::from_slice::<Value>(json).ok();
+        found.is_stale
+            || stored::has_other_version(&found.plain, hub)
+            || hub.def.custom.is_some()
+                && !needs_webhook
+                && parsed(&found.plain) != parsed(&stored_form(bytes, hub))
     }
 
     async fn remove(&mut self, last: Option<Value>) -> Result<Option<Done>, Status> {
@@ -474,6 +495,13 @@ fn stored_form(bytes: &Bytes, hub: &Hub) -> Bytes {
     {
         convert(&mut value);
         return json::to_vec(&value, def).into();
+    }
+    if let Some(schema) = hub.kind.other_schema(stored)
+        && let Ok(mut value) = serde_json::from_slice::<Value>(bytes)
+    {
+        decode::prune(&mut value, schema);
+        value["apiVersion"] = stored.as_ref().into();
+        return json::to_vec(&value, &hub.def).into();
     }
     let is_kept = stored.is_empty() || **stored == hub.gvk.api_version() || !hub.alike;
     if is_kept || !bytes.starts_with(hub.head.as_bytes()) {

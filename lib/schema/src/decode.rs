@@ -10,6 +10,7 @@ mod syntax;
 mod text;
 mod walk;
 
+pub use walk::prune;
 pub(crate) use walk::{fill, go_kind, is_empty, zero};
 
 use keelson_machinery::Status;

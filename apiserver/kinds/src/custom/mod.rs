@@ -33,6 +33,8 @@ pub(crate) use rules::recognized_format;
 pub struct CustomResource {
     info: ResourceInfo,
     schema: Arc<Structural>,
+    /// By API version; empty if a webhook converts.
+    other_schemas: Vec<(String, Arc<Structural>)>,
     rules: Rules,
     expressions: Option<Arc<Expressions>>,
     status: Option<Status>,
@@ -51,10 +53,18 @@ impl CustomResource {
     pub fn all(definition: &Value) -> Vec<Self> {
         let versions = cells::list(&definition["spec"]["versions"]).iter();
         let alike = definition["spec"]["conversion"]["strategy"] != "Webhook";
-        versions
+        let mut all: Vec<Self> = versions
             .filter(|version| version["served"] == true || version["storage"] == true || !alike)
             .map(|version| Self::new(definition, version))
-            .collect()
+            .collect();
+        let schemas = Vec::from_iter(all.iter().map(|one| (one.info.api_version(), one.schema.clone())));
+        for one in all.iter_mut().filter(|_| alike) {
+            let others = schemas
+                .iter()
+                .filter(|(_, schema)| !Arc::ptr_eq(schema, &one.schema));
+            one.other_schemas = others.cloned().collect();
+        }
+        all
     }
 
     fn new(definition: &Value, version: &Value) -> Self {
@@ -80,6 +90,7 @@ impl CustomResource {
             });
         Self {
             schema: Arc::new(Structural::of_resource(kept, has_status)),
+            other_schemas: Vec::new(),
             status: has_status.then(|| Status {
                 rules: Rules::of_status(schema),
                 expressions: expressions.clone(),
@@ -235,6 +246,14 @@ impl Kind for CustomResource {
 
     fn set_defaults(&self, obj: &mut Value) {
         self.schema.set_defaults(obj);
+    }
+
+    fn other_schema(&self, api_version: &str) -> Option<&Structural> {
+        let found = self
+            .other_schemas
+            .iter()
+            .find(|(version, _)| version == api_version);
+        found.map(|(_, schema)| &**schema)
     }
 
     fn prepare_create(&self, obj: &mut Value) {

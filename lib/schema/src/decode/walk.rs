@@ -32,6 +32,17 @@ pub(super) fn fit(value: &mut Value, def: &TypeDef, strict: &mut Vec<String>) ->
     outcome.map_err(Wrong::into_text)
 }
 
+/// Drops the fields of a custom resource that `schema` does not know. It stops at malformed metadata, which it leaves for
+/// [`super::normalize`] to report.
+pub fn prune(value: &mut Value, schema: &crate::structural::Structural) {
+    let mut walk = Walk {
+        path: String::new(),
+        strict: &mut Vec::new(),
+        depth: 0,
+    };
+    _ = walk.prune(value, schema);
+}
+
 /// Why a value does not fit.
 pub(super) enum Wrong {
     /// A JSON type Go cannot put there, with the fields above it, innermost first.
