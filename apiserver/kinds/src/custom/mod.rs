@@ -280,7 +280,7 @@ impl Kind for CustomResource {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = metadata::validate(new, old, self.info().namespaced, names::is_dns1123_subdomain);
-        self.rules.check("", new, old, &mut e);
+        self.rules.check_write("", new, old, &mut e);
         if let Some(scaling) = &self.scaling {
             scaling.check(new, &mut e);
         }
@@ -367,7 +367,8 @@ impl Subresource for Status {
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
         if let Some(status) = new.get("status") {
-            self.rules.check("status", status, old.get("status"), &mut e);
+            self.rules
+                .check_write("status", status, old.get("status"), &mut e);
             // Upstream validates the status on its own, so its messages use paths relative to it.
             for error in &mut e.0 {
                 if let Some(relative) = error.detail.strip_prefix("status.") {

@@ -9,7 +9,7 @@ mod numbers;
 use std::collections::{BTreeMap, HashMap};
 
 use keelson_cel::{Pattern, formats};
-use keelson_machinery::field::ErrorType;
+use keelson_machinery::field::{ErrorType, FieldError};
 use keelson_machinery::{Cursor, FieldErrors, Path, Value};
 use keelson_schema::structural::Kind;
 use keelson_schema::types::ListType;
@@ -168,7 +168,7 @@ impl Rules {
 
     /// Adds every error of a value at `path`; `old` is what an update found there.
     pub(super) fn check(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
-        if old == Some(value) || e.0.len() >= ERRORS_MAX {
+        if old.is_some_and(|old| self.is_unchanged(value, old)) || e.0.len() >= ERRORS_MAX {
             return;
         }
         self.check_kind(path, value, e);
@@ -197,6 +197,48 @@ impl Rules {
             if self.embedded {
                 embedded::validate(e, &Cursor::at(value, Path::new(path)));
             }
+        }
+    }
+
+    /// As [`Self::check`] for a whole object or status. As upstream, one that already had duplicates may have any.
+    pub(super) fn check_write(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
+        let errors = |value, old| {
+            let mut found = FieldErrors::default();
+            self.check(path, value, old, &mut found);
+            found
+        };
+        let is_duplicate = |error: &FieldError| error.kind == ErrorType::Duplicate;
+        let mut found = errors(value, old);
+        if found.0.iter().any(is_duplicate)
+            && old.is_some_and(|old| errors(old, None).0.iter().any(is_duplicate))
+        {
+            found.0.retain(|error| !is_duplicate(error));
+        }
+        e.extend(found);
+    }
+
+    /// Equality that ignores the order of a map list's items.
+    fn is_unchanged(&self, value: &Value, old: &Value) -> bool {
+        match (value, old) {
+            _ if value == old => true,
+            (Value::Object(map), Value::Object(old)) if map.len() == old.len() => {
+                map.iter().all(|(name, value)| {
+                    let rules = self.properties.get(name).or(self.additional.as_deref());
+                    old.get(name)
+                        .is_some_and(|old| rules.map_or(value == old, |rules| rules.is_unchanged(value, old)))
+                })
+            }
+            (Value::Array(items), Value::Array(old))
+                if items.len() == old.len() && self.list_type == Some(ListType::Map) =>
+            {
+                let mut old: HashMap<Value, &Value> =
+                    old.iter().map(|item| (self.identity(item), item)).collect();
+                items.iter().all(|item| {
+                    let pair = self.items.as_ref().zip(old.remove(&self.identity(item)));
+                    pair.is_some_and(|(rules, old)| rules.is_unchanged(item, old))
+                })
+            }
+            _ => false,
         }
     }
 
