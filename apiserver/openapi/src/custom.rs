@@ -81,6 +81,13 @@ fn whole(custom: &Custom<'_>, descriptions: &Descriptions, form: Form) -> Value 
         add_type(&mut schema, form, descriptions);
     }
     add_kind(&mut schema, custom, &custom.info.kind);
+    if let Some((key, fields)) = custom
+        .schema
+        .as_object()
+        .and_then(|own| own.get_key_value("x-kubernetes-selectable-fields"))
+    {
+        schema[key] = fields.clone();
+    }
     schema
 }
 

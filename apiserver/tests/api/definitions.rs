@@ -33,17 +33,16 @@ async fn a_definition_goes_after_its_resources() {
     );
     while watch.next().await["type"] != "DELETED" {}
     let (code, refused) = client.post(CRONTABS, &crontab("late", json!({}))).await;
-    assert_eq!(code, StatusCode::METHOD_NOT_ALLOWED);
+    assert_eq!(code, StatusCode::FORBIDDEN);
     assert_eq!(
         refused["message"],
-        "create not allowed while custom resource definition is terminating"
+        "crontabs.stable.example.com is forbidden: create not allowed while custom resource definition is terminating"
     );
-    // An apply still makes one, which goes as the others did.
     let path = format!("{CRONTABS}/applied?fieldManager=m");
     let (code, applied) = client
         .patch(&path, "apply-patch", &crontab("applied", json!({})))
         .await;
-    assert_eq!(code, StatusCode::CREATED, "{applied}");
+    assert_eq!(code, StatusCode::FORBIDDEN, "{applied}");
     let free = json!({"metadata": {"finalizers": null}});
     let (code, freed) = client
         .patch(&format!("{CRONTABS}/held"), "merge-patch", &free)

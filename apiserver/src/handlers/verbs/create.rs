@@ -73,6 +73,9 @@ pub async fn store_new(
 ) -> Result<Done, Status> {
     // A PUT or apply that creates the object also needs the create permission.
     may_create(api, context).await?;
+    if target.served.def.custom.is_some() {
+        api.registry.custom_resources().refuse_create(&target.served)?;
+    }
     let dry_run = context.dry_run()?;
     if !is_to_be_named(&value) {
         let mut target = target.clone();

@@ -97,10 +97,7 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         "get" => get::serve(api, context, &target).await,
         "list" => Box::pin(list::serve(api, context, &target)).await,
         "watch" => Box::pin(watch::serve(api, context, &target)).await,
-        "create" if context.info.name.is_empty() => {
-            api.registry.custom_resources().refuse_create(&target.served)?;
-            Box::pin(create::serve(api, context, &target)).await
-        }
+        "create" if context.info.name.is_empty() => Box::pin(create::serve(api, context, &target)).await,
         "update" => Box::pin(update::serve(api, context, &target)).await,
         "patch" => Box::pin(patch::serve(api, context, &target)).await,
         "delete" => Box::pin(delete::serve(api, context, &target)).await,

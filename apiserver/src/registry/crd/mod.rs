@@ -46,6 +46,8 @@ pub struct Defined {
     pub definition: Arc<Value>,
     /// The served versions, and those that objects may be stored in.
     pub(crate) versions: Vec<Version>,
+    /// By version, the schemas that are published with their selectable fields.
+    selectable: Arc<BTreeMap<String, Value>>,
 }
 
 #[derive(Clone)]
@@ -96,9 +98,8 @@ impl CustomResources {
         let name = format!("{}.{}", served.info.resource, served.info.group);
         match self.0.get(&name) {
             Some(defined) if lifecycle::is_true(&defined.definition, "Terminating") => {
-                Err(Status::method_not_allowed(
-                    "create not allowed while custom resource definition is terminating",
-                ))
+                let why = "create not allowed while custom resource definition is terminating";
+                Err(Status::forbidden(&served.group_resource(), "", why))
             }
             _ => Ok(()),
         }
@@ -124,6 +125,7 @@ impl Defined {
         Self {
             definition: definition.clone(),
             versions,
+            selectable: Arc::new(with_selectable_fields(definition)),
         }
     }
 
@@ -138,6 +140,7 @@ impl Defined {
         same.then(|| Self {
             definition: definition.clone(),
             versions: self.versions.clone(),
+            selectable: self.selectable.clone(),
         })
     }
 
@@ -152,10 +155,11 @@ impl Defined {
             let versions = self.definition["spec"]["versions"].as_array();
             let mut versions = versions.into_iter().flatten();
             let version = versions.find(|version| version["name"] == *served.info.version);
+            let schema = version.map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]);
             Custom {
                 info: &served.info,
                 list_kind: &served.list_kind,
-                schema: version.map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]),
+                schema: self.selectable.get(&*served.info.version).unwrap_or(schema),
                 stamp: format!("{uid}/{generation}/{}/{}", served.info.version, served.info.kind),
             }
         })
@@ -188,6 +192,19 @@ impl Defined {
     }
 }
 
+fn with_selectable_fields(definition: &Value) -> BTreeMap<String, Value> {
+    let published = |version: &Value| {
+        let fields = version["selectableFields"].as_array()?.iter();
+        let paths = fields.filter_map(|field| field["jsonPath"].as_str()?.strip_prefix('.'));
+        let mut schema = version["schema"]["openAPIV3Schema"].as_object()?.clone();
+        let fields = paths.map(|path| serde_json::json!({"fieldPath": path})).collect();
+        schema.insert("x-kubernetes-selectable-fields".to_owned(), fields);
+        Some((version["name"].as_str()?.to_owned(), schema.into()))
+    };
+    let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
+    versions.filter_map(published).collect()
+}
+
 /// The versions between which a webhook converts: one cache for all.
 fn converted(webhook: Webhook, forms: Vec<Form>, backend: &Backend) -> Vec<Version> {
     let Some(cache) = forms.first().map(|form| form.cache(backend)) else {
@@ -203,6 +220,12 @@ fn converted(webhook: Webhook, forms: Vec<Form>, backend: &Backend) -> Vec<Versi
         form.version(hub)
     });
     shown.collect()
+}
+
+/// As upstream, a group and version has either built-in resources or custom ones.
+fn is_built_in(info: &ResourceInfo) -> bool {
+    let mut all = keelson_schema::resources::all().iter();
+    all.any(|own| own.by_default && own.group == info.group && own.version == info.version)
 }
 
 /// A version, as its kind and its schema make it.
@@ -231,7 +254,7 @@ impl Form {
                 kind.schema().clone(),
             ))),
             has_expressions: kind.has_expressions(),
-            is_served: kind.is_served(),
+            is_served: kind.is_served() && !is_built_in(&info),
             kind: KindRef::Shared(Arc::new(kind)),
             info,
             gvk,
