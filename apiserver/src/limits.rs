@@ -83,6 +83,8 @@ pub const UPDATE_ATTEMPTS_MAX: usize = 100;
 pub(crate) const OBJECT_DEPTH_MAX: usize = 120;
 /// A larger object is stored in protobuf. This leaves room for encryption within etcd's default limit of 1.5 MiB.
 pub(crate) const STORED_JSON_BYTES_MAX: usize = 1400 << 10;
+/// How long a pod waits for the service account `default` of a new namespace.
+pub(crate) const DEFAULT_ACCOUNT_WAIT: Duration = Duration::from_secs(2);
 /// Names generated for one create before it is refused, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// How long `/metrics` waits for the store to tell its size.

@@ -4,19 +4,22 @@ use std::time::Instant;
 
 use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resource_claims};
 use keelson_auth::authz::rbac::escalation;
-use keelson_machinery::{GroupResource, GroupVersionKind, GroupVersionResource, Status, Value};
+use keelson_machinery::{GroupResource, GroupVersionKind, GroupVersionResource, ObjectReader, Status, Value};
 
 use super::unchanged_spec::{self, Stop};
 use super::{Target, rules};
 use crate::cache::incomplete;
 use crate::handlers::Api;
 use crate::handlers::admission;
+use crate::limits::DEFAULT_ACCOUNT_WAIT;
 use crate::metrics::Step;
+use crate::registry::changes::Changes;
 use crate::registry::effects;
 use crate::request;
 use crate::request::context::Context;
 
 const REGISTRATION: &str = "admissionregistration.k8s.io";
+const NO_DEFAULT_ACCOUNT: &str = r#"serviceaccount "default" not found"#;
 /// Resources whose objects restrict writes.
 const POLICIES: &[GroupResource] = &[
     GroupResource::new("", "limitranges"),
@@ -118,7 +121,14 @@ impl<'a> Write<'a> {
         }
         {
             let attributes = self.attributes(api, context);
-            retry_if_stale(api, || api.admission.mutate(&attributes, object, &*api.reader)).await?;
+            let mut run_plugins = || api.admission.mutate(&attributes, object, &*api.reader);
+            match retry_if_stale(api, &mut run_plugins).await {
+                Err(refusal) if refusal.message.ends_with(NO_DEFAULT_ACCOUNT) => {
+                    Box::pin(wait_for_default_account(api, &self.target.namespace)).await;
+                    run_plugins()?;
+                }
+                outcome => outcome?,
+            }
         }
         // Webhooks can be shown the whole spec only while the abridged one is unchanged.
         unchanged_spec::check(context, self.target, object, self.old)?;
@@ -207,4 +217,17 @@ async fn retry_if_stale<T>(
     } else {
         run_plugins()
     }
+}
+
+/// The controller manager creates this account just after its namespace, and so often after the first pod arrives.
+async fn wait_for_default_account(api: &Api, namespace: &str) {
+    const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
+    let mut changes = Changes::new(api, vec![ACCOUNTS], Some(namespace));
+    let appears = async {
+        while api.reader.get(&ACCOUNTS, Some(namespace), "default").is_none() {
+            changes.wait().await;
+        }
+    };
+    // After the timeout, admission refuses the pod again.
+    _ = tokio::time::timeout(DEFAULT_ACCOUNT_WAIT, appears).await;
 }
