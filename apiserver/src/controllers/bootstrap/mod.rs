@@ -4,6 +4,7 @@ pub mod authentication_config;
 pub mod identity_lease;
 pub mod kubernetes_service;
 mod minor_version;
+mod service_cidr;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use keelson_auth::bootstrap::{self, Action};
 use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta};
-use serde_json::{Map, json};
+use serde_json::Map;
 use tokio::sync::watch;
 
 use crate::handlers::aggregator::register;
@@ -71,6 +72,7 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
                         advertise(&backend, identity.place),
                         identity_lease::keep(backend.clone(), identity.hostname.clone(), id.clone()),
                         repair.keep(backend.clone()),
+                        service_cidr::keep(&backend),
                     );
                     return;
                 }
@@ -115,33 +117,11 @@ async fn all(
     tokio::join!(policy(backend), versions.begin()).0?;
     done.policy.send_replace(true);
     authentication_config::write(backend, &identity.authentication).await?;
-    service_cidr(backend).await?;
+    service_cidr::write(backend).await?;
     kubernetes_service::service(backend, identity.place).await?;
     register::own_groups(backend).await?;
     crate::access::LegacyTokenTracker::announce(backend).await?;
     repair.pass(backend).await
-}
-
-/// The default ServiceCIDR: the flag's ranges.
-async fn service_cidr(backend: &Backend) -> Result<(), Status> {
-    let resource = GroupResource::new("networking.k8s.io", "servicecidrs");
-    let cidrs: Vec<String> = backend
-        .allocators
-        .ips
-        .ranges()
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let now = keelson_machinery::time::format_rfc3339(jiff::Timestamp::now());
-    let object = json!({
-        "metadata": {"name": "kubernetes"},
-        "spec": {"cidrs": cidrs},
-        "status": {"conditions": [{
-            "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": now,
-            "message": "Kubernetes default Service CIDR is ready",
-        }]},
-    });
-    backend.create_own(&resource, object).await.map(drop)
 }
 
 /// Namespaces, roles, bindings, priority classes, flow control.

@@ -152,7 +152,7 @@ impl ClusterIps {
         for range in self.of_family(backend, v6) {
             let size = size(&range);
             let reserved = static_band(size);
-            let span = size.saturating_sub(reserved + 1).max(1);
+            let span = size.saturating_sub(reserved).max(1);
             let start = rand::rng().random_range(0..span);
             let upper = (0..span).map(|step| reserved + (start + step) % span);
             let lower = (1..reserved).rev();
