@@ -154,7 +154,13 @@ async fn ask(
             }) => operations,
             _ => return Ok(false),
         };
-        let patched = webhook.patched(&question.object, &operations)?;
+        let mut patched = webhook.patched(&question.object, &operations)?;
+        if restore_damaged_owners(&mut patched, &question.object) {
+            context.warn(format!(
+                ".metadata.managedFields was in an invalid state after the admission webhook {:?}, and was restored",
+                webhook.name
+            ));
+        }
         let before = std::mem::replace(object, versions.taken_back(api, patched, question.form).await?);
         invocation.patched(context, &operations);
         Ok(before != *object)
@@ -164,4 +170,20 @@ async fn ask(
     let changed = outcome?;
     rounds.asked(webhook.key.clone(), changed, webhook.reinvoked);
     Ok(changed)
+}
+
+/// A webhook that was built with old API types may spoil managedFields. Returns whether it had.
+fn restore_damaged_owners(patched: &mut Value, before: &Value) -> bool {
+    let is_damaged = |entry: &Value| {
+        !matches!(entry["operation"].as_str(), Some("Apply" | "Update"))
+            || entry["fieldsType"] != "FieldsV1"
+            || entry["apiVersion"].as_str().is_none_or(str::is_empty)
+    };
+    let [after, before] = [&*patched, before].map(|object| &object["metadata"]["managedFields"]);
+    let has_damage = after != before && after.as_array().into_iter().flatten().any(is_damaged);
+    if has_damage {
+        let before = before.clone();
+        keelson_machinery::meta::set(patched, "managedFields", before);
+    }
+    has_damage
 }

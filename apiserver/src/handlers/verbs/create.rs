@@ -137,6 +137,8 @@ async fn attempt_once(
         return Err(refusal);
     }
     let reservation = hooks.reserve(api, &mut object, None, dry_run).await?;
+    // The strategy may have dropped the status, which webhooks see as an empty one.
+    keelson_schema::decode::complete(&mut object, &served.hub.def);
     if let Err(status) = write.validate(api, context, &object).await {
         reservation.release(api).await;
         return Err(status);
