@@ -19,6 +19,8 @@ pub(crate) const KUBELET_PROTOCOL: &[u8] = b"keelson-kubelet";
 /// The kubelets' side of the command line.
 pub struct Kubelets {
     config: Arc<ClientConfig>,
+    /// Accepts any certificate.
+    unverified: Tls,
     address_types: Vec<String>,
 }
 
@@ -36,10 +38,21 @@ impl Kubelets {
             None => any_server_config(own)?,
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec(), KUBELET_PROTOCOL.to_vec()];
+        let mut unverified = any_server_config(own)?;
+        unverified.alpn_protocols.clone_from(&config.alpn_protocols);
         Ok(Self {
+            unverified: Tls {
+                config: Arc::new(unverified),
+                server_name: None,
+            },
             config: Arc::new(config),
             address_types: options.kubelet_preferred_address_types.clone(),
         })
+    }
+
+    /// For a log request with `insecureSkipTLSVerifyBackend`.
+    pub(super) fn unverified(&self) -> Tls {
+        self.unverified.clone()
     }
 
     /// Where the node's kubelet is.

@@ -66,7 +66,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                 *empty.status_mut() = http::StatusCode::NO_CONTENT;
                 return Ok(empty);
             }
-            let onward = onward(path)?;
+            let mut onward = onward(path)?;
+            if context.query.flag("insecureSkipTLSVerifyBackend") == Some(true) {
+                onward.backend.tls = Some(api.kubelets.unverified());
+            }
             keelson_streams::serve_log(request(api, context), onward).await?
         }
         "exec" => {

@@ -52,6 +52,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         });
     };
     let verb = context.info.verb.clone();
+    if verb == "watch" && target.subresource == "proxy" {
+        return Err(Status::no_such_path());
+    }
     // A proxy takes every method, also OPTIONS, which has no verb.
     if target.subresource != "proxy" && !info.verbs.iter().any(|one| *one == verb) {
         return Err(method_not_allowed());

@@ -124,7 +124,10 @@ pub fn check_kind(value: &mut Value, expected: &GroupVersionKind) -> Result<(), 
             .unwrap_or_default()
             .to_owned()
     };
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let (mut api_version, kind) = (text("apiVersion"), text("kind"));
+    if api_version.starts_with('/') && api_version[1..] == expected.version && expected.group.is_empty() {
+        api_version.remove(0);
+    }
     let want = expected.api_version();
     if !(kind.is_empty() || kind == expected.kind) || !(api_version.is_empty() || api_version == want) {
         let known = GroupVersion::parse(&api_version).is_some_and(|gv| {

@@ -151,9 +151,12 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
             }
             check_applied(&mut body, target)?;
         }
-        Form::Json => duplicates
-            .iter_mut()
-            .for_each(|one| one.insert_str(0, "json patch ")),
+        Form::Json => {
+            duplicates.extend(unknown_keys(&body));
+            duplicates
+                .iter_mut()
+                .for_each(|one| one.insert_str(0, "json patch "));
+        }
         Form::Merge | Form::Strategic => {}
     }
     Ok(Patch {
@@ -164,6 +167,22 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
         strictness,
         force: context.query.flag("force").unwrap_or(false),
     })
+}
+
+/// What a strict decoder says against the keys of a JSON patch's operations.
+fn unknown_keys(operations: &Value) -> impl Iterator<Item = String> {
+    const ERRORS_MAX: usize = 100;
+    let operations = operations.as_array().into_iter().flatten().enumerate();
+    let keys = operations.flat_map(|(index, one)| {
+        one.as_object()
+            .into_iter()
+            .flatten()
+            .map(move |(key, _)| (index, key))
+    });
+    let unknown = keys.filter(|(_, key)| !["op", "path", "from", "value"].contains(&key.as_str()));
+    unknown
+        .take(ERRORS_MAX)
+        .map(|(index, key)| format!("unknown field {:?}", format!("[{index}].{key}")))
 }
 
 /// Validates an apply configuration before it is merged.

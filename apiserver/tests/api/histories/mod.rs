@@ -3,6 +3,7 @@
 //! With `KEELSON_TEST_UPSTREAM=1` these run against upstream's API server. Those marked "Since 1.36" fail on 1.34.
 
 mod apply;
+mod dependencies;
 mod schemas;
 mod stored;
 
@@ -24,7 +25,8 @@ struct World {
 
 fn version(name: &str, spec: Value) -> Value {
     let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": spec}, "status": status}});
+    let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": spec},
+        "status": status}});
     json!({"name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},
         "schema": {"openAPIV3Schema": schema}})
 }
@@ -93,7 +95,8 @@ impl World {
         let spec = json!({"group": "example.com", "scope": "Namespaced", "versions": versions,
             "names": {"plural": "things", "kind": "Thing"}});
         let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": "things.example.com"}, "spec": keelson_schema::patch::merge_patch(&spec, &more).unwrap()});
+            "metadata": {"name": "things.example.com"},
+            "spec": keelson_schema::patch::merge_patch(&spec, &more).unwrap()});
         let reply = self
             .apply(&format!("{DEFINITIONS}/things.example.com"), "test", &definition)
             .await;

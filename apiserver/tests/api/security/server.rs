@@ -82,8 +82,28 @@ impl Files {
              --service-account-issuer={TOKEN_ISSUER} --service-account-key-file=sa.crt \
              --service-account-signing-key-file=sa.key {flags}"
         );
+        // A test's own flags replace the defaults that they contradict.
+        let mut arguments = Vec::from_iter(line.split_whitespace());
+        for (own, default) in [
+            (
+                "--service-cluster-ip-range",
+                "--service-cluster-ip-range=10.0.0.0/24",
+            ),
+            (
+                "--enable-admission-plugins=ServiceAccount",
+                "--disable-admission-plugins=ServiceAccount",
+            ),
+        ] {
+            if let Some(at) = arguments
+                .iter()
+                .position(|one| *one == default)
+                .filter(|_| flags.contains(own))
+            {
+                arguments.remove(at);
+            }
+        }
         let mut command = Command::new(program);
-        command.args(line.split_whitespace()).current_dir(self.dir());
+        command.args(arguments).current_dir(self.dir());
         command.env("KEELSON_POD_SUMMARY_GROUPS", "first-addon,second-addon");
         command.envs(self.1.iter().cloned());
         command
