@@ -8,8 +8,8 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest SPDY frame taken from a kubelet, in bytes.
 pub(crate) const SPDY_FRAME_BYTES_MAX: usize = 1 << 20;
-/// Largest WebSocket message taken from a client, in bytes.
-pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Largest WebSocket message taken from a client, in bytes, as upstream.
+pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Largest status a kubelet may send on the error stream, in bytes.
 pub(crate) const ERROR_STREAM_BYTES_MAX: usize = 64 << 10;
 /// Largest page whose links are rewritten, in bytes; larger ones pass as they are.

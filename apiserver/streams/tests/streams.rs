@@ -428,3 +428,21 @@ async fn redirect_of_a_kubelet_is_neither_followed_nor_passed_on() {
         );
     }
 }
+
+#[tokio::test]
+async fn passes_a_large_input_message_in_frames() {
+    const BYTES: usize = 17 << 20;
+    let (kubelet, received) = backend(|_, mut stream| async move {
+        stream.write_all(SWITCHING.as_bytes()).await.unwrap();
+        let mut received = 0;
+        while received < BYTES {
+            let (head, _, payload) = frame(&mut stream).await;
+            received += if head[0] == 0 { payload.len() } else { 0 };
+        }
+        received
+    })
+    .await;
+    let mut client = websocket(front(Call::Exec, kubelet).await, "v5.channel.k8s.io").await;
+    client.send(Message::binary(vec![0; 1 + BYTES])).await.unwrap();
+    assert_eq!(received.await.unwrap(), BYTES);
+}

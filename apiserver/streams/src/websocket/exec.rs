@@ -22,6 +22,7 @@ use tokio_tungstenite::tungstenite::{Error as WebSocketError, Message};
 
 use crate::backend::empty;
 use crate::limits::ERROR_STREAM_BYTES_MAX;
+use crate::limits::SPDY_FRAME_BYTES_MAX;
 use crate::spdy::{self, Frame};
 use crate::{Body, Streams, Target, pipe};
 
@@ -154,9 +155,13 @@ async fn to_kubelet(
 fn translated(message: &[u8], streams: &HashMap<u8, u32>) -> Option<Vec<u8>> {
     match message {
         [CLOSE, channel, ..] => streams.get(channel).map(|stream| spdy::data(*stream, true, b"")),
-        [channel @ (STDIN | RESIZE), payload @ ..] if !payload.is_empty() => streams
-            .get(channel)
-            .map(|stream| spdy::data(*stream, false, payload)),
+        [channel @ (STDIN | RESIZE), payload @ ..] if !payload.is_empty() => {
+            streams.get(channel).map(|stream| {
+                // A frame's length has 24 bits.
+                let pieces = payload.chunks(SPDY_FRAME_BYTES_MAX);
+                Vec::from_iter(pieces.map(|piece| spdy::data(*stream, false, piece))).concat()
+            })
+        }
         _ => None,
     }
 }
