@@ -65,7 +65,8 @@ fn remove_state(state: &Path) -> Result<()> {
             remove(&results.join(format!("cni-loopback-{pod}-lo")))?;
         }
     }
-    for dir in [&state.join("networks"), &results, state] {
+    // The state directory stays. Removing it would detach what other mount namespaces have mounted there.
+    for dir in [&state.join("networks"), &results] {
         // Refused where something is in it, or it is a mount point.
         _ = std::fs::remove_dir(dir);
     }
@@ -107,7 +108,7 @@ mod tests {
         }
         std::fs::remove_dir(state.join("networks/other")).unwrap();
         remove_state(&state).unwrap();
-        assert!(!state.exists());
+        assert_eq!(std::fs::read_dir(&state).unwrap().count(), 0);
         remove_state(&state).unwrap();
     }
 }
