@@ -30,8 +30,10 @@ pub(crate) struct Inputs {
 
 /// Collects garbage periodically.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
+    let mut pause = limits::GC_FIRST_PAUSE;
     loop {
-        tokio::time::sleep(limits::GC_PERIOD).await;
+        tokio::time::sleep(pause).await;
+        pause = limits::GC_PERIOD.min(2 * pause);
         if let Err(status) = collect_once(&inputs, &pods).await {
             tracing::warn!(error = %cri::describe(&status), "container garbage collection failed");
         }

@@ -1,6 +1,7 @@
 //! The table of pod workers: admits pods, starts their workers and routes updates to them.
 
 mod classes;
+mod orphans;
 pub(crate) mod static_pods;
 mod supervision;
 mod views;
@@ -75,6 +76,7 @@ impl Pods {
             None => pods.apply(event),
         });
         watched.synced().await;
+        self.stop_orphans(watched).await;
         // Later events wait for this lock.
         let mut first_list = first_list.lock();
         let mut events = first_list.take().unwrap_or_default();
@@ -97,6 +99,22 @@ impl Pods {
         }
         *self.awaited.lock() = Some(HashSet::new());
         self.rebalance(&self.workers.lock());
+    }
+
+    async fn stop_orphans(&self, watched: &Informer<Pod>) {
+        let mut known = self.uids();
+        known.extend(watched.list().iter().map(|pod| pod::uid(pod).to_owned()));
+        if self.adopted.is_subset(&known) {
+            return;
+        }
+        // A runtime that hangs on one container must not keep all pods waiting.
+        let stopped = tokio::time::timeout(limits::ORPHAN_WAIT, orphans::stop(&self.host.cri, &known)).await;
+        if !matches!(stopped, Ok(Ok(()))) {
+            tracing::warn!(
+                ?stopped,
+                "cannot stop the pods that were deleted meanwhile; will retry"
+            );
+        }
     }
 
     fn apply(self: &Arc<Self>, event: &Event<Pod>) {

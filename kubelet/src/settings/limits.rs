@@ -46,6 +46,10 @@ pub const STORAGE_LIMITS_EVERY: Duration = Duration::from_secs(60);
 /// Seconds a pod has to end when the node cannot wait, and how long its end is waited for.
 pub const EVICTION_GRACE_S: i64 = 1;
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
+/// How long the pods wait at startup until those that were force-deleted meanwhile have stopped.
+pub(crate) const ORPHAN_WAIT: Duration = Duration::from_secs(30);
+/// The first pause of garbage collection. It doubles up to [`GC_PERIOD`], while volume and device drivers register again.
+pub(crate) const GC_FIRST_PAUSE: Duration = Duration::from_secs(4);
 /// How often garbage is looked for.
 pub const GC_PERIOD: Duration = Duration::from_secs(60);
 /// Sockets of plugins that are followed, and directories they are looked for in.

@@ -297,6 +297,19 @@ YAML
     kubectl delete pod health > /dev/null
 }
 
+# The old pod logs its SIGTERM and keeps writing. The new one reports whether the file still grows.
+forced_deletion_while_down() {
+    pod db "trap 'echo term' TERM; echo done; while :; do echo >> /out/beats; sleep 0.2; done" "$bound" | create
+    reports db
+    exec 4< "$out/db"
+    stop_kubelet
+    force_delete db
+    pod db 'rm /out/beats; sleep 2; [ -e /out/beats ] || echo alone' "$bound" | create
+    start_kubelet
+    reports db alone
+    grep -x term <&4
+}
+
 # call_pods_api METHOD: sends an empty request.
 call_pods_api() {
     printf '\0\0\0\0\0' | curl -sN --max-time "$limit" --http2-prior-knowledge --unix-socket "$dir/kubelet/pods-api/pods-api.sock" \
@@ -369,5 +382,5 @@ own=(two_exclusive_claims device_health pods_api trust_bundles key_types refused
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
     refused_staging csi_driver_returns attachment_becomes_unnecessary vanished_dra_drivers dra_driver_returns \
-    recreated_claim attachment_limit cpu_period_and_log_query "${own[@]}"
+    recreated_claim forced_deletion_while_down attachment_limit cpu_period_and_log_query "${own[@]}"
 run_steps "$@"
