@@ -2,8 +2,8 @@
 
 use super::Host;
 use super::{Next, Worker};
-use crate::resources::cri;
 use crate::resources::release::release;
+use crate::resources::{activity, cri};
 use crate::rules::plan::{PodEvent, next_phase};
 use crate::rules::pod;
 use keelson_client::EventType;
@@ -40,11 +40,29 @@ impl Worker {
             tokio::time::sleep(RETRY).await;
             return Next::Again;
         }
+        // A final phase tells the controller that the pod's devices are free.
+        if self.host.claims.has_any(pod::uid(&self.pod)) && !self.unprepare_claims().await {
+            tokio::time::sleep(VOLUME_RETRY).await;
+            return Next::Again;
+        }
         self.known.stopped = true;
         self.known.waiting.clear();
         self.report();
         self.phase = next_phase(self.phase, PodEvent::ContainersStopped);
         Next::Again
+    }
+
+    /// Returns whether the drivers have unprepared all claims. The status shows the ended containers meanwhile.
+    async fn unprepare_claims(&mut self) -> bool {
+        self.report();
+        let unprepare = self.host.claims.unprepare(pod::uid(&self.pod));
+        let outcome = activity::claim_operation("UnprepareResources", unprepare).await;
+        if let Err(error) = &outcome {
+            let message = format!("Failed to unprepare dynamic resources: {error}");
+            self.host
+                .pod_event(&self.pod, EventType::Warning, "FailedKillPod", message);
+        }
+        outcome.is_ok()
     }
 
     /// Releases the pod's cgroup and volumes.

@@ -310,6 +310,25 @@ forced_deletion_while_down() {
     grep -x term <&4
 }
 
+# The pod keeps its claim until the driver has unprepared it. Meanwhile another driver's pod starts.
+hanging_dra_driver() {
+    start_dra hanging.test
+    start_dra other.test
+    claim_device hanging.test hanging
+    reports hanging.test
+    kill -STOP "$(cat "$out/hanging.test.pid")"
+    kubectl delete pod hanging.test --wait=false > /dev/null
+    becomes pod/hanging.test '{..state.terminated.reason}' Completed
+    claim_device other.test other
+    limit=30 reports other.test
+    equals Running kubectl get pod hanging.test -o 'jsonpath={.status.phase}'
+    equals hanging.test kubectl get resourceclaim hanging -o 'jsonpath={..reservedFor..name}'
+    kill -CONT "$(cat "$out/hanging.test.pid")"
+    becomes resourceclaim/hanging '{.status.allocation}' ''
+    shows 'unprepare hanging' cat "$out/hanging.test.log"
+    kubectl delete pod other.test > /dev/null
+}
+
 # call_pods_api METHOD: sends an empty request.
 call_pods_api() {
     printf '\0\0\0\0\0' | curl -sN --max-time "$limit" --http2-prior-knowledge --unix-socket "$dir/kubelet/pods-api/pods-api.sock" \
@@ -382,5 +401,5 @@ own=(two_exclusive_claims device_health pods_api trust_bundles key_types refused
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
     refused_staging csi_driver_returns attachment_becomes_unnecessary vanished_dra_drivers dra_driver_returns \
-    recreated_claim forced_deletion_while_down attachment_limit cpu_period_and_log_query "${own[@]}"
+    recreated_claim hanging_dra_driver forced_deletion_while_down attachment_limit cpu_period_and_log_query "${own[@]}"
 run_steps "$@"

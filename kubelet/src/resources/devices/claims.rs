@@ -16,7 +16,7 @@ use kube::Api;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -76,8 +76,9 @@ pub struct Claims {
     drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Driver>>>,
     health: watch::Sender<health::Drivers>,
     reachable: Reachable,
-    /// Keeps a shared claim from being unprepared while another pod begins to use it.
-    changing: Arc<tokio::sync::Mutex<()>>,
+    /// A lock for each claim that is being changed, by uid. It keeps a shared claim from being unprepared while another pod
+    /// begins to use it.
+    changing: Arc<parking_lot::Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
 }
 
 impl Claims {
@@ -142,6 +143,17 @@ impl Claims {
         found.ok_or_else(|| Error::Claim(part.name.clone(), format!("DRA driver {name} is not registered")))
     }
 
+    async fn lock(&self, claim_uid: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let lock = {
+            let mut all = self.changing.lock();
+            all.retain(|_, lock| lock.strong_count() > 0);
+            let lock = all.get(claim_uid).and_then(Weak::upgrade).unwrap_or_default();
+            all.insert(claim_uid.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
     fn path(&self, pod_uid: &str) -> PathBuf {
         pod_dir(&self.root, pod_uid).join(FILE)
     }
@@ -172,10 +184,14 @@ impl Claims {
             .map(|part| self.driver(part))
             .collect::<Result<_, _>>()?;
         let path = self.path(pod::uid(pod));
-        let guard = self.changing.lock().await;
+        let mut guards = Vec::new();
+        // In one order for all pods, so that none waits in a circle.
+        for uid in BTreeSet::from_iter(parts.iter().map(|part| &part.uid)) {
+            guards.push(self.lock(uid).await);
+        }
         self.check_predecessors(&parts)?;
         checkpoint::write(&path, &parts)?;
-        drop(guard);
+        drop(guards);
         for (part, mut driver) in parts.iter_mut().zip(drivers) {
             let answer = driver
                 .node_prepare_resources(request(
@@ -273,12 +289,17 @@ impl Claims {
         Ok(parts)
     }
 
+    /// Whether a driver was ever asked to prepare a claim for the pod.
+    pub(crate) fn has_any(&self, pod_uid: &str) -> bool {
+        self.path(pod_uid).exists()
+    }
+
     /// Gives up a stopped pod's claims.
     pub async fn unprepare(&self, pod_uid: &str) -> Result<(), Error> {
         let path = self.path(pod_uid);
         let mut parts: Vec<Prepared> = checkpoint::read(&path)?;
         while let Some(part) = parts.pop() {
-            let _guard = self.changing.lock().await;
+            let _guard = self.lock(&part.uid).await;
             let all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
             let users = all
                 .iter()
