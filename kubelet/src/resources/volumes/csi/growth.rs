@@ -63,17 +63,30 @@ fn has_state(claim: &PersistentVolumeClaim, wanted: &str) -> bool {
         .is_some_and(|state| state == wanted)
 }
 
+/// Whether this size has failed before, and the user now asks for another.
+fn is_withdrawn(claim: &PersistentVolumeClaim, growth: &Growth) -> bool {
+    let requested = || quantity::get(&claim.spec.as_ref()?.resources.as_ref()?.requests, "storage");
+    let mut conditions = claim
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "NodeResizeError")
+        && requested().map(quantity::value) != Some(quantity::value(&growth.capacity))
+}
+
 /// The status patch for a failed expansion; `None` if the driver may still be working on it.
-fn failure_status(failure: &Status, now: Timestamp) -> Option<Value> {
+fn failure_status(failure: &Status, is_withdrawn: bool, now: Timestamp) -> Option<Value> {
     let condition = json!({
         "type": "NodeResizeError", "status": "True", "lastTransitionTime": now.strftime("%FT%TZ").to_string(),
         "message": format!("failed to expand pvc with {}", describe(failure)),
     });
     let mut patch = json!({"status": {"conditions": [condition]}});
-    if matches!(
-        failure.code(),
-        Code::InvalidArgument | Code::OutOfRange | Code::NotFound
-    ) {
+    if is_withdrawn
+        || matches!(
+            failure.code(),
+            Code::InvalidArgument | Code::OutOfRange | Code::NotFound
+        )
+    {
         patch["status"]["allocatedResourceStatuses"] = json!({"storage": INFEASIBLE});
     }
     super::error::is_final(failure).then_some(patch)
@@ -129,7 +142,7 @@ impl Csi {
                 .await?,
         };
         match driver.node_expand(request).await {
-            Err(Error::Rpc(failure)) => return self.expansion_failed(growth, target, failure).await,
+            Err(Error::Rpc(failure)) => return self.expansion_failed(&claim, growth, target, failure).await,
             other => other?,
         }
         let patch = Patch::Strategic(status(growth));
@@ -150,8 +163,14 @@ impl Csi {
     }
 
     /// Records a final error on the claim. A driver that cannot expand a volume in use does not fail the mount.
-    async fn expansion_failed(&self, growth: &Growth, target: &Path, failure: Status) -> Result<(), Error> {
-        if let Some(patch) = failure_status(&failure, Timestamp::now()) {
+    async fn expansion_failed(
+        &self,
+        claim: &PersistentVolumeClaim,
+        growth: &Growth,
+        target: &Path,
+        failure: Status,
+    ) -> Result<(), Error> {
+        if let Some(patch) = failure_status(&failure, is_withdrawn(claim, growth), Timestamp::now()) {
             let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
             if let Err(error) = claims
                 .patch_status(&growth.claim, &PatchParams::default(), &Patch::Strategic(patch))
@@ -198,10 +217,38 @@ mod tests {
     #[test]
     fn records_only_final_errors_on_the_claim() {
         let claim = |code| {
-            failure_status(&Status::new(code, "no"), Timestamp::UNIX_EPOCH).map(read::<PersistentVolumeClaim>)
+            failure_status(&Status::new(code, "no"), false, Timestamp::UNIX_EPOCH)
+                .map(read::<PersistentVolumeClaim>)
         };
         assert_eq!(claim(Code::Unavailable), None);
         assert!(has_state(&claim(Code::OutOfRange).unwrap(), INFEASIBLE));
         assert!(!has_state(&claim(Code::FailedPrecondition).unwrap(), INFEASIBLE));
+    }
+
+    #[test]
+    fn repeated_failure_is_infeasible_once_the_request_has_changed() {
+        let growth = Growth {
+            namespace: "n".into(),
+            claim: "c".into(),
+            capacity: Quantity("9Gi".into()),
+        };
+        for (request, condition, expected) in [
+            ("5Gi", "NodeResizeError", true),
+            ("9Gi", "NodeResizeError", false),
+            ("5Gi", "Resizing", false),
+        ] {
+            let claim = read(json!({"spec": {"resources": {"requests": {"storage": request}}},
+                "status": {"conditions": [{"type": condition, "status": "True"}]}}));
+            let patch = failure_status(
+                &Status::permission_denied("no"),
+                is_withdrawn(&claim, &growth),
+                Timestamp::UNIX_EPOCH,
+            );
+            assert_eq!(
+                has_state(&read(patch.unwrap()), INFEASIBLE),
+                expected,
+                "{request} {condition}"
+            );
+        }
     }
 }
