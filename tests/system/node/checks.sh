@@ -120,7 +120,10 @@ local_device() {
     reports formatter group=1234
     data_pod reader 'ls /data; touch /data/other' 'persistentVolumeClaim: {claimName: disk, readOnly: true}' "$bound" | create
     reports reader file 'Read-only file system'
-    kubectl delete pod formatter reader > /dev/null
+    use disk second 'stat -c group=%g /data' 'securityContext: {fsGroup: 2222}'
+    reports second group=1234
+    has_event second AlreadyMountedVolume
+    kubectl delete pod formatter reader second > /dev/null
     until_true "$limit" "the device is unmounted" absent findmnt -n --source "$device"
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A block device that is used as a file system.
 pub(super) struct LocalDevice {
     path: String,
-    number: u64,
+    pub(super) number: u64,
     filesystem: Filesystem,
 }
 

@@ -11,8 +11,8 @@ use crate::rules::pod;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
-use keelson_client::path_segment;
-use kube::{Api, ResourceExt};
+use keelson_client::{EventType, path_segment};
+use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -273,13 +273,37 @@ impl Volumes {
         device: LocalDevice,
         target: PathBuf,
     ) -> Result<PathBuf, MountError> {
+        let (volumes, uid, number) = (self.clone(), pod::uid(pod).to_owned(), device.number);
+        let inspect = move || {
+            volumes
+                .local_paths(&uid)
+                .any(|path| fs::metadata(path).is_ok_and(|own| own.dev() == number))
+        };
+        let is_shared = tokio::task::spawn_blocking(inspect).await;
+        let is_shared = is_shared.map_err(|error| claim.failed("MountDevice", error))?;
         let mounted = self.local_devices.mount(device, &target, claim.read_only).await;
         mounted.map_err(|error| claim.failed("MountDevice", error))?;
         // The link is made last.
         let is_done = claim_paths::link(&self.root, pod, &claim.users[0].name).is_symlink();
-        if let Some(group) = group(pod).filter(|_| !claim.read_only && !is_done) {
-            let applied = ownership::apply_for_pod(pod, target.clone(), group).await;
-            applied.map_err(|error| claim.failed("SetUp", Error::FsGroup(claim.volume.name_any(), error)))?;
+        match group(pod).filter(|_| !claim.read_only && !is_done) {
+            Some(group) if !is_shared => {
+                let applied = ownership::apply_for_pod(pod, target.clone(), group).await;
+                applied
+                    .map_err(|error| claim.failed("SetUp", Error::FsGroup(claim.volume.name_any(), error)))?;
+            }
+            Some(group) if fs::metadata(&target).is_ok_and(|root| root.gid() != group) => {
+                let volume = claim.volume.name_any();
+                let message = format!(
+                    "fsGroup {group} is not applied, because another pod has mounted the volume {volume}"
+                );
+                self.csi.recorder.event_on(
+                    pod.object_ref(&()),
+                    EventType::Warning,
+                    "AlreadyMountedVolume",
+                    message,
+                );
+            }
+            _ => {}
         }
         Ok(target)
     }
@@ -338,12 +362,17 @@ impl Volumes {
             Ok(target) => target == directory,
             Err(_) => fs::metadata(path).is_ok_and(|own| (own.dev(), own.ino()) == (meta.dev(), meta.ino())),
         };
-        let directories = |uid: &String| {
-            [LOCAL, DISPLACED].map(|plugin| claim_paths::in_plugin(&self.root, uid, plugin, ""))
+        self.local_paths("").any(is_same)
+    }
+
+    /// Where the pods other than `but` have their `local` volumes.
+    fn local_paths(&self, but: &str) -> impl Iterator<Item = PathBuf> {
+        let directories = |uid: String| {
+            [LOCAL, DISPLACED].map(|plugin| claim_paths::in_plugin(&self.root, &uid, plugin, ""))
         };
-        let pods = self.pods();
-        let entries = pods.iter().flat_map(directories).flat_map(fs::read_dir);
-        entries.flatten().flatten().any(|entry| is_same(entry.path()))
+        let others = self.pods().into_iter().filter(move |uid| uid != but);
+        let entries = others.flat_map(directories).flat_map(fs::read_dir);
+        entries.flatten().flatten().map(|entry| entry.path())
     }
 }
 
