@@ -23,6 +23,7 @@ use keelson_client::{Event, EventType, Informer, set_aside};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 struct Handle {
@@ -30,6 +31,8 @@ struct Handle {
     rejected: bool,
     /// The newest spec, which may ask for more than the worker was allocated.
     requested: Arc<Pod>,
+    /// When its resources last changed.
+    resized: Instant,
     /// A static pod of the same name that starts once this one is gone.
     successor: Option<Arc<Pod>>,
 }
@@ -140,6 +143,9 @@ impl Pods {
             return self.start(pod, &mut workers);
         };
         let before = std::mem::replace(&mut handle.requested, pod.clone());
+        if allocation::is_resize(&before, pod) {
+            handle.resized = Instant::now();
+        }
         for [operation, requirement, resource] in allocation::changes(&before, pod) {
             let labels = [
                 ("operation", operation),
@@ -172,6 +178,7 @@ impl Pods {
             mailbox: mailbox.clone(),
             rejected: rejected.is_some(),
             requested: pod.clone(),
+            resized: Instant::now(),
             successor: None,
         };
         self.allocate(&handle, workers);
@@ -341,7 +348,7 @@ impl Pods {
         self.workers.lock().values().map(|h| h.mailbox.pod()).collect()
     }
 
-    /// Retries deferred resizes, highest priority first, and updates what depends on the set of pods.
+    /// Retries deferred resizes, in their order of precedence and then the oldest first, and updates what depends on the set of pods.
     fn rebalance(&self, workers: &HashMap<String, Handle>) {
         self.host.sender.announce();
         self.placements.publish(&|uid| self.is_live(uid, workers));
@@ -349,7 +356,12 @@ impl Pods {
             .values()
             .filter(|handle| handle.mailbox.is_pending())
             .collect();
-        deferred.sort_by_key(|handle| std::cmp::Reverse(pod::spec(&handle.requested).priority));
+        deferred.sort_by_cached_key(|handle| {
+            (
+                allocation::precedence(&handle.mailbox.pod(), &handle.requested),
+                handle.resized,
+            )
+        });
         for handle in deferred {
             self.allocate(handle, workers);
         }

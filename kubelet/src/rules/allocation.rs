@@ -216,6 +216,17 @@ pub(crate) fn changes(old: &Pod, new: &Pod) -> Vec<[&'static str; 3]> {
     changes
 }
 
+/// Orders deferred resizes, the lowest first: those that ask for no more, then by priority, then by QoS class.
+pub(crate) fn precedence(given: &Pod, new: &Pod) -> impl Ord + use<> {
+    let grows = changes(given, new)
+        .iter()
+        .any(|change| matches!(change, ["add" | "increase", "requests", _]));
+    (
+        grows,
+        std::cmp::Reverse((pod::spec(new).priority.unwrap_or(0), resources::qos(new))),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -289,5 +300,24 @@ mod tests {
         assert!(is_outdated(&container, &more_cpu) && !needs_restart(&container, &more_cpu));
         assert!(is_outdated(&container, &more_memory) && needs_restart(&container, &more_memory));
         assert!(!is_outdated(&container, &applied("2", "1Gi")));
+    }
+
+    #[test]
+    fn deferred_resizes_go_by_growth_priority_and_class() {
+        let with = |cpu: &str, priority: i32, is_guaranteed: bool| -> Pod {
+            let amounts = serde_json::json!({"cpu": cpu, "memory": "1Gi"});
+            let resources =
+                serde_json::json!({"requests": amounts, "limits": is_guaranteed.then_some(&amounts)});
+            let spec = serde_json::json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
+            serde_json::from_value(serde_json::json!({"spec": spec})).unwrap()
+        };
+        let in_order = [
+            with("1", -5, false),
+            with("3", 9, false),
+            with("3", 0, true),
+            with("3", 0, false),
+        ];
+        let keys = in_order.map(|new| precedence(&with("2", 0, false), &new));
+        assert!(keys.is_sorted_by(|first, second| first < second));
     }
 }
