@@ -12,6 +12,7 @@ use crate::registry::Backend;
 
 pub const ADDRESSES: GroupResource = GroupResource::new("networking.k8s.io", "ipaddresses");
 const CIDRS: GroupResource = GroupResource::new("networking.k8s.io", "servicecidrs");
+pub(super) const EXHAUSTED: &str = "failed to allocate a serviceIP: range is full";
 /// Addresses tried one after another before a range counts as full for this request.
 const ATTEMPTS_MAX: u128 = 1 << 16;
 
@@ -178,7 +179,7 @@ impl ClusterIps {
                 }
             }
         }
-        Err("failed to allocate a serviceIP: range is full".to_owned())
+        Err(EXHAUSTED.to_owned())
     }
 
     /// Releases an address, regardless of its owner.

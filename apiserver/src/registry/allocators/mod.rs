@@ -191,6 +191,9 @@ impl Refused {
         let mut errors = FieldErrors::default();
         let spec = Path::new("spec");
         match self {
+            // The Service itself is valid when a range is exhausted.
+            Self::Ip(why) if why == cluster_ip::EXHAUSTED => return Status::internal(why),
+            Self::Port(_, 0, why) => return Status::internal(why),
             Self::Ip(why) => errors.invalid(
                 &spec.child("clusterIPs"),
                 service["spec"]["clusterIPs"].clone(),
