@@ -111,6 +111,7 @@ async fn definition_in_a_built_in_version_is_not_served() {
             .await
             .code
     };
+    // Upstream serves no version of a built-in group. Earlier releases did, and only the built-in versions conflict.
     eventually("the other version is served", async || code("v9").await == 200).await;
     assert_eq!(code("v1").await, 404);
     assert!(
