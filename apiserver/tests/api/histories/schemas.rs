@@ -99,7 +99,8 @@ async fn definition_in_a_built_in_version_is_not_served() {
     let world = World::start().await;
     let spec = json!({"group": "networking.k8s.io", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
         "versions": [version("v1", json!({})), version("v9", json!({}))]});
-    let metadata = json!({"name": "things.networking.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    let metadata = json!({"name": "things.networking.k8s.io",
+        "annotations": {"api-approved.kubernetes.io": "unapproved"}});
     world
         .server
         .create(DEFINITIONS, json!({"metadata": metadata, "spec": spec}))
