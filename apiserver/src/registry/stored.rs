@@ -107,7 +107,7 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         .kind
         .other_schema(value["apiVersion"].as_str().unwrap_or_default());
     if let Some(schema) = stored_schema {
-        decode::prune(&mut value, schema);
+        // Upstream also prunes here, but releases up to 0.4.0 stored the fields of every version.
         schema.set_defaults(&mut value);
     }
     if let Err(why) = decode::normalize(&mut value, &hub.def) {

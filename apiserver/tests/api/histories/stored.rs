@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Map, Value, json};
 
-use super::{THINGS, World, thing};
+use super::{THINGS, World, thing, version};
 use crate::security::server::CONFIG_MAPS;
 
 #[tokio::test]
@@ -105,4 +105,17 @@ async fn drops_malformed_metadata_of_a_stored_custom_resource() {
         .send("root", Method::DELETE, &format!("{THINGS}/t"), &[], &Value::Null)
         .await;
     assert_eq!(deleted.code, 200);
+}
+
+/// Upstream never stores such a field, but releases up to 0.4.0 did.
+#[tokio::test]
+async fn reads_a_stored_field_that_only_another_version_declares() {
+    let world = World::start().await;
+    let second = version("v2", json!({"new": {"type": "string"}}));
+    world
+        .define(vec![version("v1", json!({})), second], json!({}))
+        .await;
+    plant(&world, "example.com/things", thing("t", json!({"new": "x"}))).await;
+    let list = world.get(&THINGS.replace("/v1/", "/v2/")).await;
+    assert_eq!(list["items"][0]["spec"], json!({"new": "x"}));
 }
