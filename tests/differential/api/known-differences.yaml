@@ -36,6 +36,9 @@ differences:
      case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
   - {reason: version, why: 'A ServiceCIDR''s spec and status can only be written separately.',
      case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
+  - {reason: version, why: 'A write to a status that discards metadata no longer owns that metadata.',
+     case: '^(ResourceClaim|ServiceCIDR) Merge metadata through status$', at: '^/metadata/managedFields/differential,Update,status(/fieldsV1/f:metadata)?$',
+     upstream: '"f:finalizers":.*"f:labels":', keelson: ^$}
   - {reason: version, why: &why2 'Init containers and sidecars follow the restart rules of other containers.',
      case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
   - {reason: version, why: *why2, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
