@@ -321,7 +321,7 @@ hanging_dra_driver() {
     reports hanging.test
     kill -STOP "$(cat "$out/hanging.test.pid")"
     kubectl delete pod hanging.test --wait=false > /dev/null
-    becomes pod/hanging.test '{..state.terminated.reason}' Completed
+    becomes pod/hanging.test '{..state.terminated.reason}' Error
     claim_device other.test other
     limit=30 reports other.test
     equals Running kubectl get pod hanging.test -o 'jsonpath={.status.phase}'
