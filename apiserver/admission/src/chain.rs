@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_set_is_upstreams() {
+    fn the_default_set_is_upstreams_and_our_own_plugin() {
         let wanted = [
             "NamespaceLifecycle",
             "LimitRanger",
@@ -285,6 +285,7 @@ mod tests {
             "MutatingAdmissionWebhook",
             "ValidatingAdmissionPolicy",
             "ValidatingAdmissionWebhook",
+            "NodeEndpointRestriction",
             "ResourceQuota",
         ];
         assert_eq!(names(&[], &[]).unwrap(), wanted);

@@ -14,6 +14,7 @@ pub mod limit_ranger;
 pub mod namespace_auto_provision;
 pub mod namespace_exists;
 pub mod namespace_lifecycle;
+mod node_endpoints;
 pub mod node_restriction;
 pub mod node_taint;
 pub mod owner_references;
@@ -179,6 +180,10 @@ pub const PLUGINS: &[Plugin] = &[
     dynamic(MUTATING_WEBHOOK),
     dynamic(VALIDATING_POLICY),
     dynamic(VALIDATING_WEBHOOK),
+    // Not one of upstream's.
+    late(on(node_endpoints::NAME, |_| {
+        Box::new(node_endpoints::NodeEndpointRestriction)
+    })),
     late(on("ResourceQuota", |config| {
         Box::new(config.settings.resource_quota.clone())
     })),
@@ -220,6 +225,7 @@ pub(crate) const ACCEPT_ABRIDGED_PODS: &[&str] = &[
     "StorageObjectInUseProtection",
     "TaintNodesByCondition",
     IMAGE_POLICY_WEBHOOK,
+    node_endpoints::NAME,
     // These are shown the whole spec.
     MUTATING_POLICY,
     MUTATING_WEBHOOK,
