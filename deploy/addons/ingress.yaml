@@ -161,31 +161,6 @@ kind: ValidatingAdmissionPolicyBinding
 metadata: {name: keelson-ingress}
 spec: {policyName: keelson-ingress, validationActions: [Deny]}
 ---
-# Compares the address in a worker's slice with its Node's. The policy runs once for each Node.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: keelson-ingress-address}
-spec:
-  paramKind: {apiVersion: v1, kind: Node}
-  matchConstraints:
-    resourceRules:
-      - {apiGroups: [discovery.k8s.io], apiVersions: [v1], resources: [endpointslices], operations: [CREATE, UPDATE]}
-    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: keelson-ingress}}
-  matchConditions: [{name: own-node, expression: "request.userInfo.username == 'keelson:ingress:' + params.metadata.name"}]
-  validations:
-    - message: keelson-ingress may only publish an address that its Node reports
-      expression: >-
-        has(params.status.addresses) &&
-        object.endpoints.all(e, e.addresses.all(address, params.status.addresses.exists(own, own.address == address)))
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: keelson-ingress-address}
-spec:
-  policyName: keelson-ingress-address
-  paramRef: {selector: {}, parameterNotFoundAction: Deny}
-  validationActions: [Deny]
----
 # Apart from its own node's endpoint, the controller writes only the Services and EndpointSlices that it made for Gateways.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

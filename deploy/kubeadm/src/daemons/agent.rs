@@ -230,6 +230,11 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
             std::future::pending().await
         })
         .boxed_local(),
+        repeat("replace earlier admission policies", RETRY_DELAY, async || {
+            crate::operations::policies::replace(client, settings).await?;
+            std::future::pending().await
+        })
+        .boxed_local(),
         repeat("choose the ingress nodes", RETRY_DELAY, async || {
             placement::follow(client).await
         })

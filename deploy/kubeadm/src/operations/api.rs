@@ -87,6 +87,14 @@ pub async fn get(client: &Client, path: &str) -> anyhow::Result<String> {
     Ok(text)
 }
 
+/// Whether the object of a request existed.
+pub(crate) fn is_found<T>(outcome: kube::Result<T>) -> kube::Result<bool> {
+    match outcome {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        outcome => outcome.map(|_| true),
+    }
+}
+
 /// Repeats an attempt until it succeeds; after `limit`, fails with the last error.
 pub async fn retry<T>(
     limit: Duration,

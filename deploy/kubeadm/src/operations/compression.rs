@@ -1,10 +1,6 @@
 //! Turns the store's compression on once no control node can be rolled back to a release that cannot read it.
 
-use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-
-use super::status::Report;
-use super::{api, cluster};
+use super::{api, upgraded};
 use crate::host::store_client::Store;
 use crate::io::output::{say, warn};
 use crate::io::text;
@@ -29,21 +25,11 @@ pub(crate) async fn enable_after_upgrade(settings: &Settings) {
     }
 }
 
-/// A running store member proves nothing, because its upgrade may still fail. The agent restarts after that point.
 async fn others_are_upgraded(settings: &Settings) -> anyhow::Result<bool> {
     let client = api::any_admin(settings).await?;
-    let nodes = Api::<Node>::all(client.clone());
-    for name in cluster::all_control_nodes(&client, settings).await?.keys() {
-        if *name != settings.node.name && !is_upgraded(nodes.get_opt(name).await?.as_ref()) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn is_upgraded(node: Option<&Node>) -> bool {
-    node.and_then(Report::of)
-        .is_some_and(|report| report.version == keelson_base::version::FULL)
+    Ok(upgraded::other_old_control_node(&client, settings)
+        .await?
+        .is_none())
 }
 
 fn report(changed: anyhow::Result<bool>) {
@@ -54,25 +40,5 @@ fn report(changed: anyhow::Result<bool>) {
             "cannot turn on the store's compression; run 'kube-store compression on' later: {}",
             text::describe(&error)
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_a_report_of_this_version_counts_as_upgraded() {
-        let node = |version: &str| -> Node {
-            let report = json!({"version": version}).to_string();
-            serde_json::from_value(json!({"metadata": {"annotations": {"keelson.io/status": report}}}))
-                .unwrap()
-        };
-        assert!(is_upgraded(Some(&node(keelson_base::version::FULL))));
-        assert!(!is_upgraded(Some(&node("v1.36.0+keelson.0.2.0"))));
-        assert!(!is_upgraded(Some(&Node::default())));
-        assert!(!is_upgraded(None));
     }
 }

@@ -112,7 +112,7 @@ pub(crate) async fn readmit(settings: &Settings, node: &str) -> anyhow::Result<(
         .delete(&rbac::expulsion_name(node), &DeleteParams::default())
         .await;
     ensure!(
-        is_found(deleted).context("delete the revocation")?,
+        api::is_found(deleted).context("delete the revocation")?,
         "{node} is not expelled"
     );
     say(
@@ -137,11 +137,4 @@ async fn connect(settings: &Settings, node: &str) -> anyhow::Result<Client> {
     );
     ensure!(!settings.cluster.agentless, "run 'kubeadm upgrade apply' first");
     api::any_admin(settings).await
-}
-
-fn is_found<T>(outcome: kube::Result<T>) -> kube::Result<bool> {
-    match outcome {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
-        outcome => outcome.map(|_| true),
-    }
 }

@@ -67,7 +67,7 @@ fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
         all.extend(rbac::addon_rules(addon, false));
         if addon == addons::DNS {
             all.push(objects::dns_service(settings)?);
-            all.extend([rbac::dns_policy(), rbac::dns_address_policy()].concat());
+            all.extend(rbac::dns_policy());
         } else if addon == addons::NETWORK {
             all.extend(rbac::network_policy_rules(true));
         }
@@ -150,5 +150,19 @@ mod tests {
                 .unwrap()
                 .contains_key("Service.kube-system")
         );
+    }
+
+    /// An extension API server would not become ready without the right to watch them.
+    #[test]
+    fn installs_no_policy_with_parameters() {
+        let mut all = owned(&crate::testing::sample()).unwrap();
+        all.extend(
+            optional::ALL
+                .iter()
+                .flat_map(|addon| manifest::objects_of(addon).unwrap()),
+        );
+        all.extend(rbac::expulsion("node"));
+        all.retain(|object| !object["spec"]["paramKind"].is_null());
+        assert_eq!(all, [] as [Value; 0]);
     }
 }

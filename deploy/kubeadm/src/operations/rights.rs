@@ -49,7 +49,7 @@ pub(crate) async fn confine(client: &Client, conf: &str) -> anyhow::Result<()> {
     if conf != addons::DNS.conf {
         return Ok(());
     }
-    api::ensure_all(client, &[rbac::dns_policy(), rbac::dns_address_policy()].concat()).await
+    api::ensure_all(client, &rbac::dns_policy()).await
 }
 
 /// Binds the kubelet client after `certs renew` has dropped its group. The API may be down until that renewal.

@@ -15,6 +15,7 @@ pub const DNS_POLICY: &str = "keelson-cluster-dns";
 
 /// Keelson's API server denies everything to the nodes and add-ons that are bound to this role.
 const REVOKED: &str = "keelson:revoked";
+/// The policy of releases up to 0.4.0 finds revocations by this label.
 const EXPELLED_LABEL: &str = "keelson.io/expelled";
 
 /// Kind and name.
@@ -224,31 +225,7 @@ pub fn dns_policy() -> [Value; 2] {
         "validations": ([own_name, own_node, one_address].map(|check| json!({"expression": check,
             "message": message}))),
     });
-    policy(DNS_POLICY, &spec, None)
-}
-
-/// Compares the address in a worker's DNS slice with its Node's. The policy runs once for each Node, so it selects only
-/// slices with the label that [`dns_policy`] requires.
-pub fn dns_address_policy() -> [Value; 2] {
-    let is_own_node = format!(
-        "request.userInfo.username == '{}:' + params.metadata.name",
-        addons::DNS.group
-    );
-    let spec = json!({
-        "paramKind": {"apiVersion": "v1", "kind": "Node"},
-        "matchConstraints": {
-            "resourceRules": [slice_writes(&["CREATE", "UPDATE"])],
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
-            "objectSelector": {"matchLabels": {"kubernetes.io/service-name": "kube-dns"}},
-        },
-        "matchConditions": [{"name": "own-node", "expression": is_own_node}],
-        "validations": [{
-            "expression": "has(params.status.addresses) && object.endpoints.all(e, e.addresses.all(address, \
-                params.status.addresses.exists(own, own.address == address)))",
-            "message": "cluster-dns may only publish an address that its Node reports",
-        }],
-    });
-    policy("keelson-cluster-dns-address", &spec, Some(json!({})))
+    policy(DNS_POLICY, &spec)
 }
 
 /// The name of the ClusterRoleBinding that marks a node as expelled.
@@ -270,27 +247,29 @@ pub fn expulsion(node: &str) -> Vec<Value> {
         &[rule("keelson.io", &["revocations"], &["use"])],
         &[],
     );
+    [[role, revocation], expulsion_policy()].concat()
+}
+
+/// Recognizes an expelled node by the one right that its revocation grants. A node that has every right is not expelled.
+pub fn expulsion_policy() -> [Value; 2] {
     let creates = |group: &str, resource: &str| {
         json!({"apiGroups": [group], "apiVersions": ["*"],
             "resources": [resource], "operations": ["CREATE"]})
     };
+    let may = |verb: &str| {
+        format!("authorizer.group('keelson.io').resource('revocations').check('{verb}').allowed()")
+    };
     let spec = json!({
-        "paramKind": {"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRoleBinding"},
         "matchConstraints": {"resourceRules": [
             creates("", "nodes"), creates("certificates.k8s.io", "certificatesigningrequests"),
         ]},
         "matchConditions": [{"name": "node", "expression": "request.userInfo.username.startsWith('system:node:')"}],
         "validations": [{
-            "expression": "!has(params.subjects) || params.subjects.all(s, s.name != request.userInfo.username)",
+            "expression": format!("!{} || {}", may("use"), may("get")),
             "message": "this node was expelled from the cluster",
         }],
     });
-    let selector = json!({"matchLabels": {EXPELLED_LABEL: "true"}});
-    [
-        [role, revocation],
-        policy("keelson-expelled-nodes", &spec, Some(selector)),
-    ]
-    .concat()
+    policy("keelson-expelled-nodes", &spec)
 }
 
 fn slice_writes(operations: &[&str]) -> Value {
@@ -300,15 +279,16 @@ fn slice_writes(operations: &[&str]) -> Value {
     })
 }
 
-/// An admission policy, and a binding that enforces it for each parameter object that the selector finds.
-fn policy(name: &str, spec: &Value, parameters: Option<Value>) -> [Value; 2] {
+/// An admission policy, and a binding that enforces it. It has no parameters, because an extension API server does not become
+/// ready until it can watch those of every policy.
+fn policy(name: &str, spec: &Value) -> [Value; 2] {
     let version = "admissionregistration.k8s.io/v1";
-    let mut binding = json!({"policyName": name, "validationActions": ["Deny"]});
-    if let Some(selector) = parameters {
-        binding["paramRef"] = json!({"selector": selector, "parameterNotFoundAction": "Allow"});
-    }
+    // The nulls remove the parameters of an earlier release's objects.
+    let binding = json!({"policyName": name, "validationActions": ["Deny"], "paramRef": null});
+    let mut spec = spec.clone();
+    spec["paramKind"] = Value::Null;
     [
-        ("ValidatingAdmissionPolicy", spec),
+        ("ValidatingAdmissionPolicy", &spec),
         ("ValidatingAdmissionPolicyBinding", &binding),
     ]
     .map(
