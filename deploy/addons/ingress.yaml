@@ -3,6 +3,19 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: keelson-ingress}
 ---
+# It precedes the rights, so that no proxy starts without seeing the annotation.
+apiVersion: v1
+kind: Service
+metadata:
+  name: keelson-ingress
+  namespace: keelson-ingress
+  annotations: {ingress.keelson.io/open-ports: on-first-ingress}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  allocateLoadBalancerNodePorts: false
+  ports: [{name: http, port: 80}, {name: https, port: 443}]
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: "keelson:ingress"}
@@ -107,15 +120,6 @@ kind: RoleBinding
 metadata: {name: "keelson:ingress-controller", namespace: keelson-ingress}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress-controller"}
 subjects: [{kind: User, name: "keelson:ingress"}]
----
-apiVersion: v1
-kind: Service
-metadata: {name: keelson-ingress, namespace: keelson-ingress}
-spec:
-  type: LoadBalancer
-  externalTrafficPolicy: Local
-  allocateLoadBalancerNodePorts: false
-  ports: [{name: http, port: 80}, {name: https, port: 443}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: IngressClass

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub(crate) struct Health {
     registry: Registry,
     /// The metrics port of a controller in another process.
     controller: Option<SocketAddr>,
+    /// Set while the ports for Ingresses are left to other programs.
+    is_idle: Arc<AtomicBool>,
 }
 
 impl Health {
@@ -34,7 +37,12 @@ impl Health {
             checks,
             registry: registry.clone(),
             controller,
+            is_idle: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_idle(self, is_idle: Arc<AtomicBool>) -> Self {
+        Self { is_idle, ..self }
     }
 
     pub(crate) async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
@@ -51,6 +59,10 @@ impl Health {
     }
 
     async fn answer(self: Arc<Self>, uri: Uri) -> Response<Full<Bytes>> {
+        if uri.path() == "/ports" {
+            let is_idle = self.is_idle.load(Ordering::Relaxed);
+            return Response::new(Full::from(if is_idle { "closed" } else { "open" }));
+        }
         if let Some(controller) = self.controller.filter(|_| uri.path() == "/metrics")
             && let Ok(Some(series)) = tokio::time::timeout(CONTROLLER_TIMEOUT, work_queues(controller)).await
         {

@@ -63,7 +63,7 @@ impl Publication<'_> {
     }
 
     /// A restore can bring back a slice with an earlier address or port.
-    fn is_outdated(&self, address: &IpAddr) -> bool {
+    fn is_outdated(&self, address: &IpAddr, wanted: &[(&str, u16)]) -> bool {
         let is_current = |slice: &EndpointSlice| {
             let addresses = slice
                 .endpoints
@@ -71,20 +71,24 @@ impl Publication<'_> {
                 .flatten()
                 .flat_map(|endpoint| &endpoint.addresses);
             let ports = slice.ports.iter().flatten().filter_map(|port| port.port);
-            addresses.eq([&address.to_string()])
-                && ports.eq([self.flags.http_port, self.flags.https_port].map(i32::from))
+            addresses.eq([&address.to_string()]) && ports.eq(wanted.iter().map(|(_, port)| i32::from(*port)))
         };
         let found = self.watches.slices.get(&Key::new(COMPONENT, &self.name(address)));
         found.is_ok_and(|slice| !slice.as_deref().is_some_and(is_current))
     }
 
-    /// Writes the slices now and whenever one is deleted or outdated. Never returns.
-    pub async fn maintain(&self) {
-        let is_outdated = || self.flags.node_ip.iter().any(|address| self.is_outdated(address));
+    /// Writes the slices now and whenever one is deleted or outdated. `ports` are those that are open, by name. Never returns.
+    pub async fn maintain(&self, ports: &[(&str, u16)]) {
+        let is_outdated = || {
+            self.flags
+                .node_ip
+                .iter()
+                .any(|address| self.is_outdated(address, ports))
+        };
         let mut updates = self.watches.endpoints_updated.subscribe();
         loop {
             let interfaces = interface_addresses();
-            while let Err(error) = self.write(&interfaces).await {
+            while let Err(error) = self.write(&interfaces, ports).await {
                 tracing::warn!(
                     error = chain(&error),
                     "cannot publish this node's endpoint; retrying"
@@ -128,11 +132,16 @@ impl Publication<'_> {
         Vec::from_iter(addresses.iter().take(NODE_ADDRESSES_MAX).map(IpAddr::to_string)).join(",")
     }
 
-    async fn write(&self, interfaces: &BTreeSet<IpAddr>) -> Result<(), kube::Error> {
+    async fn write(&self, interfaces: &BTreeSet<IpAddr>, ports: &[(&str, u16)]) -> Result<(), kube::Error> {
         let node = Api::<Node>::all(self.watches.informers.client().clone())
             .get(self.node)
             .await?;
         let further = self.further_addresses(&node, interfaces);
+        let ports = Vec::from_iter(
+            ports
+                .iter()
+                .map(|(name, port)| json!({"name": name, "port": port})),
+        );
         for address in &self.flags.node_ip {
             let name = self.name(address);
             let slice = json!({
@@ -144,10 +153,7 @@ impl Publication<'_> {
                     "ownerReferences": [node.owner_ref(&())],
                 },
                 "addressType": family(address),
-                "ports": [
-                    {"name": "http", "port": self.flags.http_port},
-                    {"name": "https", "port": self.flags.https_port},
-                ],
+                "ports": ports,
                 "endpoints": [endpoint(self.node, address)],
             });
             self.api()

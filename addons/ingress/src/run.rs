@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use keelson_base::health::{Checks, Condition};
@@ -99,13 +100,15 @@ pub(crate) async fn run_with(
     shared.clone().register_certificate_metrics(&registry);
     let server = Server::start(&shared, flags.workers)?;
     let handed_over = prepare_restart(&server)?;
-    let [serving, listening, gateway_ports]: [Condition; 3] = Default::default();
-    serving.fail("waiting for the API server or for a port that is in use");
+    let (progress, gateway_ports) = (Progress::default(), Condition::default());
+    progress
+        .serving
+        .fail("waiting for the API server or for a port that is in use");
     let checks = Checks::default()
-        .started("listening", listening.check())
+        .started("listening", progress.listening.check())
         .ready("gateway-ports", gateway_ports.check())
-        .ready("serving", serving.check());
-    let health = Health::new(checks, &registry, controller_metrics);
+        .ready("serving", progress.serving.check());
+    let health = Health::new(checks, &registry, controller_metrics).with_idle(progress.is_idle.clone());
     serve_health(
         flags.node_ip.first().copied(),
         flags.metrics_port,
@@ -146,7 +149,7 @@ pub(crate) async fn run_with(
         let maintaining = AbortOnDropHandle::new(tokio::spawn(maintain));
         // During a restart the node stays published.
         tokio::select! {
-            () = serve(&flags, &server, &watches, (&listening, &serving), &shutdown) => {}
+            () = serve(&flags, &server, &watches, &progress, &shutdown) => {}
             () = handed_over.wait() => {}
         }
         withdrawn.set();
@@ -160,34 +163,55 @@ pub(crate) async fn run_with(
     Ok(())
 }
 
+/// What the health port reports about the ports for Ingresses.
+#[derive(Default)]
+struct Progress {
+    listening: Condition,
+    serving: Condition,
+    is_idle: Arc<AtomicBool>,
+}
+
 /// Listens and publishes this node until shutdown, and then withdraws it.
 async fn serve(
     flags: &Flags,
     server: &Arc<Server>,
     watches: &Watches,
-    (listening, serving): (&Condition, &Condition),
+    progress: &Progress,
     shutdown: &Shutdown,
 ) {
     let publication = flags
         .node_name
         .as_deref()
         .map(|node| Publication { node, flags, watches });
-    let serve = async {
-        let (ip, mut gateway_api) = (ports::bind_address(flags), watches.gateway_api.subscribe());
-        let (http, _kept) = bind(&server.sockets, ip, flags.http_port, listening).await;
-        server.listen(http, false);
-        let (https, _kept) = bind(&server.sockets, ip, flags.https_port, listening).await;
-        server.listen(https, true);
+    let publish = async |ports: &[(&str, u16)]| {
+        let mut gateway_api = watches.gateway_api.subscribe();
         _ = tokio::time::timeout(
             START_TIMEOUT,
             gateway_api.wait_for(|api| !matches!(api, GatewayApi::Loading)),
         )
         .await;
-        serving.pass();
+        progress.serving.pass();
         match &publication {
-            Some(publication) => publication.maintain().await,
+            Some(publication) => publication.maintain(ports).await,
             None => std::future::pending().await,
         }
+    };
+    let serve = async {
+        if !watches.needs_ports() {
+            progress.is_idle.store(true, Ordering::Relaxed);
+            // Gateways need the node's endpoint, but none of its ports.
+            tokio::select! {
+                () = publish(&[]) => {}
+                () = watches.wait_until_ports_are_needed() => {}
+            }
+        }
+        let ip = ports::bind_address(flags);
+        let (http, _kept) = bind(&server.sockets, ip, flags.http_port, &progress.listening).await;
+        server.listen(http, false);
+        let (https, _kept) = bind(&server.sockets, ip, flags.https_port, &progress.listening).await;
+        server.listen(https, true);
+        progress.is_idle.store(false, Ordering::Relaxed);
+        publish(&[("http", flags.http_port), ("https", flags.https_port)]).await;
     };
     tokio::select! {
         () = serve => {}

@@ -74,9 +74,12 @@ worker_with_nat_and_a_web_server_joins() {
         systemd-run --quiet --unit web systemd-socket-activate --listen 80 --accept true'
     shows 'port 80 is in use' machine two "${join[@]}"
     equals 10.98.7.2 address_of_two
+    healthy
+    quietly k create ingress first --rule 'first.test/=absent:80'
     status_shows one '^two +keelson-ingress +Unhealthy .*port'
     machine two systemctl stop web
     healthy
+    quietly k delete ingress first
     machine two kubeadm status
     machine two kubeadm certs check-expiration | tee "$work/expiration"
     grep -q '^kubelet.conf' "$work/expiration"

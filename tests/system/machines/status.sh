@@ -49,6 +49,8 @@ make_cluster() {
         --pod-network-cidr 10.244.0.0/16,fd00:244::/56 --service-cidr 10.96.0.0/16,fd00:96::/112
     quietly join two $endpoint
     use_admin_of one
+    # The ingress opens its ports for the first Ingress.
+    quietly k create ingress first --rule 'first.test/=kubernetes:443'
 }
 
 healthy_cluster_fits_on_one_screen() {

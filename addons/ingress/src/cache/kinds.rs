@@ -18,7 +18,7 @@ use crate::limits::namespace::{
 use crate::limits::{CREDENTIAL_BYTES_MAX, HEADER_MAP_BYTES_MAX};
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::protection::{OWN_PREFIX, is_controller_annotation, restricts_access};
-use crate::routing::proxy_ports::{ADDRESSES_ANNOTATION, MANAGED_ANNOTATION};
+use crate::routing::proxy_ports::{ADDRESSES_ANNOTATION, MANAGED_ANNOTATION, OPEN_PORTS_ANNOTATION};
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
 /// What the allocator adds to a block.
@@ -153,6 +153,7 @@ impl Kind for Service {
             key.ends_with("/ip-allocated-from-pool")
                 || key == MANAGED_ANNOTATION
                 || key == AUTHENTICATOR_ANNOTATION
+                || key == OPEN_PORTS_ANNOTATION
         });
         self.metadata.labels = None;
 

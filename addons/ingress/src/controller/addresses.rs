@@ -50,7 +50,10 @@ pub fn addresses(
         .map(|one| (one.ip, one.hostname))
         .collect();
     if found.is_empty() {
-        let nodes = slices.iter().filter_map(|slice| node_address(slice, &node));
+        let serving = slices
+            .iter()
+            .filter(|slice| slice.ports.iter().flatten().next().is_some());
+        let nodes = serving.filter_map(|slice| node_address(slice, &node));
         found.extend(nodes.map(|(address, _)| (Some(address.to_string()), None)));
     }
     found
@@ -105,7 +108,8 @@ mod tests {
     #[test]
     fn shows_the_nodes_while_metallb_cannot_announce_its_address() {
         let endpoints = json!([{"nodeName": "one", "addresses": ["192.0.2.1"]}]);
-        let slice = json!({"metadata": {"name": "one-ipv4"}, "addressType": "IPv4", "endpoints": endpoints});
+        let slice = json!({"metadata": {"name": "one-ipv4"}, "addressType": "IPv4", "endpoints": endpoints,
+            "ports": [{"port": 80}]});
         let slices = [Arc::new(from_value(slice).unwrap())];
         for (annotation, label, expected) in [
             (METALLB_MARKS[0], EXCLUDE_LABEL, "192.0.2.1"),
@@ -151,7 +155,8 @@ mod tests {
             ("one-ipv4", json!([endpoint("one", &["192.0.2.2"])]), vec![]),
             ("gone-ipv4", json!([endpoint("gone", &["192.0.2.1"])]), vec![]),
         ] {
-            let slice = json!({"metadata": {"name": name}, "addressType": "IPv4", "endpoints": endpoints});
+            let slice = json!({"metadata": {"name": name}, "addressType": "IPv4", "endpoints": endpoints,
+                "ports": [{"port": 80}]});
             let found = addresses(None, &[Arc::new(from_value(slice).unwrap())], |name| {
                 (name == "one").then(|| node.clone())
             });

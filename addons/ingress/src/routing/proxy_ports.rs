@@ -19,6 +19,9 @@ pub const MANAGED_ANNOTATION: &str = "ingress.keelson.io/gateway-digest";
 /// On a node's EndpointSlice: the further addresses at which its proxy answers.
 pub(crate) const ADDRESSES_ANNOTATION: &str = "ingress.keelson.io/node-addresses";
 
+/// On the add-on's Service: when to take the ports for Ingresses. Clusters from before 0.5.0 lack it, and take them at once.
+pub(crate) const OPEN_PORTS_ANNOTATION: &str = "ingress.keelson.io/open-ports";
+
 /// The addresses of one Service share them, because a tenant can list thousands of both.
 type Ports = Arc<HashSet<i32>>;
 

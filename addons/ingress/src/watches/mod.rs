@@ -1,5 +1,6 @@
 //! Keeps the routes, endpoints and certificates current. Without the API server, the last state stays in use.
 
+mod demand;
 pub mod gateways;
 pub mod lanes;
 mod loops;

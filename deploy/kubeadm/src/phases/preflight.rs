@@ -279,7 +279,7 @@ fn warn_about_ingress_ports(run: &Run) {
             .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
         {
             warn(format!(
-                "port {port} is in use, so the ingress add-on cannot serve on this node: \
+                "port {port} is in use, so this node will not be able to serve Ingresses: \
                  free it, or set {name} in addons.ingress.extraArgs"
             ));
         }

@@ -63,9 +63,17 @@ fn broken_endpoint(settings: &Settings, server: &str, error: &anyhow::Error) -> 
     ))
 }
 
-/// Tries both ports of the ingress that runs as the process `pid`, at the node's address.
+/// Tries both ports of the ingress that runs as the process `pid`, at the node's address. `None` until it has opened them.
 pub(super) async fn ingress(settings: &Settings, pid: Option<u32>) -> Option<Check> {
     let command = health::command_line(pid?);
+    if let Some(endpoint) = health::Endpoint::of(INGRESS.unit, &command, &Default::default())
+        && endpoint
+            .get("/ports")
+            .await
+            .is_ok_and(|(_, state)| state == "closed")
+    {
+        return None;
+    }
     let bound = health::flag(&command, "bind-address").and_then(|text| text.parse::<IpAddr>().ok());
     let ip = bound
         .filter(|ip| !ip.is_unspecified())
