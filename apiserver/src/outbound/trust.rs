@@ -2,15 +2,10 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
-use keelson_base::tls::{self, ServerTrust, Verifier};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
+use keelson_base::tls::{self, ServerRoots, Verifier};
+use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Where systems keep the authorities they trust.
 const SYSTEM_BUNDLES: &[&str] = &[
@@ -30,17 +25,10 @@ pub fn config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
             .filter_map(Result::ok)
             .collect(),
     };
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
-    if added == 0 {
-        return Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned());
-    }
-    let provider = tls::provider();
-    let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .build()
-        .map_err(|error| error.to_string())?;
-    let verifier = Arc::new(Verifier::new(Bundle { inner, trusted }));
-    let builder = ClientConfig::builder_with_provider(provider)
+    let roots = ServerRoots::new(trusted)
+        .ok_or("unable to load root certificates: unable to parse bytes as PEM block")?;
+    let verifier = Arc::new(Verifier::new(roots));
+    let builder = ClientConfig::builder_with_provider(tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
     Ok(builder
@@ -58,40 +46,4 @@ fn system() -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(&bundle)
         .filter_map(Result::ok)
         .collect()
-}
-
-/// As Go verifies: beside chains it takes a certificate that is itself in the bundle, as many charts make them, whatever
-/// that certificate says it is for.
-#[derive(Debug)]
-struct Bundle {
-    inner: Arc<WebPkiServerVerifier>,
-    trusted: Vec<CertificateDer<'static>>,
-}
-
-impl ServerTrust for Bundle {
-    fn verify(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let verified = self.inner.verify_server_cert(leaf, intermediates, name, &[], now);
-        if verified.is_ok() || !self.trusted.iter().any(|trusted| trusted == leaf) {
-            return verified.map(drop);
-        }
-        rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        match is_current(leaf, now) {
-            true => Ok(()),
-            false => Err(CertificateError::Expired.into()),
-        }
-    }
-}
-
-fn is_current(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-    let now = i64::try_from(now.as_secs()).unwrap_or(Timestamp::MAX.as_second());
-    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
-        let validity = parsed.validity();
-        (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now)
-    })
 }

@@ -35,6 +35,11 @@ type Heard = Arc<Mutex<Vec<Value>>>;
 impl Hook {
     /// Listens on localhost, with a certificate for it and for the Service `hook` of the namespace `default`.
     pub async fn start() -> Self {
+        Self::start_with(rcgen::IsCa::NoCa).await
+    }
+
+    /// As [`Self::start`], with these basic constraints in the server's own certificate.
+    pub async fn start_with(is_ca: rcgen::IsCa) -> Self {
         let names = vec!["localhost".to_owned(), "hook.default.svc".to_owned()];
         let issuer_key = rcgen::KeyPair::generate().unwrap();
         let mut issuer = rcgen::CertificateParams::new(Vec::new()).unwrap();
@@ -42,10 +47,9 @@ impl Hook {
         let ca = issuer.self_signed(&issuer_key).unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
         let issuer = rcgen::Issuer::new(issuer, issuer_key);
-        let cert = rcgen::CertificateParams::new(names)
-            .unwrap()
-            .signed_by(&key, &issuer)
-            .unwrap();
+        let mut params = rcgen::CertificateParams::new(names).unwrap();
+        params.is_ca = is_ca;
+        let cert = params.signed_by(&key, &issuer).unwrap();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
         keelson_base::tls::install_provider();
         let config = rustls::ServerConfig::builder()

@@ -59,4 +59,5 @@ mod wait;
 mod walk;
 mod watch_compression;
 mod webhook_endpoints;
+mod webhook_transport;
 mod webhooks;

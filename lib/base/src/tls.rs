@@ -6,6 +6,7 @@
 mod cert_dir;
 mod hints;
 mod key_proof;
+mod roots;
 mod settings;
 mod sni;
 mod verifier;
@@ -14,8 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{WantsClientCert, WebPkiServerVerifier};
+use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -29,6 +29,7 @@ use rustls::{
 pub use cert_dir::certificate_in;
 pub use hints::subjects_of;
 pub(crate) use hints::{Hints, following_subjects};
+pub use roots::ServerRoots;
 pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};
 pub use verifier::{ClientTrust, ServerTrust, Verifier};
@@ -449,16 +450,13 @@ impl ClientTrust for FollowingVerifier {
 #[derive(Debug)]
 struct FollowingRoots {
     ca: PathBuf,
-    followed: Followed<Arc<dyn ServerCertVerifier>>,
+    followed: Followed<ServerRoots>,
 }
 
-fn load_server_verifier(ca: &Path) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(load_roots(ca)?), provider());
-    let verifier = builder.build().map_err(|source| TlsError::Verifier {
-        path: ca.to_owned(),
-        source,
-    })?;
-    Ok(verifier)
+fn load_server_verifier(ca: &Path) -> Result<ServerRoots, TlsError> {
+    // Unlike `ServerRoots`, this refuses a bundle with a damaged certificate.
+    load_roots(ca)?;
+    ServerRoots::new(load_certs(ca)?).ok_or_else(|| TlsError::NoCertificate { path: ca.to_owned() })
 }
 
 impl FollowingRoots {
@@ -470,7 +468,7 @@ impl FollowingRoots {
         })
     }
 
-    fn current(&self) -> Arc<Arc<dyn ServerCertVerifier>> {
+    fn current(&self) -> Arc<ServerRoots> {
         self.followed.get(|| load_server_verifier(&self.ca))
     }
 }
@@ -483,9 +481,7 @@ impl ServerTrust for FollowingRoots {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        self.current()
-            .verify_server_cert(leaf, intermediates, name, &[], now)
-            .map(drop)
+        self.current().verify(leaf, intermediates, name, now)
     }
 }
 

@@ -1,0 +1,192 @@
+//! Verifies a server's chain as Go does, for certificates that work with upstream's programs and that WebPKI refuses.
+
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm,
+    UnixTime,
+};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, Error, RootCertStore};
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::{ServerTrust, provider};
+
+/// `BOOLEAN TRUE` in DER.
+const TRUE: [u8; 3] = [0x01, 0x01, 0xff];
+
+/// A CA bundle. It also accepts a server's certificate that is itself in the bundle, or that is marked as a CA.
+#[derive(Debug)]
+pub struct ServerRoots {
+    roots: RootCertStore,
+    bundle: Vec<CertificateDer<'static>>,
+}
+
+impl ServerRoots {
+    /// `None` if the bundle has no usable certificate.
+    pub fn new(bundle: Vec<CertificateDer<'static>>) -> Option<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(bundle.iter().cloned());
+        (!roots.is_empty()).then_some(Self { roots, bundle })
+    }
+
+    fn verify_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let verify = |leaf: &CertificateDer<'_>, algorithms: &[&dyn SignatureVerificationAlgorithm]| {
+            let leaf = ParsedCertificate::try_from(leaf)?;
+            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, algorithms)
+        };
+        let algorithms = provider().signature_verification_algorithms.all;
+        let Err(refusal) = verify(leaf, algorithms) else {
+            return Ok(());
+        };
+        let Ok((_, parsed)) = X509Certificate::from_der(leaf) else {
+            return Err(refusal);
+        };
+        if self.bundle.iter().any(|trusted| trusted == leaf) {
+            return require_current(&parsed, now);
+        }
+        // WebPKI checks everything else about a copy without the mark, and the signature against the original.
+        let unmarked = without_ca_mark(leaf, &parsed).ok_or(refusal)?;
+        let (_, copy) = X509Certificate::from_der(&unmarked).map_err(|_| CertificateError::BadEncoding)?;
+        let substitutes = Vec::from_iter(algorithms.iter().map(|algorithm| Substitute {
+            algorithm: *algorithm,
+            copy: copy.tbs_certificate.as_ref(),
+            original: parsed.tbs_certificate.as_ref(),
+        }));
+        verify(
+            &unmarked,
+            &Vec::from_iter(substitutes.iter().map(Substitute::as_algorithm)),
+        )
+    }
+}
+
+impl ServerTrust for ServerRoots {
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.verify_chain(leaf, intermediates, now)?;
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
+    }
+}
+
+fn require_current(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+    let (validity, now) = (
+        certificate.validity(),
+        i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
+    );
+    match (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now) {
+        true => Ok(()),
+        false => Err(CertificateError::Expired.into()),
+    }
+}
+
+/// The certificate with `CA:FALSE` in place of `CA:TRUE`. `None` if it is no CA's.
+fn without_ca_mark(der: &[u8], parsed: &X509Certificate<'_>) -> Option<CertificateDer<'static>> {
+    let constraints = parsed
+        .get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS)
+        .ok()??
+        .value;
+    // The mark follows the tag and the length of a short sequence.
+    let mark = constraints.get(2..5).filter(|mark| **mark == TRUE)?;
+    let position = mark.as_ptr().addr().checked_sub(der.as_ptr().addr())? + TRUE.len() - 1;
+    let mut copy = der.to_vec();
+    *copy.get_mut(position)? = 0;
+    Some(copy.into())
+}
+
+/// Verifies a signature over `original` when it is asked for one over `copy`.
+#[derive(Debug)]
+struct Substitute<'a> {
+    algorithm: &'a dyn SignatureVerificationAlgorithm,
+    copy: &'a [u8],
+    original: &'a [u8],
+}
+
+impl Substitute<'_> {
+    fn as_algorithm(&self) -> &dyn SignatureVerificationAlgorithm {
+        self
+    }
+}
+
+impl SignatureVerificationAlgorithm for Substitute<'_> {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let signed = if message == self.copy {
+            self.original
+        } else {
+            message
+        };
+        self.algorithm.verify_signature(key, signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+
+    use super::*;
+
+    fn marked_as_ca(name: &str) -> CertificateParams {
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    }
+
+    fn authority() -> (CertificateDer<'static>, Issuer<'static, KeyPair>) {
+        let (params, key) = (marked_as_ca("ca.test"), KeyPair::generate().unwrap());
+        (
+            params.self_signed(&key).unwrap().der().clone(),
+            Issuer::new(params, key),
+        )
+    }
+
+    #[test]
+    fn accepts_a_server_certificate_marked_as_ca_under_the_usual_rules() {
+        let ((ca, issuer), (_, impostor)) = (authority(), authority());
+        let roots = ServerRoots::new(vec![ca.clone()]).unwrap();
+        let accepts = |leaf: &CertificateDer<'_>, name: &str| {
+            roots
+                .verify(leaf, &[], &name.try_into().unwrap(), UnixTime::now())
+                .is_ok()
+        };
+        let issue = |issuer: &Issuer<'_, KeyPair>, change: fn(&mut CertificateParams)| {
+            let mut params = marked_as_ca("server.test");
+            change(&mut params);
+            params
+                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .unwrap()
+                .der()
+                .clone()
+        };
+        assert!(accepts(&issue(&issuer, |_| {}), "server.test"));
+        assert!(accepts(&ca, "ca.test"));
+        assert!(!accepts(&ca, "server.test"));
+        assert!(!accepts(&issue(&issuer, |_| {}), "other.test"));
+        assert!(!accepts(&issue(&impostor, |_| {}), "server.test"));
+        let expired = issue(&issuer, |params| {
+            params.not_after = rcgen::date_time_ymd(2001, 1, 1)
+        });
+        assert!(!accepts(&expired, "server.test"));
+        let of_client = issue(&issuer, |params| {
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        });
+        assert!(!accepts(&of_client, "server.test"));
+    }
+}
