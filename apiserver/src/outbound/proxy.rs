@@ -94,9 +94,8 @@ impl Proxy {
     fn applies_to(&self, uri: &Uri) -> bool {
         let host = uri.host().unwrap_or_default().to_lowercase();
         let (host, port) = (host.trim_matches(['[', ']']), uri.port_u16().unwrap_or(443));
-        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let is_exempt = self.exceptions.iter().any(|entry| exempts(entry, host, port));
-        uri.scheme_str() == Some("https") && !is_local && !is_exempt
+        uri.scheme_str() == Some("https") && !is_loopback(uri) && !is_exempt
     }
 
     async fn tunnel(&self, uri: Uri) -> io::Result<TokioIo<TcpStream>> {
@@ -111,6 +110,11 @@ impl Proxy {
         };
         Err(io::Error::other(format!("proxyconnect {}: {why}", self.address)))
     }
+}
+
+pub(super) fn is_loopback(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Go's rules for an entry of `NO_PROXY`: `*`, a range, or an address or domain with an optional port. A domain covers

@@ -1,4 +1,5 @@
-//! Calls admission and conversion webhooks. Uses HTTP/1.1, as upstream, so that a Service balances the connections.
+//! Calls admission and conversion webhooks. As upstream, only a webhook on loopback is offered HTTP/2: HTTP/1.1 lets a
+//! Service or a load balancer spread the calls.
 //!
 //! Where the server chooses the endpoint itself, it does so for each call, and keeps connections by endpoint.
 
@@ -19,7 +20,7 @@ use super::dial::{Dial, Services};
 use super::identities::{Identities, Identity};
 use super::kubeconfig::present_certificate;
 use super::own_slices::OwnSlices;
-use super::proxy::ExternalDial;
+use super::proxy::{self, ExternalDial};
 use super::{Client, rest, service, trust};
 use crate::cache::ResourceCache;
 use crate::limits::WEBHOOK_CLIENTS_MAX;
@@ -38,6 +39,7 @@ pub struct Call<'a> {
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Route {
     Url,
+    LoopbackUrl,
     /// Through the Service's cluster IP or external name.
     Service,
     /// To an endpoint, whose certificate must have this name.
@@ -78,7 +80,9 @@ impl Clients {
             ..
         } = place
         else {
-            return Ok((Route::Url, Request::post(address)));
+            let is_local = address.parse().is_ok_and(|uri| proxy::is_loopback(&uri));
+            let route = if is_local { Route::LoopbackUrl } else { Route::Url };
+            return Ok((route, Request::post(address)));
         };
         let wanted = service::Service {
             namespace: namespace.clone(),
@@ -120,6 +124,10 @@ impl Clients {
         }
         let client = match &key.0 {
             Route::Url => Client::external(HttpsConnector::from((ExternalDial::from_environment(), tls))),
+            Route::LoopbackUrl => {
+                tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+                Client::new(HttpsConnector::from((Dial { services: None }, tls)))
+            }
             Route::Service => {
                 let services = Some(self.services.clone());
                 Client::new(HttpsConnector::from((Dial { services }, tls)))
@@ -167,7 +175,9 @@ impl Clients {
         let response = client.call_webhook(request, call.timeout).await;
         let response = response.map_err(|error| broken(&error.to_string()))?;
         match response.status() {
-            status if status.is_success() => Ok(response.into_body()),
+            status if (StatusCode::OK..=StatusCode::PARTIAL_CONTENT).contains(&status) => {
+                Ok(response.into_body())
+            }
             status => Err(Failure {
                 told: refused(status, response.body()),
                 logged: format!("the webhook returned {status}"),

@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
@@ -26,7 +26,8 @@ pub struct Hook {
     pub port: u16,
     /// What its certificate is signed by, as configurations carry it.
     pub ca_bundle: String,
-    /// The requests to the paths `audit`, `images`, `mirror` and `record*`, and the first to `starting`.
+    /// The requests to the paths `audit`, `images`, `mirror` and `record*`, and the first to `starting`. For `transport`,
+    /// the HTTP version and the query.
     pub heard: Heard,
 }
 
@@ -52,10 +53,11 @@ impl Hook {
         let cert = params.signed_by(&key, &issuer).unwrap();
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
         keelson_base::tls::install_provider();
-        let config = rustls::ServerConfig::builder()
+        let mut config = rustls::ServerConfig::builder()
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
             .unwrap();
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let acceptor = TlsAcceptor::from(Arc::new(config));
@@ -70,9 +72,9 @@ impl Hook {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
                     };
-                    let service = service_fn(|request| serve(request, &heard));
-                    let served = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-                    let _ = served.await;
+                    let service = service_fn(move |request| serve(request, heard.clone()));
+                    let builder = auto::Builder::new(TokioExecutor::new());
+                    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
                 });
             }
         });
@@ -91,8 +93,9 @@ impl Hook {
 
 async fn serve(
     request: http::Request<Incoming>,
-    heard: &Heard,
+    heard: Heard,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {
+    let transport = json!([format!("{:?}", request.version()), request.uri().query()]);
     let path = request.uri().path()[1..].to_owned();
     let caller = json!(
         request
@@ -112,6 +115,8 @@ async fn serve(
         }
         "moved" => return refusal(307, "location", "/mirror"),
         "directory" => return refusal(307, "location", "/directory/"),
+        "multi-status" => return refusal(207, "retry-after", "0"),
+        "transport" => heard.lock().push(transport),
         "overloaded" => return refusal(429, "retry-after", "0"),
         "starting" if heard.lock().is_empty() => {
             heard.lock().push(review);

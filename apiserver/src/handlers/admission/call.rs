@@ -1,6 +1,6 @@
 //! Calls one admission webhook, records its metrics and applies its failure policy.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use keelson_admission::dynamic::Seen;
 use keelson_admission::dynamic::webhook::Answer;
@@ -32,10 +32,14 @@ pub(super) async fn call(
     let uid = uuid::Uuid::new_v4().to_string();
     let review = webhook.review(seen, question.form, &question.object, &question.old, &uid)?;
     let start = Instant::now();
+    // Rounded up, so that the request ends before a failure policy could ignore the timeout.
+    let left = question.deadline.map_or(Duration::MAX, |deadline| {
+        Duration::from_secs(deadline.saturating_duration_since(start).as_secs() + 1)
+    });
     let call = Call {
         place: &webhook.place,
         ca_bundle: &webhook.ca_bundle,
-        timeout: webhook.timeout,
+        timeout: webhook.timeout.min(left),
         identities: Some(if step == Step::Admit {
             &api.remotes.mutating
         } else {

@@ -40,6 +40,8 @@ struct Question<'a> {
     form: usize,
     object: Value,
     old: Value,
+    /// Of the request.
+    deadline: Option<std::time::Instant>,
 }
 
 /// Whether the webhook matches the request.
@@ -80,6 +82,7 @@ fn question_at_hand<'a>(
         form,
         object: shown(object),
         old: seen.attributes.old.map_or(Value::Null, shown),
+        deadline: context.deadline,
     };
     if webhook.conditions.is_empty() {
         return Ok(Some(question));
