@@ -56,6 +56,13 @@ pub async fn handle(
         ),
     };
     add_warnings(&context, &mut response);
+    if !context.info.is_resource {
+        let uncached = HeaderValue::from_static("no-cache, private");
+        response
+            .headers_mut()
+            .entry(header::CACHE_CONTROL)
+            .or_insert(uncached);
+    }
     if let Some(class) = &context.flow_class {
         class.add_headers(response.headers_mut());
     }

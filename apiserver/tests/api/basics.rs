@@ -235,3 +235,14 @@ async fn what_is_broken_is_refused_with_a_status() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_and_metrics_are_not_cacheable() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    for path in ["/healthz", "/readyz/ping", "/metrics"] {
+        let response = client.send(http::Method::GET, path, &[], "").await;
+        assert_eq!(response.headers()["cache-control"], "no-cache, private", "{path}");
+    }
+}

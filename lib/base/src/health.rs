@@ -220,6 +220,7 @@ fn all(endpoint: &str, query: &str, checks: &Checks) -> (StatusCode, String) {
     let mut excluded: BTreeSet<String> = excluded
         .map(|name| name.replace("%2F", "/").replace("%2f", "/"))
         .collect();
+    let requested = excluded.clone();
     let verbose = query
         .split('&')
         .any(|pair| pair == "verbose" || pair.starts_with("verbose="));
@@ -227,6 +228,10 @@ fn all(endpoint: &str, query: &str, checks: &Checks) -> (StatusCode, String) {
     for (name, check) in checks.of(endpoint) {
         if excluded.remove(name) {
             lines.push_str(&format!("[+]{name} excluded: ok\n"));
+            continue;
+        }
+        if let Some(group) = group_of(name).filter(|group| requested.contains(group)) {
+            lines.push_str(&format!("[+]{name} excluded with {group}: ok\n"));
             continue;
         }
         let outcome = check();
@@ -256,6 +261,12 @@ fn all(endpoint: &str, query: &str, checks: &Checks) -> (StatusCode, String) {
         (false, true) => (StatusCode::OK, format!("{lines}{endpoint} check passed\n")),
         (false, false) => (StatusCode::OK, "ok".to_owned()),
     }
+}
+
+/// The check of the main store, which stands for those of further stores too: `etcd-readiness` for `etcd-override-readiness-0`.
+fn group_of(check: &str) -> Option<String> {
+    let (name, _index) = check.rsplit_once('-')?;
+    name.contains("-override").then(|| name.replace("-override", ""))
 }
 
 fn version() -> String {
@@ -345,6 +356,23 @@ mod tests {
         ] {
             assert_eq!(ask(&checks(), path).await, (status, body.to_owned()), "{path}");
         }
+    }
+
+    #[tokio::test]
+    async fn excludes_further_stores_with_the_main_one() {
+        let down = || Err("down".to_owned());
+        let checks = Checks::default().live("etcd", down).live("etcd-override-0", down);
+        let checks = checks
+            .ready("etcd-readiness", down)
+            .ready("etcd-override-readiness-0", down);
+        assert_eq!(ask(&checks, "/livez?exclude=etcd").await.0, 200);
+        assert_eq!(ask(&checks, "/readyz?exclude=etcd").await.0, 500);
+        assert_eq!(
+            ask(&checks, "/readyz?exclude=etcd&exclude=etcd-readiness")
+                .await
+                .0,
+            200
+        );
     }
 
     #[tokio::test]
