@@ -394,3 +394,21 @@ async fn redirect_of_an_aggregated_server_becomes_502() {
     );
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefers_the_aggregated_discovery_of_an_extension_server() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let (client, extension) = (server.client().await, Extension::start().await);
+    extension.serve_aggregated_discovery();
+    register(&client, &extension).await;
+    let found = &discovered(&client).await["versions"][0]["resources"][0];
+    assert_eq!(
+        json!([
+            found["resource"],
+            found["scope"],
+            found["subresources"][0]["verbs"]
+        ]),
+        json!(["fischers", "Cluster", ["patch"]])
+    );
+}

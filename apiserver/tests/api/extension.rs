@@ -35,6 +35,7 @@ pub struct Extension {
 
 struct State {
     is_ill: AtomicBool,
+    is_aggregated: AtomicBool,
     /// Has every watch send another event.
     events: watch::Sender<usize>,
     /// A watch was given up by its client.
@@ -74,6 +75,7 @@ impl Extension {
         let port = listener.local_addr().unwrap().port();
         let state = Arc::new(State {
             is_ill: AtomicBool::new(false),
+            is_aggregated: AtomicBool::new(false),
             events: watch::Sender::new(1),
             gone: Notify::new(),
         });
@@ -109,6 +111,11 @@ impl Extension {
         self.state.is_ill.store(is_ill, Ordering::Relaxed);
     }
 
+    /// Serves aggregated discovery, with another resource than the version's own document has.
+    pub fn serve_aggregated_discovery(&self) {
+        self.state.is_aggregated.store(true, Ordering::Relaxed);
+    }
+
     pub fn send_event(&self) {
         self.state.events.send_modify(|count| *count += 1);
     }
@@ -132,6 +139,14 @@ fn swagger() -> Value {
     })
 }
 
+fn all_groups() -> Value {
+    let kind = json!({"group": "wardle.example.com", "version": "v1alpha1", "kind": "Fischer"});
+    let fischers = json!({"resource": "fischers", "responseKind": kind, "scope": "Cluster", "verbs": ["get"],
+        "subresources": [{"subresource": "status", "responseKind": kind, "verbs": ["patch"]}]});
+    let versions = json!([{"version": "v1alpha1", "resources": [fischers]}]);
+    json!({"items": [{"metadata": {"name": "wardle.example.com"}, "versions": versions}]})
+}
+
 fn flunder(name: &str) -> Value {
     json!({"apiVersion": GROUP_VERSION, "kind": "Flunder", "metadata": {"name": name}})
 }
@@ -146,6 +161,9 @@ async fn answer(
     let parts: Vec<&str> = path.trim_matches('/').split('/').skip(3).collect();
     let (code, value) = match (request.method(), &parts[..]) {
         _ if state.is_ill.load(Ordering::Relaxed) => (503, json!("ill")),
+        (&Method::GET, []) if path == "/apis" && state.is_aggregated.load(Ordering::Relaxed) => {
+            (200, all_groups())
+        }
         (&Method::GET, []) if path == "/openapi/v2" => (200, swagger()),
         (&Method::GET, []) if path == "/openapi/v3" => (
             200,

@@ -23,6 +23,11 @@ use crate::outbound::{self, service};
 /// Who asks aggregated API servers whether they are there, as upstream.
 const USER: &str = "system:kube-aggregator";
 
+/// Where a server lists all its groups, and the forms in which that list includes their resources.
+const ALL_GROUPS: &str = "/apis";
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
+    application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
+
 /// What a server says in OpenAPI v2, and what it knows that by.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Document {
@@ -50,9 +55,11 @@ pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
             // Only newer ones have it, and nobody has to.
             let index = ask(api, remote, "/openapi/v3").await.unwrap_or_default();
             let schemas = index["paths"][remote.schemas()]["serverRelativeURL"].as_str();
+            let all = ask(api, remote, ALL_GROUPS).await.unwrap_or_default();
+            let resources = discovery::aggregated_resources(remote, &all);
             api.aggregator.learn(&remote.name, |old| {
                 Some(Told {
-                    resources: discovery::resources(remote, &list),
+                    resources: resources.unwrap_or_else(|| discovery::resources(remote, &list)),
                     schemas: schemas.map(str::to_owned),
                     document: old.and_then(|old| old.document.clone()),
                     is_current: true,
@@ -108,8 +115,13 @@ async fn exchange(
     let url = format!("https://{authority}{path}");
     let missing = |why: &str| format!("failing or missing response from {url}: {why}");
     let broken = |why: &str| missing(&format!("Get {url:?}: {why}"));
+    let accept = if path == ALL_GROUPS {
+        AGGREGATED
+    } else {
+        "application/json"
+    };
     let mut request = Request::get(&url)
-        .header(header::ACCEPT, "application/json")
+        .header(header::ACCEPT, accept)
         .header(header::VIA, format!("1.1 {}", aggregator.pseudonym));
     if !etag.is_empty() {
         request = request.header(header::IF_NONE_MATCH, etag);

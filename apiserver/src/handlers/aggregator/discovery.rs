@@ -48,6 +48,51 @@ pub fn resources(remote: &Remote, list: &Value) -> Vec<ResourceInfo> {
     resources
 }
 
+/// The resources that an `APIGroupDiscoveryList` has for the server's group and version. `None` if it lacks them.
+pub(super) fn aggregated_resources(remote: &Remote, document: &Value) -> Option<Vec<ResourceInfo>> {
+    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    let groups = document["items"].as_array()?;
+    let group = groups
+        .iter()
+        .find(|group| group["metadata"]["name"] == *remote.group)?;
+    let version = group["versions"]
+        .as_array()?
+        .iter()
+        .find(|one| one["version"] == *remote.version)?;
+    let read = |entry: &Value, name: &str| {
+        let part = |key: &str| Name::from(entry["responseKind"][key].as_str().unwrap_or_default().to_owned());
+        let listed = json!({"name": entry[name], "singularName": entry["singularResource"], "verbs": entry["verbs"],
+            "namespaced": entry["scope"] == "Namespaced", "shortNames": entry["shortNames"],
+            "categories": entry["categories"]});
+        ResourceInfo {
+            group: part("group"),
+            version: part("version"),
+            kind: part("kind"),
+            ..resource(remote, &listed)
+        }
+    };
+    let with_subresources = |entry: &Value| ResourceInfo {
+        subresources: items(&entry["subresources"])
+            .iter()
+            .map(|one| read(one, "subresource"))
+            .map(|one| SubresourceInfo {
+                name: one.resource,
+                group: one.group,
+                version: one.version,
+                kind: one.kind,
+                verbs: one.verbs,
+            })
+            .collect(),
+        ..read(entry, "resource")
+    };
+    Some(
+        items(&version["resources"])
+            .iter()
+            .map(with_subresources)
+            .collect(),
+    )
+}
+
 fn resource(remote: &Remote, entry: &Value) -> ResourceInfo {
     let name = |key: &str| Name::from(entry[key].as_str().unwrap_or_default().to_owned());
     let names = |key: &str| -> Vec<Name> {
