@@ -24,7 +24,7 @@ tests_of() {
         store-faults) echo --lib --test=store_processes ;;
         store-transcripts) echo --test=store ;;
         policies | wireguard) echo --test=network ;;
-        scenarios | faults | addons | old-etcd | prometheus | logs | opensearch | node-containerd2 | swaps) echo --test=scenarios ;;
+        scenarios | faults | addons | old-etcd | prometheus | logs | opensearch | programs | node-containerd2 | swaps) echo --test=scenarios ;;
     esac
 }
 
@@ -35,6 +35,7 @@ references_of() {
         adopt | adopt-* | file-access) echo coredns ;;
         node-containerd2 | setups) echo containerd ;;
         offsite) echo age seaweedfs ;;
+        programs) echo postgresql programs prometheus-full ;;
         opensearch | upgrade | upgrade-older) [ -n "${OPENSEARCH:-}" ] || echo opensearch ;;
     esac
 }
@@ -46,6 +47,7 @@ packages_of() {
         adopt-ipvs) echo ipset ;;
         download) echo apt-utils createrepo-c gnupg gpgv rpm ;;
         hosts) echo rpm ;;
+        programs) echo libicu72 libpq5 libxml2 libxslt1.1 ;;
         release-site) echo apt-utils createrepo-c dnf gnupg gpgv rpm ;;
         wireguard | wireguard-throughput) echo iperf3 wireguard-tools ;;
     esac
@@ -59,7 +61,7 @@ sources_of() {
         */api-long | */kubelet-* | */controllers-* | */gateway* | */nginx-long | */streams) own='tests/differential tests/bench' ;;
         */semver | */served) own=tests/tidy ;;
         */store-*) own=tests/store ;;
-        */faults | */old-etcd | */prometheus | */logs | */opensearch | */acme) own='tests/scenarios tests/system/machines/assert.sh' ;;
+        */faults | */old-etcd | */prometheus | */logs | */opensearch | */acme | */programs) own='tests/scenarios tests/system/machines/assert.sh' ;;
         */swaps) own='tests/scenarios tests/differential/swaps.sh' ;;
         */node-containerd2) own='tests/scenarios tests/system' ;;
         */dashboard* | */fuzz | */kubeadm-simulation | */combinations | */certificate-requests) own= ;;

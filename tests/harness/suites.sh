@@ -103,6 +103,7 @@ run_suite() {
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
+        programs) tests/scenarios/programs/run.sh ;;
         node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;
         node-trees) DRIVERS=$bin tests/cluster.sh --addons local-storage tests/system/node/trees.sh ;;
         node-checks-upstream) DRIVERS=$bin tests/cluster.sh --upstream kubelet tests/system/node/checks.sh ;;

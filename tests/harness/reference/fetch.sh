@@ -15,15 +15,19 @@
 #   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
 #   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
 #   fetch.sh coredns      CoreDNS from conda-forge                     -> target/reference/coredns/bin
+#   fetch.sh prometheus-full  Prometheus with every discovery, from conda-forge -> target/reference/prometheus-full/bin
+#   fetch.sh postgresql   PostgreSQL of Debian 12                      -> target/reference/postgresql/usr/lib/postgresql/15/bin
+#   fetch.sh programs     Ansible, Patroni and Dask's operator, by pip -> target/reference/programs/bin
 #   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
 #   fetch.sh mdbook       mdBook from conda-forge                      -> target/reference/mdbook/bin
 #   fetch.sh actionlint   actionlint from conda-forge                  -> target/reference/actionlint/bin
 #   fetch.sh cargo-deny   cargo-deny from conda-forge                  -> target/reference/cargo-deny/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age|mdbook|actionlint|cargo-deny}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age|mdbook|actionlint|cargo-deny|prometheus-full|postgresql|programs}
 root=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
+programs=usr/bin
 case $name in
     kubernetes) exec "$root/tests/harness/reference/conda.sh" "$out/kubernetes" ;;
     opensearch)
@@ -31,13 +35,24 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik | seaweedfs | coredns | mdbook | actionlint | cargo-deny)
+    programs)
+        pins=$root/tests/scenarios/programs/requirements.txt
+        if ! cmp -s "$pins" "$out/$name/requirements.txt"; then
+            python3 -m venv --clear "$out/$name" >&2
+            "$out/$name/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement "$pins" >&2
+            cp "$pins" "$out/$name/"
+        fi
+        printf '%s\n' "$out/$name/bin"
+        exit
+        ;;
+    traefik | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full)
         exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256"
         ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd | pebble) suite=sid packages=$name ;;
     kubectl) suite=trixie packages=kubectl ;;
     kubectl-old) suite=bookworm packages=kubernetes-client ;;
+    postgresql) suite=bookworm packages="postgresql-15 postgresql-client-15" programs=usr/lib/postgresql/15/bin ;;
     etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;
     prometheus) suite=trixie packages="prometheus promtool" ;;
     rsyslog) suite=bookworm packages="rsyslog rsyslog-openssl libestr0 libfastjson4" ;;
@@ -63,4 +78,4 @@ if [ ! -e "$out/$name/.done" ]; then
     for deb in "$apt"/*.deb; do dpkg -x "$deb" "$out/$name"; rm "$deb"; done
     touch "$out/$name/.done"
 fi
-printf '%s\n' "$out/$name/usr/bin"
+printf '%s\n' "$out/$name/$programs"

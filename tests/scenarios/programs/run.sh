@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# Runs third-party programs that come as packages against a throwaway cluster, one transcript at a time. Needs root.
+#   tests/scenarios/programs/run.sh [NAME...]
+# Build first, with `cargo build --workspace --all-targets`.
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../../.."
+PROGRAMS=$(tests/harness/reference/fetch.sh programs)
+POSTGRESQL=$(tests/harness/reference/fetch.sh postgresql)
+PROMETHEUS=$(tests/harness/reference/fetch.sh prometheus-full)
+export PROGRAMS POSTGRESQL PROMETHEUS KEELSON_SUITES=programs
+exec tests/cluster.sh cargo nextest run --workspace --locked --test scenarios --test-threads 1 "$@"
