@@ -44,6 +44,8 @@ pub struct Pods {
     workers: Mutex<HashMap<String, Handle>>,
     /// Pods the runtime had something of when the kubelet started.
     adopted: HashSet<String>,
+    /// Those of them that still run and have had no worker. Never held while another lock is taken.
+    unclaimed: Mutex<HashMap<String, orphans::Running>>,
     /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
     awaited: Mutex<Option<HashSet<String>>>,
     pub(crate) placements: Arc<Placements>,
@@ -62,6 +64,7 @@ impl Pods {
             classes: Classes::start(host.cgroups.clone()),
             host,
             workers: Mutex::default(),
+            unclaimed: Mutex::default(),
             awaited: Mutex::default(),
             watched: OnceLock::new(),
             placements: Arc::new(placements),
@@ -102,22 +105,6 @@ impl Pods {
         }
         *self.awaited.lock() = Some(HashSet::new());
         self.rebalance(&self.workers.lock());
-    }
-
-    async fn stop_orphans(&self, watched: &Informer<Pod>) {
-        let mut known = self.uids();
-        known.extend(watched.list().iter().map(|pod| pod::uid(pod).to_owned()));
-        if self.adopted.is_subset(&known) {
-            return;
-        }
-        // A runtime that hangs on one container must not keep all pods waiting.
-        let stopped = tokio::time::timeout(limits::ORPHAN_WAIT, orphans::stop(&self.host.cri, &known)).await;
-        if !matches!(stopped, Ok(Ok(()))) {
-            tracing::warn!(
-                ?stopped,
-                "cannot stop the pods that were deleted meanwhile; will retry"
-            );
-        }
     }
 
     fn apply(self: &Arc<Self>, event: &Event<Pod>) {
@@ -183,6 +170,7 @@ impl Pods {
         };
         self.allocate(&handle, workers);
         workers.insert(pod::uid(pod).to_owned(), handle);
+        self.unclaimed.lock().remove(pod::uid(pod));
         let fresh = !self.adopted.contains(pod::uid(pod))
             && !pod::is_static(pod)
             && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
@@ -192,9 +180,15 @@ impl Pods {
             let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
             let attempt = |is_first| {
                 let (host, mailbox, rejected) = (pods.host.clone(), mailbox.clone(), rejected.clone());
+                let others = pods.clone();
                 // A later worker learns the pod's state from the runtime, as after a restart of the kubelet.
                 Box::pin(async move {
-                    Box::pin(Worker::new(host, mailbox, rejected, fresh && is_first).run()).await
+                    Box::pin(
+                        Worker::new(host, mailbox, rejected, fresh && is_first)
+                            .waiting_for(others)
+                            .run(),
+                    )
+                    .await
                 })
             };
             supervision::until_done(limits::WORKER_PANIC_PAUSE, attempt, || pods.report_panic(&pod)).await;

@@ -89,6 +89,23 @@ impl Cpus {
         self.assignments.lock().clone().into_iter().collect()
     }
 
+    /// The uids of the pods that have any of this pod's CPUs. Admission reuses those of pods that are leaving.
+    pub(crate) fn sharers(&self, pod_uid: &str) -> Vec<String> {
+        let all = self.assignments.lock();
+        let own: CpuSet = all
+            .get(pod_uid)
+            .into_iter()
+            .flat_map(Assignment::values)
+            .flatten()
+            .copied()
+            .collect();
+        let overlaps = |other: &Assignment| other.values().any(|cpus| !cpus.is_disjoint(&own));
+        let sharers = all
+            .iter()
+            .filter(|(uid, other)| *uid != pod_uid && overlaps(other));
+        sharers.map(|(uid, _)| uid.clone()).collect()
+    }
+
     /// Stores the CPUs that a pod was given at admission. Blocks.
     pub(crate) fn record(&self, pod_uid: &str, assignment: Assignment) -> io::Result<()> {
         checkpoint::write(&pod_dir(&self.root, pod_uid).join(CHECKPOINT), &assignment)?;

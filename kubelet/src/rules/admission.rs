@@ -4,7 +4,7 @@ use crate::rules::eviction::pressure::Conditions;
 use crate::rules::eviction::rank;
 use crate::rules::runtime::resources::{self, Qos};
 use crate::rules::{pod, sysctls};
-use k8s_openapi::api::core::v1::{AppArmorProfile, Pod, Taint};
+use k8s_openapi::api::core::v1::{AppArmorProfile, ContainerPort, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_rules::{node_affinity, taints};
 use std::collections::BTreeMap;
@@ -210,28 +210,32 @@ fn predicate(name: &str, why: &str) -> Refusal {
 }
 
 /// Address, protocol, port.
-type HostPort = (String, String, i32);
+pub(crate) type HostPort = (String, String, i32);
 
-fn host_ports(pod: &Pod) -> Vec<HostPort> {
+pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let sidecars = pod::init_containers(pod).iter().filter(|c| pod::is_sidecar(c));
     let ports = pod::containers(pod)
         .iter()
         .chain(sidecars)
         .flat_map(|c| c.ports.iter().flatten());
-    ports
-        .filter_map(|p| {
-            let port = p.host_port.filter(|port| *port > 0)?;
-            let ip = p
-                .host_ip
-                .clone()
-                .filter(|ip| !ip.is_empty())
-                .unwrap_or_else(|| "0.0.0.0".into());
-            Some((ip, p.protocol.clone().unwrap_or_else(|| "TCP".into()), port))
-        })
-        .collect()
+    ports.filter_map(host_port).collect()
 }
 
-fn conflict(a: &HostPort, b: &HostPort) -> bool {
+pub(crate) fn host_port(port: &ContainerPort) -> Option<HostPort> {
+    let number = port.host_port.filter(|number| *number > 0)?;
+    let ip = port
+        .host_ip
+        .as_deref()
+        .filter(|ip| !ip.is_empty())
+        .unwrap_or("0.0.0.0");
+    Some((
+        ip.into(),
+        port.protocol.as_deref().unwrap_or("TCP").into(),
+        number,
+    ))
+}
+
+pub(crate) fn conflict(a: &HostPort, b: &HostPort) -> bool {
     let any = |ip: &str| matches!(ip, "0.0.0.0" | "::");
     a.1 == b.1 && a.2 == b.2 && (a.0 == b.0 || any(&a.0) || any(&b.0))
 }

@@ -4,6 +4,7 @@ pub mod admission;
 pub mod allocation;
 pub mod cpu_policy;
 pub mod eviction;
+pub(crate) mod handover;
 pub(crate) mod http_get;
 pub mod node;
 pub(crate) mod placement;

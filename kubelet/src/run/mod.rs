@@ -93,6 +93,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let pods = Pods::with(host.clone(), &found, placements);
     // Set once, right here; the slot only breaks the cycle between volumes and workers.
     let _ = pods_slot.set(pods.clone());
+    pods.follow_orphans()
+        .await
+        .context("cannot list the running pods")?;
     follow_machine(&config, &host, &pods);
 
     tokio::select! {

@@ -48,6 +48,10 @@ pub const EVICTION_GRACE_S: i64 = 1;
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 /// How long the pods wait at startup until those that were force-deleted meanwhile have stopped.
 pub(crate) const ORPHAN_WAIT: Duration = Duration::from_secs(30);
+/// How often the pods that ran at startup and have no worker are looked at.
+pub(crate) const ORPHAN_PERIOD: Duration = Duration::from_secs(2);
+/// How often a pod that waits for an earlier one checks again.
+pub(crate) const HANDOVER_RETRY: Duration = Duration::from_millis(500);
 /// The first pause of garbage collection. It doubles up to [`GC_PERIOD`], while volume and device drivers register again.
 pub(crate) const GC_FIRST_PAUSE: Duration = Duration::from_secs(4);
 /// How often garbage is looked for.

@@ -74,6 +74,9 @@ impl Worker {
                     }
                     self.host.metrics.step("volumes", started.elapsed());
                 }
+                if self.must_wait_for_earlier_pod() {
+                    return false;
+                }
                 let prepared = self.host.claims.prepare(&self.pod);
                 if let Err(error) = activity::claim_operation("PrepareResources", prepared).await {
                     return self.hold_back(
@@ -275,7 +278,7 @@ impl Worker {
     }
 
     /// Also logs it, because events expire and are lost while the API server is down.
-    fn report_setup_failure(&self, reason: &str, message: String) {
+    pub(super) fn report_setup_failure(&self, reason: &str, message: String) {
         tracing::warn!(pod = %pod::full_name(&self.pod), reason, error = message, "failed to set up the pod; retrying");
         self.host
             .pod_event(&self.pod, EventType::Warning, reason, message);

@@ -44,6 +44,7 @@ pub(super) struct Mail {
 struct Inbox {
     pod: Arc<Pod>,
     gone: bool,
+    stopped: bool,
     dirty: HashSet<String>,
     verdicts: Vec<Verdict>,
     relist: bool,
@@ -70,6 +71,7 @@ impl Mailbox {
             inbox: Mutex::new(Inbox {
                 pod,
                 gone: false,
+                stopped: false,
                 dirty: HashSet::new(),
                 verdicts: Vec::new(),
                 relist: false,
@@ -91,6 +93,15 @@ impl Mailbox {
     /// The API object vanished.
     pub fn is_gone(&self) -> bool {
         self.inbox.lock().gone
+    }
+
+    /// The pod's containers and sandboxes have stopped for good.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.inbox.lock().stopped
+    }
+
+    pub(super) fn set_stopped(&self) {
+        self.inbox.lock().stopped = true;
     }
 
     /// A new version of the pod. The echo of its own status does not wake the worker.

@@ -6,6 +6,7 @@
 mod configure;
 mod execute;
 pub(crate) mod handlers;
+mod handover;
 mod host;
 mod http_exchange;
 mod mailbox;
@@ -21,6 +22,7 @@ mod stop;
 mod terminate;
 mod termination_message;
 
+pub(crate) use handover::ListLeaving;
 pub use host::Host;
 pub use mailbox::{Eviction, Mailbox, Verdict};
 
@@ -69,6 +71,9 @@ pub struct Worker {
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
     network_wait_noted: bool,
+    others: Option<Arc<dyn ListLeaving>>,
+    /// The message of the last event about the current wait for an earlier pod.
+    obstacle_noted: Option<String>,
     user_namespace: Option<crate::resources::user_namespaces::Mapping>,
     /// Whether `seen` is complete. It is not after a restart or an interrupted step, until the runtime is listed.
     adopted: bool,
@@ -141,6 +146,8 @@ impl Worker {
             volumes: VolumeState::default(),
             sandbox_failures: 0,
             network_wait_noted: false,
+            others: None,
+            obstacle_noted: None,
             adopted: fresh,
             executing: false,
             in_flight: TaskTracker::new(),

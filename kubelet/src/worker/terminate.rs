@@ -40,6 +40,7 @@ impl Worker {
             tokio::time::sleep(RETRY).await;
             return Next::Again;
         }
+        self.mailbox.set_stopped();
         // A final phase tells the controller that the pod's devices are free.
         if self.host.claims.has_any(pod::uid(&self.pod)) && !self.unprepare_claims().await {
             tokio::time::sleep(VOLUME_RETRY).await;

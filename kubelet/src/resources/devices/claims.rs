@@ -32,6 +32,9 @@ pub struct Prepared {
     pub name: String,
     pub driver: String,
     pub devices: Vec<Device>,
+    /// The allocated devices that no other claim may have, as `POOL/DEVICE`. Releases before 0.5 did not record them.
+    #[serde(default)]
+    exclusive: BTreeSet<String>,
 }
 
 /// A device that a driver has prepared.
@@ -51,6 +54,28 @@ impl Prepared {
             uid: self.uid.clone(),
             name: self.name.clone(),
         }]
+    }
+
+    /// Why this part cannot be prepared while another pod has `old`.
+    fn conflict(&self, old: &Prepared) -> Option<String> {
+        if self.namespace == old.namespace && self.name == old.name && self.uid != old.uid {
+            return Some(format!(
+                "old ResourceClaim with same name {} and different UID {} still exists",
+                old.name, old.uid
+            ));
+        }
+        if self.driver != old.driver || old.exclusive.is_empty() {
+            return None;
+        }
+        if self.uid == old.uid {
+            return (self.exclusive != old.exclusive)
+                .then(|| "an earlier allocation is still prepared for another pod".into());
+        }
+        let device = self.exclusive.intersection(&old.exclusive).next()?;
+        Some(format!(
+            "device {device} is still prepared for the ResourceClaim with UID {}",
+            old.uid
+        ))
     }
 
     fn check(&self, error: String) -> Result<(), Error> {
@@ -189,7 +214,7 @@ impl Claims {
         for uid in BTreeSet::from_iter(parts.iter().map(|part| &part.uid)) {
             guards.push(self.lock(uid).await);
         }
-        self.check_predecessors(&parts)?;
+        self.check_predecessors(pod::uid(pod), &parts)?;
         checkpoint::write(&path, &parts)?;
         drop(guards);
         for (part, mut driver) in parts.iter_mut().zip(drivers) {
@@ -221,22 +246,32 @@ impl Claims {
         Ok(checkpoint::write(&path, &parts)?)
     }
 
-    /// A deleted claim of the same name may still have the devices that were allocated to the new one.
-    fn check_predecessors(&self, parts: &[Prepared]) -> Result<(), Error> {
-        let all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
-        for old in all.into_iter().flat_map(|(_, parts)| parts) {
-            if parts
-                .iter()
-                .any(|new| new.namespace == old.namespace && new.name == old.name && new.uid != old.uid)
-            {
-                let why = format!(
-                    "old ResourceClaim with same name {} and different UID {} still exists",
-                    old.name, old.uid
-                );
-                return Err(Error::Claim(old.name, why));
+    /// The claims of a force-deleted pod are deallocated at once, so their devices may come before they are unprepared.
+    fn check_predecessors(&self, pod_uid: &str, parts: &[Prepared]) -> Result<(), Error> {
+        let mut all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
+        all.retain(|(uid, _)| uid != pod_uid);
+        for old in all.iter().flat_map(|(_, parts)| parts) {
+            for new in parts {
+                if let Some(why) = new.conflict(old) {
+                    return Err(Error::Claim(new.name.clone(), why));
+                }
             }
         }
         Ok(())
+    }
+
+    /// The uids of the pods that have one of the claims that this pod names. Blocks.
+    pub(crate) fn sharers(&self, pod: &Pod) -> std::io::Result<BTreeSet<String>> {
+        let entries = devices::pod_claims(pod).iter();
+        let names = Vec::from_iter(entries.filter_map(|entry| entry.resource_claim_name.as_deref()));
+        if names.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let is_named =
+            |part: &Prepared| part.namespace == pod::namespace(pod) && names.contains(&part.name.as_str());
+        let mut all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
+        all.retain(|(_, parts)| parts.iter().any(is_named));
+        Ok(all.into_iter().map(|(uid, _)| uid).collect())
     }
 
     /// Fetches the pod's claims and checks that it may use them.
@@ -282,6 +317,7 @@ impl Claims {
                 uid: claim.metadata.uid.clone().unwrap_or_default(),
                 namespace: pod::namespace(pod).into(),
                 name: name.into(),
+                exclusive: exclusive_devices(&claim, &driver),
                 driver,
                 devices: Vec::new(),
             }));
@@ -404,6 +440,15 @@ impl Claims {
     }
 }
 
+/// Devices with administrative access or a share id are in several claims at once.
+fn exclusive_devices(claim: &ResourceClaim, driver: &str) -> BTreeSet<String> {
+    let own = devices::allocated(claim).iter().filter(|result| {
+        result.driver == driver && result.admin_access != Some(true) && result.share_id.is_none()
+    });
+    own.map(|result| format!("{}/{}", result.pool, result.device))
+        .collect()
+}
+
 fn select(mut parts: Vec<Prepared>, pod: &Pod, container: &Container) -> Vec<Prepared> {
     let declared = container
         .resources
@@ -447,6 +492,36 @@ mod tests {
     use super::*;
 
     use serde_json::json;
+
+    #[test]
+    fn device_stays_with_its_claim_until_it_is_unprepared() {
+        let part = |uid: &str, device: &str, is_admin: bool| {
+            let result = json!({"driver": "d", "pool": "p", "device": device, "request": "r", "adminAccess": is_admin});
+            let claim = json!({"spec": {}, "status": {"allocation": {"devices": {"results": [result]}}}});
+            Prepared {
+                uid: uid.into(),
+                name: uid.into(),
+                exclusive: exclusive_devices(&serde_json::from_value(claim).unwrap(), "d"),
+                ..Prepared::default()
+            }
+        };
+        let old = part("old", "a", false);
+        for (new, waits) in [
+            (part("new", "a", false), true),
+            (part("new", "b", false), false),
+            (part("new", "a", true), false),
+            (part("old", "a", false), false),
+            (part("old", "b", false), true),
+        ] {
+            assert_eq!(
+                new.conflict(&old).is_some(),
+                waits,
+                "{} {:?}",
+                new.uid,
+                new.exclusive
+            );
+        }
+    }
 
     #[test]
     fn container_gets_only_the_requests_it_names() {

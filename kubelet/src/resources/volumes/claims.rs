@@ -125,6 +125,12 @@ pub(super) fn is_exclusive(volume: &PersistentVolume) -> bool {
     modes.any(|mode| mode == "ReadWriteOncePod")
 }
 
+/// Whether all access modes of the volume allow several nodes at once.
+pub(super) fn is_multi_node(volume: &PersistentVolume) -> bool {
+    let mut modes = volume.spec.iter().flat_map(|spec| &spec.access_modes).flatten();
+    modes.all(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
+}
+
 pub(super) fn mount_options(volume: &PersistentVolume) -> &[String] {
     let options = volume
         .spec

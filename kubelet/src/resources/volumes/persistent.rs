@@ -46,6 +46,7 @@ impl Claim<'_> {
             id,
             aliases,
             is_exclusive: claims::is_exclusive(&self.volume),
+            is_multi_node: claims::is_multi_node(&self.volume),
             label: (!has_own_label(&self.volume)).then(|| self.label.clone()),
         }
     }

@@ -26,7 +26,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::metrics::Registry;
 use keelson_base::untrusted;
 use keelson_client::Informer;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -192,6 +192,11 @@ impl Volumes {
         self.objects.notify(&waiting);
         // This follows no links, so the data of hostPath volumes stays.
         Ok(off_thread(untrusted::remove).await??)
+    }
+
+    /// The uids of the other pods that have one of this pod's single-node PersistentVolumes.
+    pub(crate) fn sharers(&self, pod_uid: &str) -> BTreeSet<String> {
+        self.users.lock().sharers(pod_uid)
     }
 
     /// Uids of the pods that have a directory here.

@@ -17,6 +17,8 @@ pub(super) struct Request {
     /// Other names and paths under which a pod's directory may show the volume.
     pub aliases: Vec<String>,
     pub is_exclusive: bool,
+    /// Its access modes allow several nodes, so its users must expect each other.
+    pub is_multi_node: bool,
     /// The SELinux label that the pod wants it mounted with; empty for none. `None` if the volume's own options set one.
     pub label: Option<String>,
 }
@@ -42,6 +44,8 @@ pub(super) enum Refusal {
 #[derive(Default)]
 struct User {
     acquired: BTreeSet<String>,
+    /// All names of the volumes that it asked for and that only one node may use.
+    single_node: BTreeSet<String>,
     /// What the pod's directory showed at start-up. It may include the names of inline volumes.
     found: BTreeSet<String>,
     /// The SELinux labels of the volumes that are mounted with one, by name.
@@ -134,10 +138,28 @@ impl Users {
         let granted = Vec::from_iter(granted);
         let user = self.0.entry(pod_uid.into()).or_default();
         user.is_waiting |= is_blocked;
+        for request in requests.iter().filter(|request| !request.is_multi_node) {
+            user.single_node.extend(request.names().cloned());
+        }
         user.acquired.extend(granted.iter().map(|(id, _)| id.clone()));
         user.labels
             .extend(granted.into_iter().filter(|(_, label)| !label.is_empty()));
         results
+    }
+
+    /// The uids of the other pods that have one of this pod's single-node volumes.
+    pub(super) fn sharers(&self, pod_uid: &str) -> BTreeSet<String> {
+        let Some(own) = self.0.get(pod_uid) else {
+            return BTreeSet::new();
+        };
+        let shares = |other: &User| {
+            !other.acquired.is_disjoint(&own.single_node) || !other.found.is_disjoint(&own.single_node)
+        };
+        let sharers = self
+            .0
+            .iter()
+            .filter(|(uid, other)| *uid != pod_uid && shares(other));
+        sharers.map(|(uid, _)| uid.clone()).collect()
     }
 
     /// Notes that the pod has acquired all its volumes, so that it uses no others.
@@ -213,6 +235,7 @@ mod tests {
             id: id.into(),
             aliases: vec![format!("/mnt/{id}")],
             is_exclusive: true,
+            is_multi_node: false,
             label: None,
         }
     }
@@ -241,6 +264,28 @@ mod tests {
         assert_eq!(acquire(&mut users, "c", "other"), Ok(true));
         assert_eq!(users.release("a"), HashSet::from(["b".into()]));
         assert_eq!(acquire(&mut users, "b", "pv"), Ok(true));
+    }
+
+    #[test]
+    fn finds_the_other_users_of_a_single_node_volume_after_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(claim_paths::in_plugin(
+            root.path(),
+            "old",
+            claim_paths::LOCAL,
+            "pv",
+        ))
+        .unwrap();
+        for (is_multi_node, count) in [(false, 1), (true, 0)] {
+            let mut users = Users::load(root.path());
+            let request = Request {
+                is_exclusive: false,
+                is_multi_node,
+                ..exclusive("pv")
+            };
+            assert_eq!(users.acquire("new", &[request], true), [Ok(true)]);
+            assert_eq!(users.sharers("new").len(), count);
+        }
     }
 
     /// The label that the pod mounts a shared CSI volume with.
