@@ -3,8 +3,7 @@
 //! Kubelets may not watch claims, so the claims of mounted volumes are read every `syncFrequency`.
 
 use crate::pods::RefreshVolumes;
-use crate::resources::volumes::claims;
-use crate::resources::volumes::csi::Csi;
+use crate::resources::volumes::{Volumes, claims};
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use keelson_client::path_segment;
@@ -15,7 +14,7 @@ use std::time::Duration;
 /// What the expansion loop uses.
 pub(crate) struct Inputs {
     pub client: kube::Client,
-    pub csi: Arc<Csi>,
+    pub volumes: Volumes,
     pub period: Duration,
 }
 
@@ -24,7 +23,7 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn RefreshVolumes>) {
     loop {
         tokio::time::sleep(inputs.period).await;
         let mut users = pods.staying();
-        users.retain(|pod| !inputs.csi.held.of_pod(pod::uid(pod)).is_empty());
+        users.retain(|pod| inputs.volumes.has_expandable(pod::uid(pod)));
         for pod in users {
             let api: Api<PersistentVolumeClaim> =
                 Api::namespaced(inputs.client.clone(), pod::namespace(&pod));
@@ -48,5 +47,10 @@ fn awaits_node(claim: &PersistentVolumeClaim) -> bool {
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
+    let states = claim
+        .status
+        .iter()
+        .flat_map(|status| &status.allocated_resource_statuses);
     conditions.any(|condition| condition.type_ == "FileSystemResizePending")
+        || states.flatten().any(|(_, state)| state == "NodeResizePending")
 }

@@ -113,7 +113,7 @@ impl From<&Host> for volume_expansion::Inputs {
     fn from(host: &Host) -> Self {
         Self {
             client: host.client.clone(),
-            csi: host.volumes.csi.clone(),
+            volumes: host.volumes.clone(),
             period: host.config.sync_period,
         }
     }

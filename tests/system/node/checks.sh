@@ -127,6 +127,40 @@ local_device() {
     until_true "$limit" "the device is unmounted" absent findmnt -n --source "$device"
 }
 
+# enlarge NAME SIZE: does the resizer's part.
+enlarge() {
+    kubectl patch pv "$1-pv" -p "{spec: {capacity: {storage: $2}}}" > /dev/null
+    kubectl patch pvc "$1" --subresource status -p '{status: {allocatedResourceStatuses: {storage: NodeResizePending}}}' > /dev/null
+}
+
+growing_device() {
+    local device size='{.status.capacity.storage}{.status.allocatedResourceStatuses.storage}'
+    truncate -s 16M "$out/growing.disk"
+    device=$(losetup --find --show "$out/growing.disk")
+    exec 3< "$device"
+    losetup --detach "$device"
+    volume growing "local: {path: $device, fsType: ext4}"
+    use growing growing
+    reports growing
+    # The file system fills the device already, so this part needs no capability.
+    enlarge growing 2Gi
+    becomes pvc/growing "$size" 2Gi
+    truncate -s 48M "$out/growing.disk"
+    losetup --set-capacity "$device"
+    enlarge growing 3Gi
+    # A new pod grows it at once. The kernel demands CAP_SYS_RESOURCE for that.
+    use growing grown
+    reports grown
+    if (($(awk '/^CapEff/ { print "0x" $2 }' /proc/self/status) >> 24 & 1)); then
+        becomes pvc/growing "$size" 3Gi
+        [ "$(findmnt -bnf -o SIZE --source "$device")" -gt $((32 << 20)) ]
+    else
+        has_event grown 'resize2fs failed'
+        becomes pvc/growing "$size" 2GiNodeResizePending
+    fi
+    kubectl delete pod growing grown > /dev/null
+}
+
 # Each pod names the two claims in another order.
 two_exclusive_claims() {
     local name
@@ -399,7 +433,7 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
+own=(growing_device two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \

@@ -84,6 +84,20 @@ impl Filesystem {
     }
 }
 
+/// Grows the file system that is mounted on `dir` to the size of its device.
+pub(super) async fn grow(device: &str, dir: &Path) -> Result<(), Error> {
+    let (kind, dir) = (probe(device).await?.unwrap_or_default(), dir.to_string_lossy());
+    let dir: &str = &dir;
+    let (name, args) = match kind.as_str() {
+        "ext3" | "ext4" => ("resize2fs", vec![device]),
+        "xfs" => ("xfs_growfs", vec!["-d", dir]),
+        "btrfs" => ("btrfs", vec!["filesystem", "resize", "max", dir]),
+        _ => return Err(Error::InvalidType(kind.clone())),
+    };
+    program::run(name, &args, TIMEOUT).await?;
+    Ok(())
+}
+
 /// The type of the device's content; `None` if it is blank.
 pub(super) async fn probe(device: &str) -> Result<Option<String>, Error> {
     tokio::fs::File::open(device)

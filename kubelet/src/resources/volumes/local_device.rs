@@ -1,4 +1,4 @@
-//! Mounts the file system of a `local` volume whose path is a block device, and formats a blank one.
+//! Mounts the file system of a `local` volume whose path is a block device, formats a blank one, and grows it.
 //!
 //! Each pod has its own mount of the device, so the last pod's teardown frees it.
 
@@ -6,12 +6,13 @@ use super::filesystem::{self, Filesystem};
 use super::{Error, layout, mount};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
 /// A block device that is used as a file system.
+#[derive(Clone)]
 pub(super) struct LocalDevice {
     path: String,
     pub(super) number: u64,
@@ -41,11 +42,27 @@ impl LocalDevice {
     }
 }
 
-/// One lock for each device of the node that was used, by its number.
 #[derive(Default)]
-pub(super) struct LocalDevices(Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>);
+pub(super) struct LocalDevices {
+    /// One for each device of the node that was used, by its number.
+    locks: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>,
+    /// The uids of the pods that have mounted a device.
+    pub(super) users: Mutex<BTreeSet<String>>,
+}
 
 impl LocalDevices {
+    /// Grows the file system that is mounted on `target` to the size of the device.
+    pub(super) async fn grow(&self, device: LocalDevice, target: &Path) -> Result<(), Error> {
+        let lock = self.locks.lock().entry(device.number).or_default().clone();
+        let target = target.to_owned();
+        // A task of its own, because the pod's deletion must not interrupt it.
+        let task = tokio::spawn(async move {
+            let _guard = lock.lock().await;
+            filesystem::grow(&device.path, &target).await
+        });
+        Ok(task.await??)
+    }
+
     /// Mounts the device on `target`, unless that is done.
     pub(super) async fn mount(
         &self,
@@ -54,7 +71,7 @@ impl LocalDevices {
         read_only: bool,
     ) -> Result<(), Error> {
         let (lock, target) = (
-            self.0.lock().entry(device.number).or_default().clone(),
+            self.locks.lock().entry(device.number).or_default().clone(),
             target.to_owned(),
         );
         // A task of its own, because the pod's deletion must not interrupt mkfs or fsck.

@@ -2,6 +2,7 @@
 
 use super::claim_paths::{self, DISPLACED, LOCAL};
 use super::claims::{self, Backend};
+use super::csi::growth::Growth;
 use super::csi::names;
 use super::local_device::LocalDevice;
 use super::setup::{check_host_path_off_thread, group};
@@ -10,7 +11,9 @@ use super::{Error, MountError, Volumes, iscsi, mount, mount_label, nfs, ownershi
 use crate::rules::pod;
 use futures::future::join_all;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{
+    ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount,
+};
 use keelson_client::{EventType, path_segment};
 use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
@@ -32,6 +35,8 @@ struct Claim<'a> {
     read_only: bool,
     /// The SELinux label that the pod wants it mounted with; empty for none.
     label: String,
+    /// The claim's object and its new size, if the volume is larger than the claim reports.
+    growth: Option<(ObjectReference, Growth)>,
 }
 
 impl Claim<'_> {
@@ -259,6 +264,7 @@ impl Volumes {
         });
         Ok(Claim {
             backend: claims::backend(&claim, &volume, read_only)?,
+            growth: Growth::new(&volume, &claim).map(|growth| (claim.object_ref(&()), growth)),
             users,
             volume,
             read_only,
@@ -282,7 +288,10 @@ impl Volumes {
         };
         let is_shared = tokio::task::spawn_blocking(inspect).await;
         let is_shared = is_shared.map_err(|error| claim.failed("MountDevice", error))?;
-        let mounted = self.local_devices.mount(device, &target, claim.read_only).await;
+        let mounted = self
+            .local_devices
+            .mount(device.clone(), &target, claim.read_only)
+            .await;
         mounted.map_err(|error| claim.failed("MountDevice", error))?;
         // The link is made last.
         let is_done = claim_paths::link(&self.root, pod, &claim.users[0].name).is_symlink();
@@ -306,7 +315,33 @@ impl Volumes {
             }
             _ => {}
         }
+        self.local_devices.users.lock().insert(pod::uid(pod).into());
+        // The volume is usable at its old size, so a failure does not hold the pod back.
+        if let Err(error) = self.grow_device(claim, device, &target).await {
+            let message = claim.failed("NodeExpandVolume", error).to_string();
+            let recorder = &self.csi.recorder;
+            recorder.event_on(
+                pod.object_ref(&()),
+                EventType::Warning,
+                "VolumeResizeFailed",
+                message,
+            );
+        }
         Ok(target)
+    }
+
+    async fn grow_device(&self, claim: &Claim<'_>, device: LocalDevice, target: &Path) -> Result<(), Error> {
+        let Some((object, growth)) = claim.growth.as_ref().filter(|_| !claim.read_only) else {
+            return Ok(());
+        };
+        self.local_devices.grow(device, target).await?;
+        let name = claim.volume.name_any();
+        Ok(self.csi.expansion_done(object.clone(), growth, &name).await?)
+    }
+
+    /// Whether the pod has a volume that the node may have to expand.
+    pub(crate) fn has_expandable(&self, pod_uid: &str) -> bool {
+        !self.csi.held.of_pod(pod_uid).is_empty() || self.local_devices.users.lock().contains(pod_uid)
     }
 
     /// Applies `fsGroup` to a `local` directory and binds it to `target`. Returns the path that containers mount.

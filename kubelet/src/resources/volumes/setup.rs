@@ -180,6 +180,7 @@ impl Volumes {
         self.csi.unpublish_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
+        self.local_devices.users.lock().remove(pod_uid);
         self.claim_groups.lock().retain(|(uid, _), _| uid != pod_uid);
         self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
         let off_thread = |step: fn(&Path) -> std::io::Result<()>| {

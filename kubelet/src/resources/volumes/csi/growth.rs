@@ -7,7 +7,7 @@ use super::source::Source;
 use crate::quantity;
 use crate::resources::cri::describe;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::error::chain;
 use keelson_client::EventType;
@@ -145,20 +145,29 @@ impl Csi {
             Err(Error::Rpc(failure)) => return self.expansion_failed(&claim, growth, target, failure).await,
             other => other?,
         }
+        Ok(self
+            .expansion_done(claim.object_ref(&()), growth, &source.name)
+            .await?)
+    }
+
+    /// Records on the claim that the node has expanded a volume, of any plugin.
+    pub(in crate::resources::volumes) async fn expansion_done(
+        &self,
+        claim: ObjectReference,
+        growth: &Growth,
+        volume: &str,
+    ) -> kube::Result<()> {
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
         let patch = Patch::Strategic(status(growth));
         claims
             .patch_status(&growth.claim, &PatchParams::default(), &patch)
             .await?;
         let message = format!(
-            "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
-            source.name, self.node_name
+            "MountVolume.NodeExpandVolume succeeded for volume {volume:?} {}",
+            self.node_name
         );
-        self.recorder.event_on(
-            claim.object_ref(&()),
-            EventType::Normal,
-            "FileSystemResizeSuccessful",
-            message,
-        );
+        self.recorder
+            .event_on(claim, EventType::Normal, "FileSystemResizeSuccessful", message);
         Ok(())
     }
 
