@@ -179,6 +179,21 @@ two_exclusive_claims() {
     reports "${name:1}${name:0:1}"
 }
 
+# The subPath contains one of the host's mounts, which outlives the pod.
+mount_in_a_sub_path() {
+    mkdir -p "$out/outer"
+    mount -t tmpfs outer "$out/outer"
+    mount --make-shared "$out/outer"
+    mkdir -p "$out/outer/part/inner"
+    mount -t tmpfs inner "$out/outer/part/inner"
+    touch "$out/outer/part/inner/file"
+    pod nested 'ls /data/inner' "$bound" '' '{name: data, mountPath: /data, subPath: part}' "{name: data, hostPath: {path: $out/outer}}" | create
+    reports nested file
+    kubectl delete pod nested > /dev/null
+    equals file ls "$out/outer/part/inner"
+    umount --recursive "$out/outer"
+}
+
 mount_options() {
     mkdir "$out/options"
     volume noexec "local: {path: $out/options}, mountOptions: [noexec]"
@@ -433,7 +448,7 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(growing_device two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
+own=(growing_device mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \

@@ -141,9 +141,19 @@ pub fn mounts_below(dir: &Path) -> io::Result<Vec<String>> {
     Ok(points)
 }
 
-/// Unmounts everything at or below `dir`.
+/// Unmounts everything at or below `dir`. The sources of bind mounts keep the mounts inside them.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
-    for point in mounts_below(dir)? {
+    let points = mounts_below(dir)?;
+    let contains = |outer: &str, inner: &str| outer != inner && Path::new(inner).starts_with(outer);
+    for point in &points {
+        let is_outermost = !points.iter().any(|other| contains(other, point));
+        // A bind mount is a peer of its source, so unmounting inside it would unmount there as well.
+        if is_outermost && points.iter().any(|other| contains(point, other)) {
+            let flags = MsFlags::MS_SLAVE | MsFlags::MS_REC;
+            mount(None::<&str>, point.as_str(), None::<&str>, flags, None::<&str>)?;
+        }
+    }
+    for point in points {
         umount2(point.as_str(), MntFlags::UMOUNT_NOFOLLOW)
             .or_else(|_| umount2(point.as_str(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW))
             .map_err(io::Error::from)?;
