@@ -122,6 +122,21 @@ pub(super) fn remove_mount_points(dir: &Path) -> io::Result<()> {
         })
 }
 
+/// Removes a former mount point without recursion. A missing one, or the file of a block volume, is no error.
+pub(super) fn remove_empty(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir(dir) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(())
+        }
+        removed => removed,
+    }
+}
+
 /// The mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<String>> {
     // The kernel lists real paths. The last component is not resolved, because it may be a hung mount.

@@ -15,8 +15,8 @@ use super::users::{self, Users};
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::{Missing, Objects};
-use crate::resources::volumes::csi::Csi;
 use crate::resources::volumes::csi::source::Source;
+use crate::resources::volumes::csi::{Csi, names};
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -487,6 +487,14 @@ fn unmount_pod(dir: &Path) -> std::io::Result<()> {
     ] {
         mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
     }
+    // A power cut can truncate `vol_data.json`. Files in the mount point of such a volume stay, as any other's do.
+    let volumes = fs::read_dir(dir.join("volumes").join(names::DIRECTORY));
+    for volume in volumes.into_iter().flatten() {
+        let volume = volume?;
+        if volume.file_type()?.is_dir() {
+            mount::remove_empty(&volume.path().join("mount"))?;
+        }
+    }
     untrusted::remove(&dir.join("volume-subpaths"))
 }
 
@@ -521,5 +529,20 @@ fn check_host_path(source: &HostPathVolumeSource) -> Result<(), Error> {
             fail("a block device")
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn teardown_keeps_the_files_of_a_csi_volume_without_saved_data() {
+        let pod = tempfile::tempdir().unwrap();
+        let target = pod.path().join("volumes").join(names::DIRECTORY).join("pv/mount");
+        fs::create_dir_all(target.join("data")).unwrap();
+        assert!(unmount_pod(pod.path()).is_err());
+        fs::remove_dir(target.join("data")).unwrap();
+        unmount_pod(pod.path()).unwrap();
     }
 }
