@@ -50,9 +50,13 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
             .map(|pod| (pod::uid(pod).to_owned(), attempts_kept(pod))),
     );
     for id in old_attempts(&containers, &kept) {
-        remove_instance(&inputs.cri, &id).await?;
+        if let Err(status) = remove_instance(&inputs.cri, &id).await {
+            tracing::warn!(id, error = %cri::describe(&status), "failed to remove a container");
+        }
     }
     let owner = |labels: &HashMap<String, String>| labels.get(labels::POD_UID).cloned();
+    // These may still run, so they keep their volumes and devices.
+    let mut stuck = HashSet::new();
     for sandbox in &sandboxes {
         let Some(uid) = owner(&sandbox.labels) else {
             continue;
@@ -68,12 +72,23 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         if !live.contains(&uid) {
             // No pod of the API server: an object that went while the kubelet was away.
             ACTIVITY.orphaned_pods.inc_by((!dead).into());
-            inputs.cri.stop_pod_sandbox(&sandbox.id).await?;
-            inputs.cri.remove_pod_sandbox(&sandbox.id).await?;
-        } else if dead && !used && sandbox.created_at < newest {
-            inputs.cri.remove_pod_sandbox(&sandbox.id).await?;
+            if let Err(status) = inputs.cri.stop_pod_sandbox(&sandbox.id).await {
+                tracing::warn!(uid, error = %cri::describe(&status), "failed to stop an orphaned pod");
+                stuck.insert(uid);
+                continue;
+            }
+        } else if !dead || used || sandbox.created_at >= newest {
+            continue;
+        }
+        if let Err(status) = inputs.cri.remove_pod_sandbox(&sandbox.id).await {
+            tracing::warn!(uid, error = %cri::describe(&status), "failed to remove a sandbox");
         }
     }
+    release_orphans(inputs, pods, &stuck).await;
+    Ok(())
+}
+
+async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &HashSet<String>) {
     let directories = || inputs.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
     // Together: a driver that does not answer holds up no other pod's.
     let remove = |(uid, ()): (String, ())| async move {
@@ -81,7 +96,7 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         released
             .inspect_err(|error| tracing::warn!(uid, %error, "failed to remove an orphaned pod directory"))
     };
-    let orphaned = orphans(directories, || pods.uids());
+    let orphaned = orphans(directories, || &pods.uids() | stuck);
     let results = futures::future::join_all(orphaned.into_iter().map(remove)).await;
     ACTIVITY.orphaned_directories.set(results.len() as f64);
     ACTIVITY
@@ -89,16 +104,15 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         .set(results.iter().filter(|result| result.is_err()).count() as f64);
     let csi = inputs.volumes.csi.clone();
     tokio::spawn(async move { csi.unstage_idle().await });
-    let (inputs, pods) = (inputs.clone(), pods.clone());
+    let (inputs, pods, stuck) = (inputs.clone(), pods.clone(), stuck.clone());
     // Files only: the result of the join can only be a panic, which the runtime has logged.
-    let _ = tokio::task::spawn_blocking(move || remove_orphans(&inputs, &*pods)).await;
-    Ok(())
+    let _ = tokio::task::spawn_blocking(move || remove_orphans(&inputs, &*pods, &stuck)).await;
 }
 
-fn remove_orphans(inputs: &Inputs, pods: &dyn ListPods) {
-    let logs = orphans(|| log_directories(&inputs.pod_logs_dir), || pods.uids());
+fn remove_orphans(inputs: &Inputs, pods: &dyn ListPods, stuck: &HashSet<String>) {
+    let logs = orphans(|| log_directories(&inputs.pod_logs_dir), || &pods.uids() | stuck);
     remove_logs(logs.into_iter());
-    for (_, path) in orphans(|| inputs.cgroups.pods(), || pods.uids()) {
+    for (_, path) in orphans(|| inputs.cgroups.pods(), || &pods.uids() | stuck) {
         inputs.cgroups.remove_pod(&path);
     }
 }
