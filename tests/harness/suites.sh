@@ -67,7 +67,7 @@ run_suite() {
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
         store-faults) isolated "${nextest[@]}" 'package(keelson-store-tests)' ;;
         campaign) "$bin/keelson-campaign" --seed 48 --faults 10 --bin-dir "$bin" ;;
-        kubelet) "$bin/keelson-node-differential" run --lives 16 ;;
+        kubelet) "$bin/keelson-node-differential" run --lives 16 && "$bin/keelson-node-differential" handover ;;
         controllers) isolated "$bin/keelson-controller-differential" ;;
         scenarios | faults) tests/cluster.sh "${nextest[@]}" "binary(scenarios) & test(/^$1::/)" -j 6 ;;
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
@@ -86,7 +86,9 @@ run_suite() {
         served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
-        kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
+        kubelet-long)
+            "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 &&
+                "$bin/keelson-node-differential" handover --seed "$seed" --rounds 60 ;;
         controllers-bugs) isolated "$bin/keelson-controller-differential" --directed ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
         gateway-long) $edge/gateway.sh differential --long ;;

@@ -119,12 +119,17 @@ impl Host {
         ))
     }
 
-    /// Starts the kubelet, after killing a running one.
-    pub fn start_kubelet(&mut self) -> Result<()> {
+    pub fn stop_kubelet(&mut self) -> Result<()> {
         if let Some(mut old) = self.running.take() {
             old.kill()?;
             old.wait()?;
         }
+        Ok(())
+    }
+
+    /// Starts the kubelet, after killing a running one.
+    pub fn start_kubelet(&mut self) -> Result<()> {
+        self.stop_kubelet()?;
         let mut settings: serde_json::Value =
             serde_yaml::from_slice(&fs::read(format!("{WORK}/kubelet.yaml"))?)?;
         if self.upstream {

@@ -5,6 +5,7 @@ mod compare;
 mod directed;
 mod driver;
 mod generate;
+mod handover;
 mod host;
 mod journal;
 mod life;
@@ -46,6 +47,25 @@ enum Task {
     },
     /// Prints the generated lives
     Show(Lives),
+    /// Replaces pods by force and restarts Keelson's kubelet: no two pods may have one volume, device, CPU or host port
+    Handover(Handover),
+}
+
+#[derive(Args)]
+struct Handover {
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    #[arg(long, default_value_t = 3)]
+    rounds: u16,
+    /// Keeps the logs here
+    #[arg(long)]
+    keep: Option<PathBuf>,
+    /// Directory of Keelson's kubelet (default: that of this program)
+    #[arg(long, env = "KEELSON_BIN")]
+    bin: Option<PathBuf>,
+    /// This process runs under tests/harness/isolated.sh
+    #[arg(long, hide = true)]
+    inside: bool,
 }
 
 #[derive(Args, Clone)]
@@ -107,6 +127,7 @@ fn main() -> Result<ExitCode> {
             let record = driver::record(lives.generate()?, lives.runtime, &kubelet, upstream, &out);
             tokio::runtime::Runtime::new()?.block_on(record)?;
         }
+        Task::Handover(options) => run_handover(&options)?,
         Task::Show(lives) => println!("{}", serde_json::to_string_pretty(&lives.generate()?)?),
     }
     Ok(ExitCode::SUCCESS)
@@ -147,10 +168,7 @@ fn run(options: &Run) -> Result<ExitCode> {
     let scratch = tempfile::tempdir()?;
     let directory = std::path::absolute(options.keep.as_deref().unwrap_or(scratch.path()))?;
     std::fs::create_dir_all(&directory)?;
-    let ours = match &options.bin {
-        Some(bin) => bin.canonicalize()?.join("kubelet"),
-        None => std::env::current_exe()?.with_file_name("kubelet"),
-    };
+    let ours = our_kubelet(options.bin.as_deref())?;
     let theirs = keelson_testkit::upstream::program("kubelet");
     let mut report = compare::Report::new()?;
     let mut saw_inside = false;
@@ -200,6 +218,38 @@ fn run(options: &Run) -> Result<ExitCode> {
         "no container was inspected from inside"
     );
     Ok(ExitCode::from(u8::from(!report.passed())))
+}
+
+fn our_kubelet(bin: Option<&Path>) -> Result<PathBuf> {
+    Ok(match bin {
+        Some(bin) => bin.canonicalize()?.join("kubelet"),
+        None => std::env::current_exe()?.with_file_name("kubelet"),
+    })
+}
+
+fn run_handover(options: &Handover) -> Result<()> {
+    let kubelet = our_kubelet(options.bin.as_deref())?;
+    let scratch = tempfile::tempdir()?;
+    let directory = std::path::absolute(options.keep.as_deref().unwrap_or(scratch.path()))?;
+    std::fs::create_dir_all(&directory)?;
+    if options.inside {
+        let logs = directory.join("handover");
+        let rounds = handover::run(&kubelet, options.seed, options.rounds, &logs);
+        return tokio::runtime::Runtime::new()?.block_on(rounds);
+    }
+    let mut command = Command::new(keelson_testkit::repository().join("tests/harness/isolated.sh"));
+    command
+        .arg(std::env::current_exe()?)
+        .args(["handover", "--inside"])
+        .args([
+            format!("--seed={}", options.seed),
+            format!("--rounds={}", options.rounds),
+            format!("--keep={}", directory.display()),
+            format!("--bin={}", kubelet.with_file_name("").display()),
+        ]);
+    let status = command.status().context("start tests/harness/isolated.sh")?;
+    ensure!(status.success(), "the handover test failed");
+    Ok(())
 }
 
 fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> Result<Option<Child>> {

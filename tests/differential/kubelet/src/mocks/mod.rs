@@ -2,7 +2,7 @@
 
 pub mod cri;
 pub mod csi;
-mod grpc;
+pub mod grpc;
 pub mod pod_ports;
 pub mod scripted;
 mod wire;
