@@ -33,7 +33,7 @@ pub(super) struct Running {
 }
 
 impl Pods {
-    /// Notes the pods that run, and follows each until it gets a worker or has stopped. Call it before any pod is added.
+    /// Follows each running pod until it gets a worker or has stopped. Call it before any pod is added.
     pub(crate) async fn follow_orphans(self: &Arc<Self>) -> Result<(), tonic::Status> {
         let found = list(&self.host.cri).await?;
         *self.unclaimed.lock() = found;

@@ -1,7 +1,7 @@
 //! Lives in which a pod is replaced by force, under Keelson's kubelet alone: upstream's does not keep the invariant.
 //!
-//! Each life has one thing that only one pod may have. In each round all pods are replaced, and the kubelet is killed at a
-//! point that the seed chooses. No container may get what a running container of another pod has.
+//! Each life has one thing that only one pod may have. In each round all pods are replaced, and the kubelet is killed
+//! at a point that the seed chooses. No container may get what a running container of another pod has.
 
 mod node;
 
