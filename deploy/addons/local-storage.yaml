@@ -17,7 +17,7 @@ kind: ClusterRole
 metadata: {name: "keelson:local-storage-controller"}
 rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [create, patch, delete]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [patch]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims, nodes, events], verbs: [list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list, watch]}
 ---
@@ -41,7 +41,7 @@ spec:
   matchConditions:
     - name: confirmation
       expression: >-
-        has(object.reason) && object.reason in ['DirectoryCreated', 'DirectoryDeleted'] &&
+        has(object.reason) && object.reason in ['DirectoryCreated', 'DirectoryExpanded', 'DirectoryDeleted'] &&
         'PersistentVolume' in [dyn(object).?involvedObject.?kind.orValue(''), dyn(object).?regarding.?kind.orValue('')]
   validations:
     - message: only the local storage agent of a node may confirm that node's volume directories
@@ -63,3 +63,4 @@ metadata:
 provisioner: keelson.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
+allowVolumeExpansion: true

@@ -60,9 +60,11 @@ impl Agent {
         let outcome = tokio::task::spawn_blocking(execute).await;
         let place = format!("{path} on node {}", self.node);
         match outcome.unwrap_or_else(|panic| Err(std::io::Error::from(panic).into())) {
-            Ok(()) => self
-                .recorder
-                .event(&volume, EventType::Normal, task.confirmation(), place),
+            Ok(()) => {
+                let message = format!("{place}{}", task.message_suffix());
+                self.recorder
+                    .event(&volume, EventType::Normal, task.confirmation(), message);
+            }
             Err(error) => self.report_failure(&volume, task, &format!("{place}: {error}")),
         }
         Ok(Some(REPEAT_PERIOD))
@@ -72,6 +74,7 @@ impl Agent {
         let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
         let (reason, message, claim) = match task {
             Task::Create => ("ProvisioningFailed", format!("cannot create {detail}"), claim),
+            Task::Expand(_) => ("VolumeResizeFailed", format!("cannot expand {detail}"), claim),
             Task::Delete => ("VolumeFailedDelete", format!("cannot delete {detail}"), None),
         };
         tracing::warn!("{message}");

@@ -12,7 +12,7 @@ use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
 
 use crate::volume::{self, Task};
-use crate::{provision, reclaim};
+use crate::{expand, provision, reclaim};
 
 const BY_VOLUME: &str = "volume-uid";
 
@@ -44,6 +44,7 @@ impl Provisioner {
         });
         enqueue(&this.claims, queue, Key::of);
         enqueue(&this.volumes, queue, Key::of);
+        enqueue(&this.volumes, queue, claim_key);
         enqueue(&this.events, queue, |event| {
             Key::new("", event.involved_object.name.as_deref().unwrap_or_default())
         });
@@ -96,6 +97,14 @@ impl Provisioner {
         ))
     }
 
+    fn plan_expansion(&self, key: &Key, now: Timestamp) -> Option<Plan> {
+        let claim = self.claims.get_key(key)?;
+        let volume = self
+            .volumes
+            .get("", claim.spec.as_ref()?.volume_name.as_deref()?)?;
+        Some(Plan::of(vec![expand::next_write(&claim, &volume, now)?]))
+    }
+
     fn plan_volume(&self, key: &Key) -> Option<Plan> {
         let volume = self.volumes.get_key(key)?;
         let node = volume::node(&volume)?;
@@ -116,14 +125,22 @@ impl Controller for Provisioner {
         "local-path-provisioner"
     }
 
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
         let plan = if key.namespace.is_empty() {
             self.plan_volume(key)
         } else {
-            self.plan_claim(key)
+            self.plan_claim(key).or_else(|| self.plan_expansion(key, now))
         };
         plan.unwrap_or_default()
     }
+}
+
+/// The key of the volume's claim, or else its own.
+fn claim_key(volume: &PersistentVolume) -> Key {
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    claim
+        .and_then(|claim| Some(Key::new(claim.namespace.as_deref()?, claim.name.as_deref()?)))
+        .unwrap_or_else(|| Key::of(volume))
 }
 
 fn enqueue<K: Object>(informer: &Informer<K>, queue: &Queue<Key>, key: fn(&K) -> Key) {

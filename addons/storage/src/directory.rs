@@ -1,4 +1,4 @@
-//! Creates and deletes the directories of volumes, and nothing outside the data directory.
+//! Creates, expands and deletes the directories of volumes, and nothing outside the data directory.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -42,6 +42,7 @@ pub fn execute(
     fs::set_permissions(data_dir, Permissions::from_mode(0o700))?;
     match task {
         Task::Create => create(data_dir, volume, path, capacity_bytes)?,
+        Task::Expand(bytes) => expand(data_dir, path, bytes)?,
         Task::Delete => keelson_base::untrusted::remove(path)?,
     }
     Ok(File::open(data_dir)?.sync_all()?)
@@ -68,6 +69,15 @@ fn create(
         Some(Err(reason)) => tracing::info!(volume, "the size is measured but not limited: {reason}"),
     }
     Ok(fs::rename(staged, path)?)
+}
+
+/// Fails if the directory is missing: its disk may be unmounted, and return with the old quota.
+fn expand(data_dir: &Path, path: &Path, bytes: u64) -> Result<(), DirectoryError> {
+    fs::metadata(path)?;
+    match quota::raise(data_dir, path, bytes) {
+        Ok(()) | Err(QuotaError::Unsupported) => Ok(()),
+        Err(error) => Err(DirectoryError::Quota(error)),
+    }
 }
 
 #[cfg(test)]
@@ -101,5 +111,15 @@ mod tests {
             execute(Task::Delete, &data, "pvc-1", &own, None).unwrap();
         }
         assert!(!own.exists() && other.join("kept").exists());
+    }
+
+    #[test]
+    fn expansion_needs_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("pvc-1_ns_db");
+        let run = |task| execute(task, root.path(), "pvc-1", &path, Some(1 << 20));
+        assert!(run(Task::Expand(2 << 20)).is_err() && !path.exists());
+        run(Task::Create).unwrap();
+        run(Task::Expand(2 << 20)).unwrap();
     }
 }

@@ -1,7 +1,7 @@
 //! Dynamic provisioning of PersistentVolumes as directories on nodes.
 //!
-//! The `controller` on control nodes creates and deletes the PersistentVolumes, as `provision` and `reclaim` plan it. The
-//! `agent` on each node creates and deletes the directories, and confirms that with an Event until the controller reacts.
+//! The `controller` on control nodes writes the PersistentVolumes, as `provision`, `expand` and `reclaim` plan it. The
+//! `agent` on each node changes the directories, and confirms that with an Event until the controller reacts.
 //!
 //! Invariants: workers need no write access to PersistentVolumes, so one node cannot expose or delete another's data.
 //! A confirmation counts only if its source is the volume's node, and an admission policy ties that source to the writer.
@@ -16,6 +16,8 @@ mod usage;
 mod directory;
 mod provision;
 mod reclaim;
+
+mod expand;
 
 pub mod flags;
 mod quota;

@@ -1,7 +1,7 @@
-//! Limits the size of a new directory with a project quota, on ext4 and XFS file systems that enforce them.
+//! Limits the size of a directory with a project quota, on ext4 and XFS file systems that enforce them.
 //!
-//! The project ID is chosen and set before a pod can use the directory, and never read back: the directory's owner can
-//! change it, and must not be able to point us at another volume's quota.
+//! The project ID is chosen and set before a pod can use the directory. The directory's owner can change it, and must not
+//! be able to point us at another volume's quota. So it is read back only to raise a limit that no other volume has.
 
 use std::fs::File;
 use std::io;
@@ -78,6 +78,8 @@ pub enum QuotaError {
     ParentHasProject,
     #[error("all project IDs are in use")]
     Exhausted,
+    #[error("another volume's directory is in the same project, {0}")]
+    Shared(u32),
     #[error(transparent)]
     Io(io::Error),
 }
@@ -119,6 +121,46 @@ pub fn limit(parent: &Path, path: &Path, bytes: u64) -> Result<(), QuotaError> {
     (wanted.project, wanted.flags) = (project, wanted.flags | FS_XFLAG_PROJINHERIT);
     ioctl(&directory, FS_IOC_FSSETXATTR, &mut wanted)?;
     Ok(directory.sync_all()?)
+}
+
+/// Raises the limit of the directory `path` in `parent` to at least `bytes`, if it has one of ours.
+pub(crate) fn raise(parent: &Path, path: &Path, bytes: u64) -> Result<(), QuotaError> {
+    let (directory, _allocation) = (File::open(path)?, ALLOCATION.lock());
+    let (mut current, mut quota) = (attributes(&directory)?, Quota::default());
+    let project = current.project;
+    if !PROJECT_IDS.contains(&project) {
+        return Ok(());
+    }
+    match quotactl(&directory, Request::Get(project, &mut quota)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+        _ if quota.blocks_max == 0 => return Ok(()),
+        _ => {}
+    }
+    if is_shared(parent, path, project)? {
+        return Err(QuotaError::Shared(project));
+    }
+    quota.blocks_max = quota.blocks_max.max(bytes.div_ceil(QUOTA_BLOCK_BYTES));
+    quota.valid = libc::QIF_LIMITS;
+    quotactl(&directory, Request::Set(project, &mut quota))?;
+    // Changes the inode after the quota, so that syncing it commits the journal with both.
+    ioctl(&directory, FS_IOC_FSSETXATTR, &mut current)?;
+    Ok(directory.sync_all()?)
+}
+
+/// Whether a directory in `parent` besides `path` belongs to the project.
+fn is_shared(parent: &Path, path: &Path, project: u32) -> io::Result<bool> {
+    for entry in std::fs::read_dir(parent)? {
+        let other = entry?.path();
+        if other == path || !other.is_dir() {
+            continue;
+        }
+        match File::open(&other) {
+            Ok(other) if attributes(&other)?.project == project => return Ok(true),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
 }
 
 fn free_project(directory: &File) -> Result<u32, QuotaError> {
@@ -193,6 +235,12 @@ mod tests {
             assert!(!matches!(outcome, Err(QuotaError::Io(_))));
             assert!(can_write(&path, "900K"));
             assert_eq!(can_write(&path, "2M"), outcome.is_err());
+            if outcome.is_ok() {
+                // The second call must not lower the limit.
+                raise(root.path(), &path, 8 << 20).unwrap();
+                raise(root.path(), &path, 1 << 20).unwrap();
+                assert!(can_write(&path, "4M") && !can_write(&path, "8M"));
+            }
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Plans the writes to an existing PersistentVolume: records its directory, deletes it, and removes the finalizer.
+//! Plans the writes to an existing PersistentVolume: records its directory and size, deletes it, and removes the finalizer.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use keelson_controller::{Action, Note, Verb};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use crate::expand;
 use crate::volume::{self, CREATED, FINALIZER, Task};
 
 /// `confirmed`: the agent has done the volume's current [`Task`].
@@ -15,6 +16,7 @@ pub fn next_write(volume: &PersistentVolume, confirmed: bool, node_exists: bool)
     let delete = || Action::delete(volume).at_version(volume.metadata.resource_version.as_deref());
     match Task::of(volume) {
         Some(Task::Create) if confirmed => Some(patch(volume, json!({"annotations": {CREATED: "true"}}))),
+        Some(Task::Expand(_)) if confirmed => expand::complete(volume),
         Some(Task::Delete) if !confirmed && node_exists => None,
         _ if terminating && !awaits_release => remove_finalizer(volume),
         Some(Task::Delete) if confirmed => Some(delete()),
