@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use k8s_openapi::ByteString;
-use kube::api::{DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
@@ -15,8 +15,10 @@ use crate::model::settings::Settings;
 use crate::operations::{api, versions};
 
 pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
-/// Operators may edit objects of these kinds, so they are only created.
+/// Operators may edit objects of these kinds, so existing ones only get the [`LATER_FIELDS`] that they lack.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
+/// Fields of editable objects that earlier releases did not set.
+const LATER_FIELDS: [&str; 1] = ["allowVolumeExpansion"];
 /// APIServices that add-ons serve only since a minor version. Discovery would fail while an older one still runs.
 const FIRST_MINORS: [(&str, u32); 1] = [("v1.metrics.k8s.io", 37)];
 /// How long an object that was just disabled may take to be deleted.
@@ -101,10 +103,9 @@ pub(crate) async fn apply_at(
             Ok(found)
         };
         let editable = EDITABLE.iter().any(|kind| object["kind"] == *kind);
-        if api::retry(DELETION_LIMIT, settled)
-            .await?
-            .is_some_and(|found| editable || !is_ours(&found, &object))
-        {
+        let found = api::retry(DELETION_LIMIT, settled).await?;
+        if let Some(found) = found.filter(|found| editable || !is_ours(found, &object)) {
+            add_later_fields(client, &found, &object).await?;
             continue;
         }
         if let Some(server) = server_of(&mut object) {
@@ -117,6 +118,33 @@ pub(crate) async fn apply_at(
         api::ensure(client, &object).await?;
     }
     Ok(())
+}
+
+/// A merge patch with the fields that our object lacks. It fails if the operator sets one meanwhile.
+fn later_fields(found: &Value, wanted: &Value) -> Option<Value> {
+    let mut patch = json!({"metadata": {"resourceVersion": found["metadata"]["resourceVersion"]}});
+    let mut is_needed = false;
+    for field in LATER_FIELDS {
+        if found[field].is_null() && !wanted[field].is_null() {
+            patch[field] = wanted[field].clone();
+            is_needed = true;
+        }
+    }
+    (is_needed && is_ours(found, wanted)).then_some(patch)
+}
+
+async fn add_later_fields(client: &Client, found: &Value, wanted: &Value) -> anyhow::Result<()> {
+    let Some(patch) = later_fields(found, wanted) else {
+        return Ok(());
+    };
+    let (api, params) = (api::api_of(client, wanted)?, PatchParams::default());
+    match api.patch(name(wanted), &params, &Patch::Merge(&patch)).await {
+        // Another control node, or the operator, was faster.
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        outcome => outcome
+            .map(drop)
+            .with_context(|| format!("write {}", title(wanted))),
+    }
 }
 
 /// The part of an object that tells the API server how to call the add-on.
@@ -178,7 +206,7 @@ pub async fn wait_for_apis(client: &Client, addons: &[Optional], limit: Duration
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::addons::optional::{ALL, METRICS};
+    use crate::model::addons::optional::{ALL, LOCAL_STORAGE, METRICS};
 
     #[test]
     fn workers_get_no_cluster_wide_access_to_secrets() {
@@ -223,5 +251,25 @@ mod tests {
         assert!(is_ours(&found, &wanted));
         found["spec"]["service"]["name"] = "metrics-server".into();
         assert!(!is_ours(&found, &wanted));
+    }
+
+    #[test]
+    fn existing_storage_class_allows_expansion_unless_the_operator_decided() {
+        let mut objects = objects_of(&LOCAL_STORAGE).unwrap().into_iter();
+        let wanted = objects.find(|one| one["kind"] == "StorageClass").unwrap();
+        let mut found = wanted.clone();
+        found["allowVolumeExpansion"] = json!(false);
+        assert_eq!(later_fields(&found, &wanted), None);
+        found["allowVolumeExpansion"] = Value::Null;
+        assert_eq!(
+            later_fields(&found, &wanted).unwrap()["allowVolumeExpansion"],
+            true
+        );
+        found["metadata"]["labels"] = Value::Null;
+        assert_eq!(
+            later_fields(&found, &wanted),
+            None,
+            "another installation's class"
+        );
     }
 }
