@@ -269,7 +269,12 @@ fn bind_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc
     if matching::names(volume, claim) {
         return bind(volume, claim);
     }
-    let why = match (claim_of(volume), matching::mismatch(volume, claim)) {
+    let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    let mismatch = match volume.metadata.deletion_timestamp {
+        Some(_) => Some(format!("the volume is marked for deletion \"{name}\"")),
+        None => matching::mismatch(volume, claim).map(str::to_owned),
+    };
+    let why = match (reference, mismatch) {
         (None, None) => return bind(volume, claim),
         (None, Some(why)) => Note::warning(
             claim,

@@ -313,3 +313,14 @@ fn the_newest_marked_class_is_the_default() {
     assert_eq!(default_class::among(&classes), Some("b"));
     assert_eq!(default_class::among(&classes[..1]), None);
 }
+
+#[test]
+fn requested_volume_is_refused_if_deleted_or_reserved_without_a_namespace() {
+    let requesting = claim(json!({"spec": {"volumeName": "v"}}));
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let reserved = json!({"spec": {"claimRef": {"name": "other"}}});
+    for (state, reason) in [(deleted, "VolumeMismatch"), (reserved, "FailedBinding")] {
+        let plan = reconcile_claim(&requesting, &[volume("v", "5Gi", state)], None, None, &[]);
+        assert_eq!(writes(&plan), reason);
+    }
+}
