@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
 
+use crate::owner;
 use crate::pod_cache::{CachedPod, ClaimVolume};
 
 /// Index of pods by the claims they use.
@@ -38,6 +39,23 @@ pub fn of_pod(pod: &CachedPod) -> Vec<Key> {
         ClaimVolume::Ephemeral { volume_name } => Key::new(namespace, &own_name(&pod.identity, volume_name)),
     };
     pod.spec.claims.iter().map(key).collect()
+}
+
+/// Whether the pod is the claim's controller.
+pub(crate) fn is_controlled_by(claim: &PersistentVolumeClaim, pod: &CachedPod) -> bool {
+    owner::controller_of(&claim.metadata).is_some_and(|owner| Some(&owner.uid) == pod.identity.uid.as_ref())
+}
+
+/// Whether a pod of the claim's namespace may mount it. An ephemeral volume never uses the claim of another pod, such
+/// as an earlier one with the same name.
+pub(crate) fn is_used_by(claim: &PersistentVolumeClaim, pod: &CachedPod) -> bool {
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    pod.spec.claims.iter().any(|volume| match volume {
+        ClaimVolume::Persistent { claim_name } => **claim_name == *name,
+        ClaimVolume::Ephemeral { volume_name } => {
+            own_name(&pod.identity, volume_name) == name && is_controlled_by(claim, pod)
+        }
+    })
 }
 
 /// The name of the claim of a pod's ephemeral volume.

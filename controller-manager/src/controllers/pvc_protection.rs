@@ -17,7 +17,7 @@ use kube::{Api, Client};
 
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
-use crate::{claims, conditions, owner, protection, triggers};
+use crate::{claims, conditions, protection, triggers};
 
 const NAME: &str = "persistentvolumeclaim-protection-controller";
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -44,7 +44,7 @@ pub fn start(context: &Context) {
     let own = queue.clone();
     pods.on(move |event| {
         let pod = event.object();
-        if !matches!(event, Event::Modified { .. }) || crate::pods::is_finished(pod) {
+        if !matches!(event, Event::Modified { .. }) || crate::pods::is_finished(pod) || is_shut_down(pod) {
             claims::of_pod(pod).into_iter().for_each(|claim| own.add(claim));
         }
     });
@@ -143,12 +143,19 @@ fn report_use(claim: &PersistentVolumeClaim, is_unused: bool, now: Timestamp) ->
 }
 
 /// Whether a pod blocks a claim's deletion. An unscheduled pod does not, because kubelets start no pod on a deleted
-/// claim. A finished pod does, unless it owns the claim.
+/// claim. A finished pod does. A deleted pod releases its own claims once it has stopped, or its foreground deletion
+/// would wait for them forever.
 fn uses(pod: &CachedPod, claim: &PersistentVolumeClaim) -> bool {
     let has_node = !crate::pods::node_name(pod).is_empty();
-    let owner = owner::controller_of(&claim.metadata).filter(|owner| owner.kind == "Pod");
-    let own = owner.is_some_and(|owner| Some(&owner.uid) == pod.identity.uid.as_ref());
-    has_node && claims::of_pod(pod).contains(&Key::of(claim)) && !(own && crate::pods::is_finished(pod))
+    let is_released = is_shut_down(pod) && claims::is_controlled_by(claim, pod);
+    has_node && claims::is_used_by(claim, pod) && !is_released
+}
+
+/// Whether only finalizers keep a deleted pod.
+fn is_shut_down(pod: &CachedPod) -> bool {
+    let meta = &pod.identity;
+    meta.deletion_timestamp.is_some()
+        && (meta.deletion_grace_period_seconds == Some(0) || crate::pods::is_finished(pod))
 }
 
 #[cfg(test)]
@@ -176,13 +183,23 @@ mod tests {
                 {"name": "scratch", "ephemeral": {}},
             ]})
         };
+        let deleted = |grace_s: i64| {
+            let mut pod = pod(spec("n"), "Running");
+            pod.identity.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+            pod.identity.deletion_grace_period_seconds = Some(grace_s);
+            pod
+        };
         let table = [
             (pod(spec("n"), "Running"), claim("data"), true),
             (pod(spec("n"), "Succeeded"), claim("data"), true),
             (pod(spec(""), "Pending"), claim("data"), false),
             (pod(spec("n"), "Running"), claim("other"), false),
             (pod(spec("n"), "Running"), own.clone(), true),
-            (pod(spec("n"), "Succeeded"), own, false),
+            (pod(spec("n"), "Succeeded"), own.clone(), true),
+            (pod(spec("n"), "Pending"), claim("p-scratch"), false),
+            (deleted(30), own.clone(), true),
+            (deleted(0), own, false),
+            (deleted(0), claim("data"), true),
         ];
         for (pod, claim, expected) in table {
             assert_eq!(
