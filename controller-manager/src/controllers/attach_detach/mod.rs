@@ -248,10 +248,11 @@ impl Attacher {
         let Some(claim) = claim.filter(|claim| binder::are_bound(volume, claim)) else {
             return Vec::new();
         };
-        self.by_node(
-            self.pods
-                .by_index(claims::INDEX, &Key::of(claim.as_ref()).to_string()),
-        )
+        let mut users = self
+            .pods
+            .by_index(claims::INDEX, &Key::of(claim.as_ref()).to_string());
+        users.retain(|pod| claims::is_used_by(&claim, pod));
+        self.by_node(users)
     }
 
     fn by_node(&self, pods: Vec<Arc<CachedPod>>) -> Vec<Wanted> {
