@@ -3,6 +3,7 @@
 //! Kubelets report `volumesInUse` and mount only what `volumesAttached` lists. Node status is patched at the
 //! resourceVersion that the decision used, so a detach cannot race with a mount. The only in-tree type is iSCSI.
 
+mod aliases;
 mod decide;
 mod iscsi;
 mod names;
@@ -37,9 +38,11 @@ const ATTACHMENT_CHANGED: &str = "volumeattachments";
 /// A pseudo-namespace for nodes whose status may list a volume that is not attached.
 const NODE: &str = "nodes";
 
-/// Starts the controller. Its keys are persistent volumes, and attachments with news.
+/// Starts the controller. Its keys are persistent volumes, their disks, and attachments with news.
 pub fn start(context: &Context) {
+    let queue: Queue<Key> = Queue::default();
     let attacher = Attacher {
+        queue: queue.clone(),
         volumes: context.informer(),
         claims: context.informer(),
         pods: context.cached_pods(),
@@ -51,13 +54,13 @@ pub fn start(context: &Context) {
         holders: Mutex::default(),
     };
     attacher.volumes.add_index(binder::BY_CLAIM, binder::by_claim);
+    attacher.volumes.add_index(aliases::INDEX, aliases::of_volume);
     attacher.pods.add_index(claims::INDEX, claims::index);
     let volume =
         |attachment: &VolumeAttachment| volume_of(attachment).map(str::to_owned).into_iter().collect();
     attacher.attachments.add_index(BY_VOLUME, volume);
     let node = |attachment: &VolumeAttachment| vec![attachment.spec.node_name.clone()];
     attacher.attachments.add_index(BY_NODE, node);
-    let queue = Queue::default();
     attacher.wake(&queue);
     attacher.wake_iscsi(&queue);
     context.run(Arc::new(attacher), queue, SOURCE, WORKERS);
@@ -69,11 +72,18 @@ fn queue_iscsi(queue: &Queue<Key>, names: Vec<String>) {
         .for_each(|name| queue.add(Key::new(iscsi::INDEX, name)));
 }
 
+fn queue_disk(queue: &Queue<Key>, volume: &PersistentVolume) {
+    for disk in aliases::of_volume(volume) {
+        queue.add(Key::new(aliases::INDEX, &disk));
+    }
+}
+
 fn volume_of(attachment: &VolumeAttachment) -> Option<&str> {
     attachment.spec.source.persistent_volume_name.as_deref()
 }
 
 struct Attacher {
+    queue: Queue<Key>,
     volumes: Informer<PersistentVolume>,
     claims: Informer<PersistentVolumeClaim>,
     pods: Informer<CachedPod>,
@@ -90,6 +100,12 @@ struct Attacher {
 impl Attacher {
     fn wake(&self, queue: &Queue<Key>) {
         triggers::on_self(&self.volumes, queue);
+        let own = queue.clone();
+        self.volumes.on(move |event| {
+            if let Event::Deleted(volume) = event {
+                queue_disk(&own, volume);
+            }
+        });
         let (own, volumes) = (queue.clone(), self.volumes.clone());
         let of_claim = move |claim: &Key| {
             for volume in volumes.by_index(binder::BY_CLAIM, &claim.to_string()) {
@@ -195,18 +211,43 @@ impl Attacher {
         plan
     }
 
-    fn observe(&self, name: &str, now: Timestamp) -> Observed {
+    /// A volume that needs attachment is planned with its disk. Any other only loses its attachments.
+    fn plan_volume(&self, name: &str, now: Timestamp) -> Plan {
         let volume = self.volumes.get("", name);
-        let wanted = match &volume {
-            Some(volume) if self.attaches(volume) => self.wanted(volume),
-            _ => Vec::new(),
-        };
+        if let Some(volume) = volume.as_deref().filter(|volume| self.attaches(volume)) {
+            queue_disk(&self.queue, volume);
+            return Plan::nothing();
+        }
+        let attachments = self.attachments.by_index(BY_VOLUME, name);
+        decide::reconcile(&self.observe(volume, Vec::new(), attachments, now), now)
+    }
+
+    fn plan_disk(&self, disk: &str, now: Timestamp) -> Plan {
+        let (mut all, mut attachments) = (Vec::new(), Vec::new());
+        for volume in self.volumes.by_index(aliases::INDEX, disk) {
+            if self.attaches(&volume) {
+                let name = volume.metadata.name.as_deref().unwrap_or_default();
+                attachments.extend(self.attachments.by_index(BY_VOLUME, name));
+                let wanted = self.wanted(&volume);
+                all.push((volume, wanted));
+            }
+        }
+        let (volume, wanted) = aliases::merge(all);
+        decide::reconcile(&self.observe(volume, wanted, attachments, now), now)
+    }
+
+    fn observe(
+        &self,
+        volume: Option<Arc<PersistentVolume>>,
+        wanted: Vec<Wanted>,
+        mut attachments: Vec<Arc<VolumeAttachment>>,
+        now: Timestamp,
+    ) -> Observed {
         let is_wanted = |attachment: &VolumeAttachment| {
             let nodes = wanted.iter().map(|wanted| &wanted.node.metadata.name);
             nodes.flatten().any(|node| *node == attachment.spec.node_name)
         };
         let mut idle = self.idle.lock();
-        let mut attachments = self.attachments.by_index(BY_VOLUME, name);
         attachments.retain(|attachment| {
             names::is_generated(attachment.metadata.name.as_deref().unwrap_or_default())
         });
@@ -297,7 +338,8 @@ impl Controller for Attacher {
             NODE => self.nodes.get("", &key.name).map_or_else(Plan::nothing, |node| {
                 decide::prune(&node, |name| self.attachments.get("", name).is_some())
             }),
-            _ => decide::reconcile(&self.observe(&key.name, now), now),
+            aliases::INDEX => self.plan_disk(&key.name, now),
+            _ => self.plan_volume(&key.name, now),
         }
     }
 }
