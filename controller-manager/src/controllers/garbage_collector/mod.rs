@@ -401,10 +401,12 @@ fn unmapped(place: &Place) -> WorkError {
     }
 }
 
+/// Upstream also accepts a kind in lower case.
 fn resource_of<'a>(resources: &'a [Arc<Resource>], place: &Place) -> Option<&'a Arc<Resource>> {
-    resources
-        .iter()
-        .find(|r| r.group == place.group() && *r.kind == *place.kind)
+    let in_group = || resources.iter().filter(|r| r.group == place.group());
+    in_group()
+        .find(|r| *r.kind == *place.kind)
+        .or_else(|| in_group().find(|r| *r.kind.to_lowercase() == *place.kind))
 }
 
 /// The URL path of an object, if it can have one. It uses the version served now: in a removed version every object is missing.

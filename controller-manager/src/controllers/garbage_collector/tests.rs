@@ -26,6 +26,27 @@ fn owner_is_looked_up_in_the_served_version() {
     );
 }
 
+#[test]
+fn owner_kind_may_be_in_lower_case() {
+    let served = [Arc::new(Resource {
+        group: String::new(),
+        version: "v1".into(),
+        plural: "configmaps".into(),
+        kind: "ConfigMap".into(),
+        namespaced: true,
+        verbs: Vec::new(),
+    })];
+    for (kind, is_found) in [("configmap", true), ("Configmap", false)] {
+        let place = Place {
+            api_version: "v1".into(),
+            kind: kind.into(),
+            namespace: "ns".into(),
+            name: "a".into(),
+        };
+        assert_eq!(path(&served, &place).is_some(), is_found, "{kind}");
+    }
+}
+
 struct Running {
     patches: mpsc::Receiver<String>,
     _context: Context,
