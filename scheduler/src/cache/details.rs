@@ -20,6 +20,8 @@ pub(crate) enum Detail {
     RequiresInstallation(Box<str>, bool),
     /// `capacity` of a CSIStorageCapacity, in bytes.
     FreeStorage(ObjectKey, Option<i64>),
+    /// The UID of a PersistentVolumeClaim's controller.
+    ClaimController(ObjectKey, Option<Box<str>>),
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +29,7 @@ pub(crate) struct Details {
     /// The CSI drivers whose volumes may be used only on nodes that have the driver.
     pub required_drivers: HashMap<Box<str>, ()>,
     pub free_storage_bytes: HashMap<ObjectKey, i64>,
+    pub claim_controllers: HashMap<ObjectKey, Box<str>>,
 }
 
 impl Detail {
@@ -40,6 +43,9 @@ impl Detail {
             }
             Self::RequiresInstallation(name, required) => {
                 set(&mut details.required_drivers, name, required.then_some(())).then_some(Change::Storage)
+            }
+            Self::ClaimController(key, uid) => {
+                set(&mut details.claim_controllers, key, uid).then_some(Change::Storage)
             }
             Self::FreeStorage(key, bytes) => {
                 set(&mut details.free_storage_bytes, key, bytes);

@@ -11,7 +11,9 @@ use crate::decision::diagnosis::{Diagnosis, Refusal};
 use crate::decision::nominations::Nominations;
 use crate::extenders::Advice;
 use crate::framework::columns::Columns;
-use crate::framework::plugins::{Cycle, EXTENDERS_ROW, NodeView, PLUGINS, Verdict, dynamic_resources};
+use crate::framework::plugins::{
+    Cycle, EXTENDERS_ROW, NodeView, PLUGINS, Verdict, dynamic_resources, volume_binding,
+};
 use crate::framework::profile::{EnabledFilter, EnabledScore, Profile};
 use crate::model::class::Class;
 use crate::model::node::Node;
@@ -37,7 +39,7 @@ pub fn evaluate(input: Input, pod: &Pod) -> Result<NodeIndex, Diagnosis> {
     let mut cycle = Cycle::new(input.cluster, input.columns);
     let total = input.cluster.live_count();
     for enabled in &input.profile.cluster_filters {
-        if let Some(verdict) = enabled.filter.prepare(&mut cycle, class) {
+        if let Some(verdict) = prepare(enabled, &mut cycle, pod) {
             return Err(Diagnosis::for_all_nodes(total, verdict, enabled.row));
         }
     }
@@ -77,7 +79,7 @@ pub fn feasible_nodes(input: Input, pod: &Pod) -> Vec<Box<str>> {
         .profile
         .cluster_filters
         .iter()
-        .any(|enabled| enabled.filter.prepare(&mut cycle, &pod.class).is_some())
+        .any(|enabled| prepare(enabled, &mut cycle, pod).is_some())
     {
         return Vec::new();
     }
@@ -89,6 +91,16 @@ pub fn feasible_nodes(input: Input, pod: &Pod) -> Vec<Box<str>> {
     feasible
         .map(|index| input.cluster.node(index).name.clone())
         .collect()
+}
+
+/// A verdict for all nodes, if the filter has one.
+fn prepare(enabled: &EnabledFilter, cycle: &mut Cycle, pod: &Pod) -> Option<Verdict> {
+    if PLUGINS[enabled.row].name == volume_binding::ROW.name
+        && let Some(verdict) = volume_binding::refuse_foreign_claim(cycle.cluster, pod)
+    {
+        return Some(verdict);
+    }
+    enabled.filter.prepare(cycle, &pod.class)
 }
 
 fn active_filters<'a>(profile: &'a Profile, cycle: &Cycle, class: &Class) -> Vec<&'a EnabledFilter> {

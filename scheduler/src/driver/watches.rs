@@ -133,8 +133,11 @@ pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
 }
 
 fn storage(client: &Client, sender: &mpsc::Sender<Input>) {
-    objects::<api::PersistentVolumeClaim>(client, sender, |key, object| {
-        ObjectChange::Claim(key, object.map(Claim::new))
+    detailed::<api::PersistentVolumeClaim>(client, sender, |key, object| {
+        let mut owners = object.into_iter().flat_map(ResourceExt::owner_references);
+        let controller = owners.find(|owner| owner.controller == Some(true));
+        let detail = Detail::ClaimController(key.clone(), controller.map(|owner| owner.uid.as_str().into()));
+        (ObjectChange::Claim(key, object.map(Claim::new)), Some(detail))
     });
     objects::<api::PersistentVolume>(client, sender, |key, object| {
         ObjectChange::Volume(key.1, object.map(BoundVolume::new))

@@ -3,10 +3,12 @@
 
 use super::node_resources_fit::along;
 use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score, Verdict};
+use crate::cache::cluster::Cluster;
 use crate::cache::objects::Objects;
 use crate::cache::unbound_claims::UnboundClaims;
 use crate::model::class::{Class, Requirements};
 use crate::model::hint::Change;
+use crate::model::pod::Pod;
 use crate::model::volume::{Claim, Volume};
 
 pub(crate) const ROW: Row = Row {
@@ -29,6 +31,29 @@ fn waits(objects: &Objects, claim: &Claim) -> bool {
         .as_ref()
         .and_then(|name| objects.storage_classes.get(name));
     claim.unbound.is_some() && class.is_some_and(|class| class.wait_for_consumer)
+}
+
+/// Refuses a pod whose ephemeral volume names a claim that is not its own, such as that of an earlier pod with its name.
+/// The filter cannot do this, because it sees only the pod's class.
+pub(crate) fn refuse_foreign_claim(cluster: &Cluster, pod: &Pod) -> Option<Verdict> {
+    pod.class.volumes.iter().find_map(|volume| {
+        let Volume::Claim {
+            name,
+            ephemeral: true,
+        } = volume
+        else {
+            return None;
+        };
+        let key = (pod.class.namespace.clone(), name.clone());
+        let claim = cluster.objects.claims.get(&key)?;
+        let is_own = cluster.details.claim_controllers.get(&key) == Some(&pod.uid.0);
+        (!is_own && !claim.lost && !claim.deleting).then(|| {
+            let (namespace, pod) = (&key.0, pod.full_name());
+            Verdict::unresolvable(format!(
+                "PVC {namespace}/{name} was not created for pod {pod} (pod is not owner)"
+            ))
+        })
+    })
 }
 
 impl Filter for VolumeBinding {

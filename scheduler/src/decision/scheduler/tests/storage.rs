@@ -172,3 +172,19 @@ fn driver_can_keep_pods_off_the_nodes_that_lack_it() {
     )));
     assert_eq!(world.decide().unwrap(), "b");
 }
+
+#[test]
+fn ephemeral_volume_needs_the_claim_of_its_own_pod() {
+    for (controller, is_refused) in [(None, true), (Some("earlier"), true), (Some("p"), false)] {
+        let mut world = World::with_class(json!({"provisioner": "d"}));
+        let key = ("default".into(), "p-scratch".into());
+        let detail = Detail::ClaimController(key, controller.map(Into::into));
+        world.scheduler.observe_detail(detail, 0);
+        world.claim("p-scratch", json!({}), "");
+        let volumes = json!([{"name": "scratch", "ephemeral": {}}]);
+        world.pod("p", json!({}), with(cpu("1"), "volumes", volumes));
+        let message = world.decide().unwrap();
+        let reason = "PVC default/p-scratch was not created for pod default/p (pod is not owner)";
+        assert_eq!(message.contains(reason), is_refused, "{message}");
+    }
+}
