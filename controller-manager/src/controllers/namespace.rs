@@ -3,7 +3,7 @@
 //! Resources come from discovery, and objects are listed live because no cache covers them all. What remains is reported
 //! in the namespace's conditions and checked again at growing intervals, or as soon as a pod is gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +30,12 @@ const FINALIZER: &str = "kubernetes";
 const RECHECK_MIN: Duration = Duration::from_millis(250);
 const RECHECK_MAX: Duration = Duration::from_secs(30);
 
+/// A creation that was admitted just before the deletion may be stored this much later, for example after a webhook.
+/// It would outlive the namespace, and appear in the next one of that name.
+const LATE_CREATION_WAIT: Duration = Duration::from_secs(5);
+/// A namespace that terminates for longer may wait once more.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+
 /// Starts the controller.
 pub fn start(context: &Context) {
     let namespaces = context.informer::<Namespace>();
@@ -54,6 +60,7 @@ pub fn start(context: &Context) {
         client: context.client.clone(),
         namespaces,
         discovered: Mutex::new(None),
+        first_seen: Mutex::default(),
     });
     let workers = context.config.concurrent.namespace_syncs;
     context.drive(NAME, queue.clone(), workers, move |key: Key| {
@@ -71,6 +78,8 @@ struct Worker {
     namespaces: Informer<Namespace>,
     /// Discovery as last read.
     discovered: Mutex<Option<(Instant, Arc<Found>)>>,
+    /// When each terminating namespace was first processed, by UID.
+    first_seen: Mutex<HashMap<String, Instant>>,
 }
 
 /// The content that remains in a namespace.
@@ -123,10 +132,15 @@ impl Worker {
         if !finalizers.iter().flatten().any(|f| f == FINALIZER) {
             return Ok(None);
         }
+        let uid = live.metadata.uid.clone().unwrap_or_default();
+        let wait = wait_left(&mut self.first_seen.lock(), uid, Instant::now());
         let live = terminating(&api, live).await?;
         let remains = self.delete_content(&key.name).await;
         let live = self.record(&api, live, &remains).await?;
         if remains.failures.is_empty() && remains.undiscovered.is_empty() && remains.objects.is_empty() {
+            if !wait.is_zero() {
+                return Ok(Some(wait));
+            }
             // A resource that was added since the last discovery may also have objects here.
             return match self.rediscovered().await? {
                 true => Ok(Some(Duration::ZERO)),
@@ -337,6 +351,14 @@ impl Remains {
     }
 }
 
+/// The time until a list of the namespace's content also shows late creations.
+fn wait_left(first_seen: &mut HashMap<String, Instant>, uid: String, now: Instant) -> Duration {
+    if !first_seen.contains_key(&uid) {
+        first_seen.retain(|_, since| now.duration_since(*since) < FORGOTTEN_AFTER);
+    }
+    LATE_CREATION_WAIT.saturating_sub(now.duration_since(*first_seen.entry(uid).or_insert(now)))
+}
+
 /// The longer a namespace has been terminating, the less often it is checked.
 fn recheck_after(since: Timestamp, now: Timestamp) -> Duration {
     let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
@@ -527,5 +549,15 @@ mod tests {
             [after(-5), after(20), after(3600)],
             [RECHECK_MIN, Duration::from_secs(5), RECHECK_MAX]
         );
+    }
+
+    #[test]
+    fn each_namespace_waits_for_late_creations() {
+        let (mut first_seen, start) = (HashMap::new(), Instant::now());
+        for (uid, at_s, left_s) in [("a", 0, 5), ("a", 2, 3), ("b", 4, 5), ("a", 6, 0), ("c", 700, 5)] {
+            let left = wait_left(&mut first_seen, uid.to_owned(), start + Duration::from_secs(at_s));
+            assert_eq!(left, Duration::from_secs(left_s), "{uid} at {at_s}");
+        }
+        assert_eq!(first_seen.len(), 1);
     }
 }
