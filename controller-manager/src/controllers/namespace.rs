@@ -129,7 +129,8 @@ impl Worker {
             return Ok(None);
         }
         let finalizers = live.spec.as_ref().and_then(|spec| spec.finalizers.clone());
-        if !finalizers.iter().flatten().any(|f| f == FINALIZER) {
+        // The content is also deleted if only another controller's finalizer is left.
+        if finalizers.unwrap_or_default().is_empty() {
             return Ok(None);
         }
         let uid = live.metadata.uid.clone().unwrap_or_default();
