@@ -103,6 +103,11 @@ volumes_have_quotas() {
     equals $'0\n1' kubectl logs "$name"
     [ "$(du -sk "$data"/pvc-* | cut -f 1)" -le 8192 ]
     say "$name stops the write at the claim's size"
+    kubectl patch pvc "$name" -p '{"spec": {"resources": {"requests": {"storage": "32Mi"}}}}' > /dev/null
+    until_true 180 "the claim has grown" equals 32Mi kubectl get pvc "$name" -o jsonpath='{.status.capacity.storage}'
+    # Root may exceed quotas on ext4.
+    setpriv --reuid 1000 head -c 16000000 /dev/zero > "$(echo "$data"/pvc-*)/more"
+    say "$name allows the write after an expansion"
     kubectl delete "pod/$name" "pvc/$name" > /dev/null
     # The add-on has the file system open until it has synced the deletion.
     until_true 180 "its volume is deleted" equals "" kubectl get persistentvolumes -o name
