@@ -1,7 +1,8 @@
 //! Limits the size of a directory with a project quota, on ext4 and XFS file systems that enforce them.
 //!
-//! The project ID is chosen and set before a pod can use the directory. The directory's owner can change it, and must not
-//! be able to point us at another volume's quota. So it is read back only to raise a limit that no other volume has.
+//! The project ID is chosen and set before a pod can use the directory. The directory's owner can change it, and
+//! must not be able to point us at another volume's quota. So it is read back only to raise a limit that no other
+//! volume has.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,5 @@
-//! Plans the writes to an existing PersistentVolume: records its directory and size, deletes it, and removes the finalizer.
+//! Plans the writes to an existing PersistentVolume: records its directory and size, deletes it, and removes the
+//! finalizer.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use keelson_controller::{Action, Note, Verb};

@@ -33,8 +33,8 @@ fn waits(objects: &Objects, claim: &Claim) -> bool {
     claim.unbound.is_some() && class.is_some_and(|class| class.wait_for_consumer)
 }
 
-/// Refuses a pod whose ephemeral volume names a claim that is not its own, such as that of an earlier pod with its name.
-/// The filter cannot do this, because it sees only the pod's class.
+/// Refuses a pod whose ephemeral volume names a claim that is not its own, such as that of an earlier pod with its
+/// name. The filter cannot do this, because it sees only the pod's class.
 pub(crate) fn refuse_foreign_claim(cluster: &Cluster, pod: &Pod) -> Option<Verdict> {
     pod.class.volumes.iter().find_map(|volume| {
         let Volume::Claim {
