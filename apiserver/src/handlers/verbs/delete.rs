@@ -158,15 +158,8 @@ pub fn plan(
         let left = meta::deletion_grace_period_seconds(old).unwrap_or(0);
         if left != 0 {
             // Only a shorter period than the one that runs changes anything.
-            match options.grace_s {
-                Some(asked) if asked < left => {
-                    let started = meta::deletion_timestamp(old)
-                        .and_then(|text| time::parse(text).ok())
-                        .and_then(|at| at.checked_sub(SignedDuration::from_secs(left)).ok())
-                        .unwrap_or(now);
-                    mark(&mut object, started, asked.max(0));
-                    grace = Some(asked.max(0));
-                }
+            match options.grace_s.map(|asked| if asked < 0 { 1 } else { asked }) {
+                Some(asked) if asked < left => grace = Some(shorten(&mut object, asked, left, now)),
                 _ => return Outcome::Put(object),
             }
         }
@@ -189,6 +182,21 @@ pub fn plan(
         true => Outcome::Put(object),
         false => Outcome::Remove((object != *old).then_some(object)),
     }
+}
+
+/// Replaces the running grace period with a shorter one, and returns the new period. One that is already over becomes a
+/// second, because zero would remove the pod before its containers have stopped.
+fn shorten(object: &mut Value, asked: i64, running: i64, now: Timestamp) -> i64 {
+    let end = meta::deletion_timestamp(object)
+        .and_then(|text| time::parse(text).ok())
+        .and_then(|end| end.checked_sub(SignedDuration::from_secs(running - asked)).ok());
+    let (end, period) = match end {
+        Some(end) if end >= now => (end, asked),
+        _ => (now, asked.min(1)),
+    };
+    meta::set_str(object, "deletionTimestamp", &time::format_rfc3339(end));
+    meta::set(object, "deletionGracePeriodSeconds", period.into());
+    period
 }
 
 fn mark(object: &mut Value, from: Timestamp, grace: i64) {
@@ -339,5 +347,18 @@ mod tests {
         namespace["apiVersion"] = "example.com/v1".into();
         let outcome = delete(namespace, json!({}), None);
         assert!(matches!(outcome, Outcome::Remove(None)), "{outcome:?}");
+    }
+
+    #[test]
+    fn negative_or_elapsed_grace_period_becomes_one_second() {
+        let pod = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:10Z", "deletionGracePeriodSeconds": 30}});
+        for asked in [-1, 5] {
+            let Outcome::Put(object) = delete(pod.clone(), json!({"gracePeriodSeconds": asked}), Some(30))
+            else {
+                panic!("removed with {asked}");
+            };
+            assert_eq!(object["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
+            assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 1);
+        }
     }
 }
