@@ -67,9 +67,9 @@ impl DeleteOptions {
                 "decoded object cannot be converted to DeleteOptions: {kind}"
             )));
         }
-        let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        let text = |value: &Value| value.as_str().map(str::to_owned);
         let propagation = match value["propagationPolicy"].as_str() {
-            None | Some("") => None,
+            None => None,
             Some("Orphan") => Some(Propagation::Orphan),
             Some("Background") => Some(Propagation::Background),
             Some("Foreground") => Some(Propagation::Foreground),
@@ -161,7 +161,7 @@ fn from_query(context: &Context) -> Result<Value, Status> {
         value["propagationPolicy"] = policy.into();
     }
     for field in ["uid", "resourceVersion"] {
-        if let Some(wanted) = context.query.get(field) {
+        if let Some(wanted) = context.query.get(field).filter(|wanted| !wanted.is_empty()) {
             value["preconditions"][field] = wanted.into();
         }
     }
@@ -208,5 +208,14 @@ mod tests {
         ] {
             assert!(DeleteOptions::parse(bad.clone()).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn empty_preconditions_and_policies_are_not_absent() {
+        let options =
+            DeleteOptions::parse(json!({"preconditions": {"uid": "", "resourceVersion": ""}})).unwrap();
+        assert_eq!(options.uid.as_deref(), Some(""));
+        assert_eq!(options.resource_version.as_deref(), Some(""));
+        assert!(DeleteOptions::parse(json!({"propagationPolicy": ""})).is_err());
     }
 }
