@@ -8,10 +8,8 @@ use super::delete_options::{DeleteOptions, refuse_ignoring_read_errors};
 use super::list_options::ListOptions;
 use super::{Target, delete, list};
 use crate::cache::Entry;
-use crate::cache::resource::{Listing, Page};
 use crate::handlers::Api;
 use crate::handlers::encoding;
-use crate::handlers::encoding::protobuf::ListMeta;
 use crate::limits::DELETE_COLLECTION_WORKERS;
 use crate::request::context::Context;
 use crate::wire::Response;
@@ -29,11 +27,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         .hub
         .cache
         .check(selected.selection.namespace.as_deref())?;
-    let listing = select(api, target, &selected).await?;
-    let meta = ListMeta {
-        resource_version: listing.revision.to_string(),
-        ..ListMeta::default()
-    };
+    let (meta, listing) = list::page(api, target, &selected).await?;
     let mut waiting = listing.entries.iter();
     let mut running = FuturesUnordered::new();
     loop {
@@ -50,22 +44,6 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     }
     drop(running);
     encoding::list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
-}
-
-async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Status> {
-    let hub = &target.served.hub;
-    let page = |limit| Page {
-        limit,
-        ..Page::default()
-    };
-    if hub.converted.is_none() {
-        return Ok(hub.cache.list(&options.selection, &page(options.limit)));
-    }
-    let found = match options.selection.place() {
-        Some(place) => hub.cache.list(&place, &page(0)),
-        None => hub.cache.list(&options.selection, &page(options.limit)),
-    };
-    list::converted(api, target, options, found).await
 }
 
 /// Deletes one object, ignoring NotFound.

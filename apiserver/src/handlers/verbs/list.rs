@@ -25,6 +25,7 @@ use crate::storage::StoreError;
 use crate::storage::keys::range_end;
 use crate::wire::Response;
 
+const REVISION_TOO_OLD: &str = "The resourceVersion for the provided list is too old.";
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. \
 You can start a new list without the continue parameter, or use the continue token in this response to \
 retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - \
@@ -53,6 +54,19 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
         drops,
     )
     .await
+}
+
+/// What a list with these options would return.
+pub(super) async fn page(
+    api: &Api,
+    target: &Target,
+    options: &ListOptions,
+) -> Result<(ListMeta, Listing), Status> {
+    match shown(api, target, options).await {
+        Ok(listing) => Ok(meta(listing, options, target)),
+        Err(Refusal::Status(status)) => Err(status),
+        Err(Refusal::Expired(_)) => Err(Status::expired(REVISION_TOO_OLD)),
+    }
 }
 
 /// Why a list failed.
@@ -276,9 +290,7 @@ fn meta(listing: Listing, options: &ListOptions, target: &Target) -> (ListMeta, 
 /// 410, with a token that goes on inconsistently.
 fn expired(after: &str, target: &Target) -> Result<Response, Status> {
     if after.is_empty() {
-        return Err(Status::expired(
-            "The resourceVersion for the provided list is too old.",
-        ));
+        return Err(Status::expired(REVISION_TOO_OLD));
     }
     let mut status = Status::expired(TOO_OLD).to_value();
     status["metadata"]["continue"] = token(after, None, target).into();

@@ -4,6 +4,7 @@
 
 mod apply;
 mod dependencies;
+mod registry;
 mod schemas;
 mod stored;
 
