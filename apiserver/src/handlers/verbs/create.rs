@@ -47,7 +47,13 @@ pub(super) async fn from_defaulted(
     target: &Target,
     mut value: Value,
 ) -> Result<Done, Status> {
-    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+    for field in [
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+    ] {
         meta::of_mut(&mut value).remove(field);
     }
     match target.served.kind.with_deferred_defaults(&value) {
@@ -69,7 +75,7 @@ pub async fn store_new(
     api: &Api,
     context: &mut Context,
     target: &Target,
-    value: Value,
+    mut value: Value,
 ) -> Result<Done, Status> {
     // A PUT or apply that creates the object also needs the create permission.
     may_create(api, context).await?;
@@ -77,8 +83,15 @@ pub async fn store_new(
         api.registry.custom_resources().refuse_create(&target.served)?;
     }
     let dry_run = context.dry_run()?;
+    let mut target = target.clone();
+    meta::name(&value).clone_into(&mut target.name);
+    // Mutating admission comes before the name is generated, and may set the name or its prefix.
+    let write = Write::new(&target, Operation::Create, None, dry_run);
+    write.mutate(api, context, &mut value).await?;
+    rules::dedup_admitted_owners(context, &mut value);
+    // A webhook may have changed the namespace to one that was not authorized.
+    rules::place(&mut value, &target)?;
     if !is_to_be_named(&value) {
-        let mut target = target.clone();
         meta::name(&value).clone_into(&mut target.name);
         return attempt_once(api, context, &target, value, dry_run).await;
     }
@@ -88,7 +101,6 @@ pub async fn store_new(
     loop {
         let name = rules::generate_name(meta::generate_name(&object), &mut rand::rng());
         meta::set_str(&mut object, "name", &name);
-        let mut target = target.clone();
         target.name = name;
         let outcome = attempt_once(api, context, &target, object, dry_run).await;
         attempt += 1;
@@ -105,6 +117,7 @@ fn is_to_be_named(object: &Value) -> bool {
     meta::name(object).is_empty() && !meta::generate_name(object).is_empty()
 }
 
+/// Validates and stores an object that has passed mutating admission and has its name.
 async fn attempt_once(
     api: &Api,
     context: &mut Context,
@@ -114,10 +127,6 @@ async fn attempt_once(
 ) -> Result<Done, Status> {
     let served = &target.served;
     let write = Write::new(target, Operation::Create, None, dry_run);
-    write.mutate(api, context, &mut object).await?;
-    rules::dedup_admitted_owners(context, &mut object);
-    // A webhook may have changed the namespace to one that was not authorized.
-    rules::place(&mut object, target)?;
     held_back::refuse_fields(api, target, &object, None).await?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
 

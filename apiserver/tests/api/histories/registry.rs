@@ -4,7 +4,8 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::World;
-use crate::security::server::CONFIG_MAPS;
+use crate::hook::Hook;
+use crate::security::server::{CONFIG_MAPS, eventually};
 
 #[tokio::test]
 async fn delete_collection_deletes_the_page_that_the_token_names() {
@@ -31,4 +32,24 @@ async fn delete_collection_deletes_the_page_that_the_token_names() {
     let left = world.get(&all).await;
     let names = [0, 1].map(|index| left["items"][index]["metadata"]["name"].clone());
     assert_eq!(names, ["a", "c"]);
+}
+
+#[tokio::test]
+async fn mutating_webhook_sees_no_generated_name_and_no_uid() {
+    const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+    let (world, hook) = (World::start().await, Hook::start().await);
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let webhook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": hook.at("record"), "rules": [rule], "objectSelector": {"matchLabels": {"a": "b"}}});
+    let configuration = json!({"metadata": {"name": "w"}, "webhooks": [webhook]});
+    world.server.create(CONFIGURATIONS, configuration).await;
+    eventually("the webhook is called", async || {
+        let map = json!({"metadata": {"generateName": "m-", "uid": "mine", "labels": {"a": "b"}}});
+        world.server.post("root", CONFIG_MAPS, map).await;
+        !hook.heard.lock().is_empty()
+    })
+    .await;
+    let heard = hook.heard.lock()[0].to_string();
+    assert_eq!(heard.matches("\"m-").count(), 1, "only generateName: {heard}");
+    assert!(!heard.contains("\"mine\""), "{heard}");
 }
