@@ -25,7 +25,7 @@ pub fn validate(binding: &Value) -> FieldErrors {
 
 /// The pod bound to the Binding's node; annotations and labels of the Binding are merged in. `now` is RFC 3339.
 ///
-/// Refused where the pod is another one, being deleted, gated or already bound.
+/// Refused where the pod is another one, changed, being deleted, gated or already bound.
 pub fn bind(pod: &Value, binding: &Value, now: &str) -> Result<Value, Status> {
     let errors = validate(binding);
     let name = meta::name(pod);
@@ -34,12 +34,19 @@ pub fn bind(pod: &Value, binding: &Value, now: &str) -> Result<Value, Status> {
     }
     let conflict = |why: String| Err(Status::conflict(&PODS, name, &why));
     let node = binding["target"]["name"].as_str().unwrap_or("");
-    let wanted = meta::uid(binding);
-    if !wanted.is_empty() && wanted != meta::uid(pod) {
-        return conflict(format!(
-            "Precondition failed: UID in precondition: {wanted}, UID in object meta: {}",
-            meta::uid(pod)
-        ));
+    for (what, wanted, actual) in [
+        ("UID", meta::uid(binding), meta::uid(pod)),
+        (
+            "ResourceVersion",
+            meta::resource_version(binding),
+            meta::resource_version(pod),
+        ),
+    ] {
+        if !wanted.is_empty() && wanted != actual {
+            return conflict(format!(
+                "Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {actual}"
+            ));
+        }
     }
     if meta::deletion_timestamp(pod).is_some() {
         return conflict(format!(
@@ -109,5 +116,16 @@ mod tests {
             "[target.kind: Unsupported value: \"Pod\": supported values: \"Node\", \"<empty>\", \
              target.name: Required value]"
         );
+    }
+
+    #[test]
+    fn resource_version_of_a_binding_is_a_precondition() {
+        let pod = json!({"metadata": {"name": "p", "resourceVersion": "7"}, "spec": {}});
+        let at = |version: &str| {
+            let binding = json!({"metadata": {"resourceVersion": version}, "target": {"name": "n1"}});
+            bind(&pod, &binding, "2026-01-01T00:00:00Z")
+        };
+        assert_eq!(at("6").unwrap_err().code, 409);
+        assert!(at("7").is_ok());
     }
 }
