@@ -25,7 +25,7 @@ const ATTEMPTS: usize = 20;
 /// Evicts the pod.
 pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let def = types::of_kind(&EVICTION).ok_or_else(Status::no_such_path)?;
-    let mut posted = decode::object(context, &EVICTION, def).await?;
+    let mut posted = decode::object_of_versions(context, &EVICTION, def, Some("policy/v1beta1")).await?;
     rules::name(&mut posted, target)?;
     rules::place(&mut posted, target)?;
     let mut options = DeleteOptions::parse(posted["deleteOptions"].clone())?;

@@ -85,6 +85,16 @@ pub fn strictness(context: &Context) -> Result<Strictness, Status> {
 
 /// The body as an object of the kind.
 pub async fn object(context: &mut Context, gvk: &GroupVersionKind, def: &TypeDef) -> Result<Value, Status> {
+    object_of_versions(context, gvk, def, None).await
+}
+
+/// As [`object`], but also reads the API version `older`, which has the same fields.
+pub(crate) async fn object_of_versions(
+    context: &mut Context,
+    gvk: &GroupVersionKind,
+    def: &TypeDef,
+    older: Option<&str>,
+) -> Result<Value, Status> {
     let encoding = body_encoding(&context.parts.headers)?;
     let strictness = strictness(context)?;
     let body = read_body(context).await?;
@@ -95,7 +105,15 @@ pub async fn object(context: &mut Context, gvk: &GroupVersionKind, def: &TypeDef
             ));
         }
         Encoding::Protobuf => {
-            protobuf::decode(&body).map_err(|error| Status::bad_request(error.to_string()))?
+            let decoded = match older.map(|version| (version, protobuf::unframe(&body))) {
+                Some((version, Ok((found, raw))))
+                    if found.api_version() == version && found.kind == gvk.kind =>
+                {
+                    protobuf::decode_as(raw, def)
+                }
+                _ => protobuf::decode(&body),
+            };
+            decoded.map_err(|error| Status::bad_request(error.to_string()))?
         }
         Encoding::Json | Encoding::Yaml => {
             let decoded = match encoding {
@@ -108,6 +126,9 @@ pub async fn object(context: &mut Context, gvk: &GroupVersionKind, def: &TypeDef
             decoded.value
         }
     };
+    if older.is_some_and(|version| value["apiVersion"] == version) {
+        value["apiVersion"] = gvk.api_version().into();
+    }
     check_kind(&mut value, gvk)?;
     Ok(value)
 }

@@ -53,3 +53,13 @@ async fn mutating_webhook_sees_no_generated_name_and_no_uid() {
     assert_eq!(heard.matches("\"m-").count(), 1, "only generateName: {heard}");
     assert!(!heard.contains("\"mine\""), "{heard}");
 }
+
+#[tokio::test]
+async fn accepts_an_eviction_of_v1beta1() {
+    let world = World::start().await;
+    let eviction =
+        json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "absent"}});
+    let path = "/api/v1/namespaces/default/pods/absent/eviction";
+    let reply = world.server.post("root", path, eviction).await;
+    assert_eq!(reply.code, 404, "only the pod is missing: {}", reply.text);
+}
