@@ -5,10 +5,11 @@ use keelson_machinery::labels::Selector;
 use keelson_machinery::{GroupResource, Status, Value, meta, time};
 use serde_json::{Map, json};
 
-use crate::set;
+use crate::{cells, set};
 
 /// Pods on their way out that a budget remembers at most; more mean its controller is behind.
 const DISRUPTED_PODS_MAX: usize = 2000;
+const ALLOWED: &str = "DisruptionAllowed";
 /// Upstream names it in the singular here.
 const BUDGETS: GroupResource = GroupResource::new("policy", "poddisruptionbudget");
 
@@ -121,28 +122,47 @@ fn spend(budget: &Value, pod: &str, dry_run: bool, now: Timestamp) -> Result<Val
     if !dry_run {
         let status = set::object(&mut budget, "status");
         set::put(status, "disruptionsAllowed", allowed - 1);
+        if allowed == 1 {
+            note_exhausted(status, now);
+        }
         let pods = set::object(status, "disruptedPods");
         set::put(pods, pod, time::format_rfc3339(now));
     }
     Ok(budget)
 }
 
+/// Sets the condition `DisruptionAllowed` to false, ahead of the budget's controller.
+fn note_exhausted(status: &mut Value, now: Timestamp) {
+    let mut condition = json!({"type": ALLOWED, "status": "False", "reason": "InsufficientPods", "message": "",
+        "lastTransitionTime": time::format_rfc3339(now)});
+    set::copy(&mut condition, status, "observedGeneration");
+    let mut conditions = cells::list(&status["conditions"]).to_vec();
+    conditions.retain(|own| own["type"] != ALLOWED);
+    conditions.push(condition);
+    set::put(status, "conditions", conditions);
+}
+
 fn exhausted(budget: &Value, name: &str) -> String {
     let status = &budget["status"];
-    let insufficient =
-        status["conditions"].as_array().into_iter().flatten().find(|c| {
-            c["type"] == "DisruptionAllowed" && c["status"] == "False" && c["reason"] == "SyncFailed"
+    let count = |field: &str| status[field].as_i64().unwrap_or(0);
+    let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
+    let cause = cells::list(&status["conditions"])
+        .iter()
+        .find(|c| c["type"] == ALLOWED && c["status"] == "False" && !set::is_zero(&c["message"]))
+        .map(|c| {
+            (
+                c["reason"].as_str().unwrap_or(""),
+                c["message"].as_str().unwrap_or(""),
+            )
         });
-    match insufficient {
-        Some(condition) => format!(
-            "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
-            condition["message"].as_str().unwrap_or("")
-        ),
-        None => format!(
-            "The disruption budget {name} needs {} healthy pods and has {} currently",
-            status["desiredHealthy"].as_i64().unwrap_or(0),
-            status["currentHealthy"].as_i64().unwrap_or(0)
-        ),
+    let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
+    match cause {
+        Some(("SyncFailed", message)) => format!("{refusal} because it failed sync: {message}"),
+        _ if healthy <= desired => {
+            format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
+        }
+        Some((reason, message)) => format!("{refusal} ({reason}): {message}"),
+        None => refusal,
     }
 }
 
@@ -213,5 +233,17 @@ mod tests {
         assert_eq!(conditions.len(), 2, "beside what it had");
         assert_eq!(conditions[1]["reason"], "EvictionByEvictionAPI");
         assert_eq!(marked(&once, Timestamp::MAX), once, "since when does not change");
+    }
+
+    #[test]
+    fn last_allowed_eviction_marks_the_budget_as_exhausted() {
+        let mut last = budget(1);
+        last["status"]["currentHealthy"] = 3.into();
+        let spent = spend(&last, "p", false, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");
+        assert_eq!(
+            exhausted(&spent, "b"),
+            "The disruption budget b does not allow evicting pods currently"
+        );
     }
 }
