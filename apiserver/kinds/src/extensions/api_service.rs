@@ -90,6 +90,10 @@ impl Kind for APIService {
         e
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
         (name == "status").then_some(&STATUS)
     }

@@ -114,6 +114,10 @@ impl Kind for CustomResourceDefinition {
             .collect()
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
         (name == "status").then_some(&STATUS)
     }

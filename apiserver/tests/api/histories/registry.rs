@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::World;
+use super::{DEFINITIONS, World};
 use crate::hook::Hook;
 use crate::security::server::{CONFIG_MAPS, eventually};
 
@@ -62,4 +62,24 @@ async fn accepts_an_eviction_of_v1beta1() {
     let path = "/api/v1/namespaces/default/pods/absent/eviction";
     let reply = world.server.post("root", path, eviction).await;
     assert_eq!(reply.code, 404, "only the pod is missing: {}", reply.text);
+}
+
+#[tokio::test]
+async fn definitions_and_api_services_need_a_resource_version_for_an_update() {
+    const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+    let world = World::start().await;
+    world.define_spec(json!({})).await;
+    let spec =
+        json!({"group": "example.org", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
+    let service = json!({"metadata": {"name": "v1.example.org"}, "spec": spec});
+    world.server.create(API_SERVICES, service).await;
+    for path in [
+        format!("{DEFINITIONS}/things.example.com"),
+        format!("{API_SERVICES}/v1.example.org"),
+    ] {
+        let mut object = world.get(&path).await;
+        object["metadata"]["resourceVersion"] = "".into();
+        let reply = world.server.send("root", Method::PUT, &path, &[], &object).await;
+        assert_eq!(reply.code, 422, "{path}: {}", reply.text);
+    }
 }
