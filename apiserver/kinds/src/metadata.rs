@@ -214,10 +214,15 @@ const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeleti
 
 /// A finalizer without a domain must be one that is known; kinds of others do not ask for it.
 pub fn known_finalizer(e: &mut FieldErrors, at: &Path, name: &str) {
-    if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
+    if is_unqualified_finalizer(name) {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
         e.invalid(at, name, detail);
     }
+}
+
+/// Whether a finalizer has no domain and is not one of Kubernetes' own.
+pub(crate) fn is_unqualified_finalizer(name: &str) -> bool {
+    !name.contains('/') && !STANDARD_FINALIZERS.contains(&name)
 }
 
 /// The path `metadata`.

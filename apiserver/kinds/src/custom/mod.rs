@@ -9,6 +9,7 @@ mod json_path;
 mod rules;
 mod scaling;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -288,6 +289,29 @@ impl Kind for CustomResource {
             expressions.judge(new, old, &mut e);
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut added: BTreeSet<&str> = meta::finalizers(new).collect();
+        for stored in meta::finalizers(old.unwrap_or(&Value::Null)) {
+            added.remove(stored);
+        }
+        let unqualified = added
+            .into_iter()
+            .filter(|name| metadata::is_unqualified_finalizer(name));
+        unqualified
+            .map(|name| {
+                let path = if name.contains('.') {
+                    " including a path (/)"
+                } else {
+                    ""
+                };
+                format!(
+                    "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to avoid \
+                     accidental conflicts with other finalizer writers"
+                )
+            })
+            .collect()
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

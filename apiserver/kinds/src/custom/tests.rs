@@ -119,3 +119,12 @@ fn declared_fields_can_be_selected() {
         "field label not supported: spec.x"
     );
 }
+
+#[test]
+fn warns_of_added_finalizers_without_a_domain() {
+    let with = |finalizers: &[&str]| json!({"metadata": {"finalizers": finalizers}});
+    let new = with(&["old", "plain", "orphan", "example.com/a", "example.com"]);
+    let warnings = crontabs().warnings(&new, Some(&with(&["old"])));
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].contains("including a path") && warnings[1].contains("\"plain\""));
+}
