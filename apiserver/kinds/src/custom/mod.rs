@@ -3,6 +3,7 @@
 //! Pruning and defaulting are in [`keelson_schema::structural`].
 
 mod columns;
+mod defaults;
 mod expressions;
 pub(crate) mod field_path;
 mod json_path;
@@ -89,8 +90,10 @@ impl CustomResource {
                 Some(own) => own.to_owned(),
                 None => default_deprecation(definition, &info),
             });
+        let mut structural = Structural::of_resource(kept, has_status);
+        defaults::prune(&mut structural);
         Self {
-            schema: Arc::new(Structural::of_resource(kept, has_status)),
+            schema: Arc::new(structural),
             other_schemas: Vec::new(),
             status: has_status.then(|| Status {
                 rules: Rules::of_status(schema),

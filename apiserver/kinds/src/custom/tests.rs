@@ -128,3 +128,27 @@ fn warns_of_added_finalizers_without_a_domain() {
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].contains("including a path") && warnings[1].contains("\"plain\""));
 }
+
+/// The first version of [`definition`], with one more top-level property.
+fn with_property(name: &str, schema: Value) -> CustomResource {
+    let mut definition = definition();
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"][name] = schema;
+    CustomResource::all(&definition).remove(0)
+}
+
+#[test]
+fn defaults_add_no_unknown_field_to_embedded_metadata() {
+    let default = json!({"name": "n", "odd": "x"});
+    let fields =
+        json!({"name": {"type": "string", "default": "n"}, "odd": {"type": "string", "default": "x"}});
+    for mut schema in [
+        json!({"default": {"metadata": default}}),
+        json!({"default": {}, "properties": {"metadata": {"type": "object", "default": default}}}),
+        json!({"default": {"metadata": {}}, "properties": {"metadata": {"type": "object", "properties": fields}}}),
+    ] {
+        schema["x-kubernetes-embedded-resource"] = true.into();
+        let mut object = json!({});
+        with_property("inner", schema.clone()).set_defaults(&mut object);
+        assert_eq!(object["inner"], json!({"metadata": {"name": "n"}}), "{schema}");
+    }
+}
