@@ -230,7 +230,10 @@ impl Judge<'_> {
         match value {
             Value::Object(map) => {
                 for (name, value) in map {
-                    let old = old.and_then(|old| old.get(name));
+                    let is_ratcheted =
+                        !path.is_empty() || !super::rules::TYPE_FIELDS.contains(&name.as_str());
+                    let old = old.and_then(|old| old.get(name)).filter(|_| is_ratcheted);
+                    let unchanged = unchanged && is_ratcheted;
                     if let Some(below) = of.properties.get(name) {
                         let dot = if path.is_empty() { "" } else { "." };
                         self.value(below, &format!("{path}{dot}{name}"), value, old, unchanged)?;

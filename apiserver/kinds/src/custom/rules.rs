@@ -21,6 +21,9 @@ use numbers::Range;
 /// Roughly the most errors reported for one object.
 const ERRORS_MAX: usize = 1_000;
 
+/// An update that leaves these unchanged is still validated: the old object was converted to the request's version.
+pub(super) const TYPE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
+
 /// 2^53: beyond it a floating-point number does not identify an integer.
 const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
@@ -215,6 +218,14 @@ impl Rules {
             found.0.retain(|error| !is_duplicate(error));
         }
         e.extend(found);
+        let Some(old) = old.filter(|_| path.is_empty()) else {
+            return;
+        };
+        for name in TYPE_FIELDS.into_iter().filter(|name| value[*name] == old[*name]) {
+            if let Some((rules, field)) = self.properties.get(name).zip(value.get(name)) {
+                rules.check(name, field, None, e);
+            }
+        }
     }
 
     /// Equality that ignores the order of a map list's items.

@@ -152,3 +152,17 @@ fn defaults_add_no_unknown_field_to_embedded_metadata() {
         assert_eq!(object["inner"], json!({"metadata": {"name": "n"}}), "{schema}");
     }
 }
+
+#[test]
+fn rules_for_the_api_version_apply_to_every_update() {
+    let object =
+        json!({"apiVersion": "stable.example.com/v1", "metadata": {"name": "a", "resourceVersion": "1"}});
+    for schema in [
+        json!({"type": "string", "pattern": "v2$"}),
+        json!({"type": "string", "x-kubernetes-validations": [{"rule": "self.endsWith('v2')"}]}),
+    ] {
+        let errors = with_property("apiVersion", schema).validate(&object, Some(&object));
+        assert_eq!(errors.0.len(), 1, "{errors}");
+        assert_eq!(errors.0[0].field, "apiVersion");
+    }
+}
