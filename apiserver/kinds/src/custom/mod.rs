@@ -404,7 +404,7 @@ impl Subresource for Status {
             }
         }
         if let Some(scaling) = &self.scaling {
-            scaling.check(new, &mut e);
+            scaling.check_status(new, &mut e);
         }
         if let Some(expressions) = &self.expressions {
             expressions.judge(new, Some(old), &mut e);

@@ -9,9 +9,9 @@ use crate::{scale, set};
 pub(super) struct Scaling {
     spec_replicas: JsonPath,
     status_replicas: JsonPath,
-    /// The two paths above as declared, as errors name them.
-    declared: [String; 2],
     selector: Option<JsonPath>,
+    /// The three paths as declared, as errors name them.
+    declared: [String; 3],
 }
 
 impl Scaling {
@@ -20,7 +20,8 @@ impl Scaling {
         let text = |name: &str| declared[name].as_str().unwrap_or("");
         let path = |name: &str| JsonPath::parse(text(name));
         Some(Self {
-            declared: ["specReplicasPath", "statusReplicasPath"].map(|name| text(name).to_owned()),
+            declared: ["specReplicasPath", "statusReplicasPath", "labelSelectorPath"]
+                .map(|name| text(name).to_owned()),
             spec_replicas: path("specReplicasPath")?,
             status_replicas: path("statusReplicasPath")?,
             selector: path("labelSelectorPath"),
@@ -50,20 +51,31 @@ impl Scaling {
         obj
     }
 
-    /// Replicas are a whole number that an `autoscaling/v1 Scale` can carry.
+    /// Checks all the values that an `autoscaling/v1 Scale` carries.
     pub(super) fn check(&self, obj: &Value, e: &mut FieldErrors) {
-        let paths = [&self.spec_replicas, &self.status_replicas];
-        for (name, path) in self.declared.iter().zip(paths) {
-            let Some(replicas) = path.first(obj).filter(|value| !value.is_null()) else {
-                continue;
-            };
-            let detail = match replicas.as_i64() {
-                Some(number) if number < 0 => "should be a non-negative integer",
-                Some(number) if number > i64::from(i32::MAX) => "should be less than or equal to 2147483647",
-                Some(_) => continue,
-                None => "should be an integer",
-            };
-            e.invalid(&Path::new(name), replicas.clone(), detail);
+        check_replicas(e, &self.declared[0], self.spec_replicas.first(obj));
+        self.check_status(obj, e);
+    }
+
+    /// Checks those that a status update can change.
+    pub(super) fn check_status(&self, obj: &Value, e: &mut FieldErrors) {
+        check_replicas(e, &self.declared[1], self.status_replicas.first(obj));
+        let selector = self.selector.as_ref().and_then(|path| path.first(obj));
+        if let Some(other) = selector.filter(|value| !value.is_null() && !value.is_string()) {
+            e.invalid(&Path::new(&self.declared[2]), other.clone(), "should be a string");
         }
     }
+}
+
+fn check_replicas(e: &mut FieldErrors, path: &str, replicas: Option<&Value>) {
+    let Some(replicas) = replicas.filter(|value| !value.is_null()) else {
+        return;
+    };
+    let detail = match replicas.as_i64() {
+        Some(number) if number < 0 => "should be a non-negative integer",
+        Some(number) if number > i64::from(i32::MAX) => "should be less than or equal to 2147483647",
+        Some(_) => return,
+        None => "should be an integer",
+    };
+    e.invalid(&Path::new(path), replicas.clone(), detail);
 }

@@ -166,3 +166,14 @@ fn rules_for_the_api_version_apply_to_every_update() {
         assert_eq!(errors.0[0].field, "apiVersion");
     }
 }
+
+#[test]
+fn status_update_checks_the_selector_but_not_the_desired_replicas() {
+    let kind = with_property("status", json!({"x-kubernetes-preserve-unknown-fields": true}));
+    let old = json!({"metadata": {"name": "a", "resourceVersion": "1"}, "spec": {"replicas": -1}});
+    let mut new = old.clone();
+    new["status"] = json!({"replicas": 1, "selector": {"a": "b"}});
+    let errors = kind.status().unwrap().validate(&new, &old);
+    assert_eq!(errors.0.len(), 1, "{errors}");
+    assert_eq!(errors.0[0].field, ".status.selector");
+}
