@@ -67,6 +67,7 @@ impl<'a> Definitions<'a> {
 }
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+const SELECTABLE: &str = "x-kubernetes-selectable-fields";
 
 fn whole(custom: &Custom<'_>, descriptions: &Descriptions, form: Form) -> Value {
     let mut schema = match (form, custom.schema.is_object()) {
@@ -81,13 +82,7 @@ fn whole(custom: &Custom<'_>, descriptions: &Descriptions, form: Form) -> Value 
         add_type(&mut schema, form, descriptions);
     }
     add_kind(&mut schema, custom, &custom.info.kind);
-    if let Some((key, fields)) = custom
-        .schema
-        .as_object()
-        .and_then(|own| own.get_key_value("x-kubernetes-selectable-fields"))
-    {
-        schema[key] = fields.clone();
-    }
+    add_selectable_fields(&mut schema, custom);
     schema
 }
 
@@ -115,6 +110,7 @@ fn list(custom: &Custom<'_>, descriptions: &Descriptions, form: Form) -> Value {
     add_type(&mut schema, form, descriptions);
     schema["properties"]["metadata"] = reference(form, &format!("{META}.ListMeta"));
     add_kind(&mut schema, custom, custom.list_kind);
+    add_selectable_fields(&mut schema, custom);
     schema
 }
 
@@ -129,6 +125,12 @@ fn reference(form: Form, name: &str) -> Value {
 fn add_kind(schema: &mut Value, custom: &Custom<'_>, kind: &str) {
     schema["x-kubernetes-group-version-kind"] =
         json!([{"group": custom.info.group, "kind": kind, "version": custom.info.version}]);
+}
+
+fn add_selectable_fields(schema: &mut Value, custom: &Custom<'_>) {
+    if let Some(fields) = custom.schema.get(SELECTABLE) {
+        schema[SELECTABLE] = fields.clone();
+    }
 }
 
 /// `apiVersion`, `kind` and `metadata`, described as those of all kinds.
@@ -360,5 +362,13 @@ mod tests {
         assert!(text.contains(r#""com.example.stable.v1.Schedule":"#));
         assert!(text.contains("#/components/schemas/com.example.stable.v1.Schedule"));
         assert!(!text.contains("CronTabList"));
+    }
+
+    #[test]
+    fn lists_have_the_selectable_fields_of_their_items() {
+        let schema = json!({"type": "object", SELECTABLE: [{"fieldPath": "spec.a"}]});
+        let (second, third) = published(&schema, "com.example.stable.v1.CronTabList");
+        assert_eq!(second[SELECTABLE], schema[SELECTABLE]);
+        assert_eq!(third[SELECTABLE], schema[SELECTABLE]);
     }
 }
