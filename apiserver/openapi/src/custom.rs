@@ -77,7 +77,7 @@ fn whole(custom: &Custom<'_>, descriptions: &Descriptions, form: Form) -> Value 
         (Form::V2, _) => simplified(custom.schema),
         (Form::V3, _) => custom.schema.clone(),
     };
-    if schema.get("properties").is_some() || form == Form::V3 {
+    if schema.get("properties").is_some() || form == Form::V3 && custom.schema.is_object() {
         embed(&mut schema, form, descriptions);
         add_type(&mut schema, form, descriptions);
     }

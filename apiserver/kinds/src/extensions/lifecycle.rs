@@ -6,11 +6,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use keelson_machinery::{Value, meta, time};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, time};
 use serde_json::json;
 
 use super::approval::Approval;
-use super::ca_bundle;
+use super::{ca_bundle, schema};
 use crate::cells::list;
 use crate::set;
 
@@ -115,6 +115,62 @@ pub fn established(definition: &Value, now: Timestamp) -> Option<Value> {
         now,
     );
     Some(new)
+}
+
+const NON_STRUCTURAL: &str = "NonStructuralSchema";
+/// The most violations that the condition lists.
+const VIOLATIONS_MAX: usize = 100;
+
+/// Sets or removes the condition `NonStructuralSchema`. Only a CRD that was created as `v1beta1` can need it.
+pub fn structure_checked(definition: &Value, now: Timestamp) -> Option<Value> {
+    let problem = structure_problem(definition);
+    if problem.is_none() && !is_non_structural(definition) {
+        return None;
+    }
+    let mut new = definition.clone();
+    let status = set::object(&mut new, "status");
+    if let Some((holds, reason, message)) = problem {
+        put(status, NON_STRUCTURAL, holds, reason, &message, now);
+    } else if let Some(conditions) = status["conditions"].as_array_mut() {
+        conditions.retain(|one| one["type"] != NON_STRUCTURAL);
+    }
+    (new != *definition).then_some(new)
+}
+
+/// Whether the CRD has the condition `NonStructuralSchema`.
+pub fn is_non_structural(definition: &Value) -> bool {
+    let conditions = list(&definition["status"]["conditions"]);
+    conditions.iter().any(|one| one["type"] == NON_STRUCTURAL)
+}
+
+/// Whether an `openAPIV3Schema` is structural, and so can be published.
+pub fn is_structural(root: &Value) -> bool {
+    let root = Cursor::root(root);
+    schema::why_unreadable(&root).is_none() && schema::structural_errors(&root).is_empty()
+}
+
+/// The status, reason and message of the condition `NonStructuralSchema`.
+fn structure_problem(definition: &Value) -> Option<(&'static str, &'static str, String)> {
+    let mut e = FieldErrors::default();
+    let spec = Cursor::root(definition).child("spec");
+    let preserve = spec.child("preserveUnknownFields");
+    if preserve.bool() == Some(true) {
+        e.invalid(preserve.path(), true, "must be false");
+    }
+    for version in spec.child("versions").items() {
+        let root = version.child("schema").child("openAPIV3Schema");
+        if root.is_absent() {
+            continue;
+        }
+        if let Some(why) = schema::why_unreadable(&root) {
+            let name = version.child("name").str();
+            let message = format!("failed to check validation schema for version {name}: {why}");
+            return Some(("Unknown", "StructuralError", message));
+        }
+        e.extend(schema::structural_errors(&root));
+    }
+    e.0.truncate(VIOLATIONS_MAX);
+    (!e.is_empty()).then(|| ("True", "Violations", e.to_string()))
 }
 
 /// The definition as the first request to delete it leaves it.
@@ -269,5 +325,22 @@ mod tests {
         let released = released(&marked, now).unwrap();
         assert_eq!(released["metadata"].get("finalizers"), None);
         assert!(!is_true(&released, "Terminating"));
+    }
+
+    #[test]
+    fn non_structural_schema_has_a_condition_until_it_is_fixed() {
+        let now = Timestamp::UNIX_EPOCH;
+        let versions = |field: Value| json!([{"name": "v1", "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": field}}}}]);
+        let mut old = definition("foos", "f");
+        old["spec"]["versions"] = versions(json!({}));
+        let mut marked = structure_checked(&old, now).unwrap();
+        assert_eq!(
+            marked["status"]["conditions"][0]["message"],
+            "spec.versions[0].schema.openAPIV3Schema.properties[a].type: Required value: must not be empty for \
+             specified object fields"
+        );
+        assert_eq!(structure_checked(&marked, now), None);
+        marked["spec"]["versions"] = versions(json!({"type": "string"}));
+        assert!(!is_non_structural(&structure_checked(&marked, now).unwrap()));
     }
 }

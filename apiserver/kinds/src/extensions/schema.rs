@@ -79,6 +79,11 @@ pub(super) fn why_unreadable(root: &Cursor) -> Option<String> {
     all_nodes(root)?.into_iter().find_map(unsupported)
 }
 
+/// The structural rules that a readable schema breaks.
+pub(super) fn structural_errors(root: &Cursor) -> FieldErrors {
+    all_nodes(root).map_or_else(FieldErrors::default, |_| structure::validate(root))
+}
+
 fn unsupported(node: &Value) -> Option<String> {
     match UNSUPPORTED
         .iter()

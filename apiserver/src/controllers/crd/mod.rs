@@ -99,6 +99,12 @@ impl Follower {
         if lifecycle::established(definition, now).is_some() {
             return write(&self.backend, name, |stored| lifecycle::established(stored, now)).await;
         }
+        if lifecycle::structure_checked(definition, now).is_some() {
+            return write(&self.backend, name, |stored| {
+                lifecycle::structure_checked(stored, now)
+            })
+            .await;
+        }
         if lifecycle::is_cleaned_up(definition) && self.emptied.insert(meta::uid(definition).to_owned()) {
             let (backend, name) = (self.backend.clone(), name.to_owned());
             tokio::spawn(tasks::keep("clean-up of custom resources", move || {

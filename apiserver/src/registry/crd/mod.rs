@@ -46,8 +46,8 @@ pub struct Defined {
     pub definition: Arc<Value>,
     /// The served versions, and those that objects may be stored in.
     pub(crate) versions: Vec<Version>,
-    /// By version, the schemas that are published with their selectable fields.
-    selectable: Arc<BTreeMap<String, Value>>,
+    /// By version, the schemas that are published in another form than the CRD has them.
+    schemas: Arc<BTreeMap<String, Value>>,
 }
 
 #[derive(Clone)]
@@ -125,7 +125,7 @@ impl Defined {
         Self {
             definition: definition.clone(),
             versions,
-            selectable: Arc::new(with_selectable_fields(definition)),
+            schemas: Arc::new(published_schemas(definition)),
         }
     }
 
@@ -136,11 +136,12 @@ impl Defined {
         let same = Arc::ptr_eq(old, new)
             || old["metadata"]["uid"] == new["metadata"]["uid"]
                 && old["spec"] == new["spec"]
+                && lifecycle::is_non_structural(old) == lifecycle::is_non_structural(new)
                 && old["status"]["acceptedNames"] == new["status"]["acceptedNames"];
         same.then(|| Self {
             definition: definition.clone(),
             versions: self.versions.clone(),
-            selectable: self.selectable.clone(),
+            schemas: self.schemas.clone(),
         })
     }
 
@@ -151,6 +152,11 @@ impl Defined {
 
     fn published(&self) -> impl Iterator<Item = Custom<'_>> {
         let (uid, generation) = (meta::uid(&self.definition), meta::generation(&self.definition));
+        let mark = if lifecycle::is_non_structural(&self.definition) {
+            "/non-structural"
+        } else {
+            ""
+        };
         self.served().map(move |served| {
             let versions = self.definition["spec"]["versions"].as_array();
             let mut versions = versions.into_iter().flatten();
@@ -159,8 +165,11 @@ impl Defined {
             Custom {
                 info: &served.info,
                 list_kind: &served.list_kind,
-                schema: self.selectable.get(&*served.info.version).unwrap_or(schema),
-                stamp: format!("{uid}/{generation}/{}/{}", served.info.version, served.info.kind),
+                schema: self.schemas.get(&*served.info.version).unwrap_or(schema),
+                stamp: format!(
+                    "{uid}/{generation}/{}/{}{mark}",
+                    served.info.version, served.info.kind
+                ),
             }
         })
     }
@@ -192,14 +201,31 @@ impl Defined {
     }
 }
 
-fn with_selectable_fields(definition: &Value) -> BTreeMap<String, Value> {
+/// Null for a schema that is not structural. Others get their selectable fields, and say if the CRD keeps unknown fields.
+fn published_schemas(definition: &Value) -> BTreeMap<String, Value> {
+    let keeps_unknown = definition["spec"]["preserveUnknownFields"] == true;
     let published = |version: &Value| {
-        let fields = version["selectableFields"].as_array()?.iter();
-        let paths = fields.filter_map(|field| field["jsonPath"].as_str()?.strip_prefix('.'));
-        let mut schema = version["schema"]["openAPIV3Schema"].as_object()?.clone();
-        let fields = paths.map(|path| serde_json::json!({"fieldPath": path})).collect();
-        schema.insert("x-kubernetes-selectable-fields".to_owned(), fields);
-        Some((version["name"].as_str()?.to_owned(), schema.into()))
+        let name = version["name"].as_str()?.to_owned();
+        let declared = &version["schema"]["openAPIV3Schema"];
+        if lifecycle::is_non_structural(definition) && !lifecycle::is_structural(declared) {
+            return Some((name, Value::Null));
+        }
+        let fields = version["selectableFields"].as_array();
+        if fields.is_none() && !keeps_unknown {
+            return None;
+        }
+        let mut schema = declared.as_object()?.clone();
+        if let Some(fields) = fields {
+            let paths = fields
+                .iter()
+                .filter_map(|field| field["jsonPath"].as_str()?.strip_prefix('.'));
+            let fields = paths.map(|path| serde_json::json!({"fieldPath": path})).collect();
+            schema.insert("x-kubernetes-selectable-fields".to_owned(), fields);
+        }
+        if keeps_unknown {
+            schema.insert("x-kubernetes-preserve-unknown-fields".to_owned(), true.into());
+        }
+        Some((name, Value::Object(schema)))
     };
     let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
     versions.filter_map(published).collect()
@@ -392,5 +418,18 @@ mod tests {
         });
         followed.reached(1);
         assert_eq!(waiting.await.unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn publishes_only_the_structural_versions_of_an_old_crd() {
+        use serde_json::json;
+        let version = |name: &str, field: Value| json!({"name": name, "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": field}}}});
+        let versions = [version("v1", json!({})), version("v2", json!({"type": "string"}))];
+        let schemas = published_schemas(
+            &json!({"spec": {"preserveUnknownFields": true, "versions": versions},
+            "status": {"conditions": [{"type": "NonStructuralSchema"}]}}),
+        );
+        assert_eq!(schemas["v1"], Value::Null);
+        assert_eq!(schemas["v2"]["x-kubernetes-preserve-unknown-fields"], true);
     }
 }
