@@ -65,6 +65,9 @@ pub trait Kind: Send + Sync + 'static {
     /// Versioned defaulting: on create, on update, and on reading old stored objects.
     fn set_defaults(&self, _obj: &mut Value) {}
 
+    /// Completes an object that an older server stored, where that depends on the cluster's settings.
+    fn complete_stored(&self, _obj: &mut Value) {}
+
     /// The schema of another version of a custom resource that has no conversion webhook.
     fn other_schema(&self, _api_version: &str) -> Option<&keelson_schema::structural::Structural> {
         None

@@ -52,4 +52,4 @@ mod warnings;
 
 pub use core::service_ips::{allows_any_family, inherits_families};
 pub use kind::{Column, Kind, Subresource};
-pub use table::{find, kinds};
+pub use table::{find, kinds, with_ipv6_first};

@@ -23,7 +23,7 @@ pub fn convert(object: &mut Value) {
     }
 }
 
-/// A Service from before dual stack has only `clusterIP`. A headless one gets its families at its next write.
+/// A Service from before dual stack has only `clusterIP`. The kind gives a headless one its families.
 fn single_stack(spec: &mut Value) {
     let Some(address) = spec["clusterIP"]
         .as_str()

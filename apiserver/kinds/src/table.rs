@@ -22,7 +22,7 @@ static KINDS: &[&dyn Kind] = &[
     &core::ReplicationController,
     &core::ResourceQuota,
     &core::Secret,
-    &core::Service,
+    &core::Service::IPV4_FIRST,
     &core::ServiceAccount,
     &admissionregistration::MutatingAdmissionPolicy,
     &admissionregistration::MutatingAdmissionPolicyBinding,
@@ -93,4 +93,12 @@ pub fn find(group: &str, resource: &str) -> Option<&'static dyn Kind> {
         .iter()
         .copied()
         .find(|kind| kind.info().group == group && kind.info().resource == resource)
+}
+
+/// A built-in kind as a cluster serves it whose primary IP family is IPv6.
+pub fn with_ipv6_first(kind: &'static dyn Kind) -> &'static dyn Kind {
+    if kind.info().group.is_empty() && kind.info().resource == "services" {
+        return &core::Service::IPV6_FIRST;
+    }
+    kind
 }

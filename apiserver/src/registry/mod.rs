@@ -150,9 +150,23 @@ impl Registry {
 
     /// `overrides`: the resources that have a store of their own, by storage prefix.
     pub fn with_overrides(progress: &Progress, overrides: &BTreeMap<&str, Progress>) -> Self {
+        Self::for_cluster(progress, overrides, false)
+    }
+
+    /// As [`Self::with_overrides`]. `ipv6_first`: the first Service range is an IPv6 range.
+    pub(crate) fn for_cluster(
+        progress: &Progress,
+        overrides: &BTreeMap<&str, Progress>,
+        ipv6_first: bool,
+    ) -> Self {
         let mut hubs: HashMap<Name, Arc<Hub>> = HashMap::new();
         let stretches: Arc<Interner> = Arc::default();
         for &kind in keelson_kinds::kinds() {
+            let kind = if ipv6_first {
+                keelson_kinds::with_ipv6_first(kind)
+            } else {
+                kind
+            };
             let info = kind.info();
             if is_other_form(info) {
                 continue;

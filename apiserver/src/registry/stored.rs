@@ -103,6 +103,7 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         return Ok(json::to_vec(&value, &hub.def).into());
     }
     convert::from_stored(&mut value);
+    hub.kind.complete_stored(&mut value);
     let stored_schema = hub
         .kind
         .other_schema(value["apiVersion"].as_str().unwrap_or_default());
@@ -227,5 +228,26 @@ mod tests {
             hub.serve(own.replace("}}", "}").as_bytes(), 7).is_err(),
             "damage is still detected"
         );
+    }
+
+    #[tokio::test]
+    async fn old_headless_service_is_read_with_the_clusters_families() {
+        use serde_json::json;
+        let progress = Progress::start(Etcd::nowhere(), "/progress");
+        for (ipv6_first, selector, families) in [
+            (false, json!({"a": "b"}), json!(["IPv4"])),
+            (true, json!({"a": "b"}), json!(["IPv6"])),
+            (true, json!({}), json!(["IPv6", "IPv4"])),
+        ] {
+            let registry = Registry::for_cluster(&progress, &std::collections::BTreeMap::new(), ipv6_first);
+            let hub = &registry.find("", "v1", "services").unwrap().hub;
+            let stored = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a"},
+                "spec": {"clusterIP": "None", "selector": selector}});
+            let read = normal(stored.to_string().as_bytes(), hub).unwrap();
+            assert_eq!(
+                serde_json::from_slice::<Value>(&read).unwrap()["spec"]["ipFamilies"],
+                families
+            );
+        }
     }
 }

@@ -108,7 +108,9 @@ fn registry(
     progress: &Progress,
     overrides: &BTreeMap<&str, Progress>,
 ) -> anyhow::Result<Arc<Registry>> {
-    let mut registry = Registry::with_overrides(progress, overrides);
+    let primary = options.services.service_cluster_ip_range.first();
+    let ipv6_first = primary.is_some_and(|range| range.contains(':'));
+    let mut registry = Registry::for_cluster(progress, overrides, ipv6_first);
     registry.runtime_config = RuntimeConfig::parse(&options.runtime_config)?;
     registry.defer_large_caches(keys);
     Ok(Arc::new(registry))

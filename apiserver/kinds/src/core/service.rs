@@ -39,7 +39,19 @@ const COLUMNS: &[Column] = &[
 
 const FIELDS: &[Name] = &[Name::Borrowed("spec.clusterIP"), Name::Borrowed("spec.type")];
 
-pub struct Service;
+pub struct Service {
+    /// Both IP families, with the cluster's primary one first.
+    families: [&'static str; 2],
+}
+
+impl Service {
+    pub const IPV4_FIRST: Self = Self {
+        families: ["IPv4", "IPv6"],
+    };
+    pub const IPV6_FIRST: Self = Self {
+        families: ["IPv6", "IPv4"],
+    };
+}
 
 impl Kind for Service {
     resource!("", "v1", "services");
@@ -74,6 +86,20 @@ impl Kind for Service {
                 }
             }
         }
+    }
+
+    /// A headless Service from before dual stack has no address that would show its family.
+    fn complete_stored(&self, obj: &mut Value) {
+        let spec = set::object(obj, "spec");
+        if spec["type"] == "ExternalName" || !ips::is_headless(spec) || !set::is_zero(&spec["ipFamilies"]) {
+            return;
+        }
+        let (policy, count) = match ips::allows_any_family(spec) {
+            true => ("RequireDualStack", 2),
+            false => ("SingleStack", 1),
+        };
+        set::put(spec, "ipFamilyPolicy", policy);
+        set::put(spec, "ipFamilies", self.families[..count].to_vec());
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -493,8 +519,8 @@ mod tests {
     #[test]
     fn defaults() {
         let mut obj = web(json!({"ports": [{"port": 80}]}));
-        Service.set_defaults(&mut obj);
-        Service.prepare_create(&mut obj);
+        Service::IPV4_FIRST.set_defaults(&mut obj);
+        Service::IPV4_FIRST.prepare_create(&mut obj);
         assert_eq!(
             obj["spec"],
             json!({"ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}], "sessionAffinity": "None",
@@ -544,10 +570,13 @@ mod tests {
         let old =
             web(json!({"ports": [{"port": 80}], "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"]}));
         let same = web(json!({"ports": [{"port": 81}]}));
-        assert_eq!(update(&Service, same, old.clone()), Vec::<String>::new());
+        assert_eq!(
+            update(&Service::IPV4_FIRST, same, old.clone()),
+            Vec::<String>::new()
+        );
         let other = web(json!({"ports": [{"port": 80}], "clusterIP": "10.96.0.8"}));
         assert_eq!(
-            update(&Service, other, old),
+            update(&Service::IPV4_FIRST, other, old),
             ["spec.clusterIPs[0]: Invalid value: [\"10.96.0.8\"]: may not change once set"]
         );
     }
@@ -558,7 +587,7 @@ mod tests {
             json!({"type": "NodePort", "clusterIP": "10.96.0.7", "selector": {"app": "web"},
             "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}]}),
         );
-        let row = Service.cells(&obj, Timestamp::UNIX_EPOCH);
+        let row = Service::IPV4_FIRST.cells(&obj, Timestamp::UNIX_EPOCH);
         assert_eq!(row[3], "<none>");
         assert_eq!(row[4], "80:30080/TCP");
         assert_eq!(row[6], "app=web");
