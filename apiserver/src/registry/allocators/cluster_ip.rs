@@ -12,9 +12,20 @@ use crate::registry::Backend;
 
 pub const ADDRESSES: GroupResource = GroupResource::new("networking.k8s.io", "ipaddresses");
 const CIDRS: GroupResource = GroupResource::new("networking.k8s.io", "servicecidrs");
-pub(super) const EXHAUSTED: &str = "failed to allocate a serviceIP: range is full";
 /// Addresses tried one after another before a range counts as full for this request.
 const ATTEMPTS_MAX: u128 = 1 << 16;
+
+/// Why a Service got no address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AddressError {
+    #[error("failed to allocate a serviceIP: range is full")]
+    Exhausted,
+    #[error("failed to allocate a serviceIP: {0}")]
+    Store(String),
+    /// The Service asks for an address that it cannot have.
+    #[error("{0}")]
+    Refused(String),
+}
 
 /// Gives out cluster IPs.
 #[derive(Debug)]
@@ -87,6 +98,19 @@ impl ClusterIps {
         dry_run: bool,
         taken: &mut Held,
     ) -> Result<(), String> {
+        let given = self.allocate(backend, service, before, dry_run, taken).await;
+        given.map_err(|error| error.to_string())
+    }
+
+    /// As [`Self::give`], with a typed error.
+    pub(super) async fn allocate(
+        &self,
+        backend: &Backend,
+        service: &mut Value,
+        before: &Held,
+        dry_run: bool,
+        taken: &mut Held,
+    ) -> Result<(), AddressError> {
         let mut ips: Vec<String> = strings(&service["spec"]["clusterIPs"]);
         let families = strings(&service["spec"]["ipFamilies"]);
         let wanted = families.len().max(1);
@@ -116,8 +140,12 @@ impl ClusterIps {
         ip: &str,
         dry_run: bool,
         taken: &mut Held,
-    ) -> Result<(), String> {
-        let fail = |why: String| Err(format!("failed to allocate IP {ip}: {why}"));
+    ) -> Result<(), AddressError> {
+        let fail = |why: String| {
+            Err(AddressError::Refused(format!(
+                "failed to allocate IP {ip}: {why}"
+            )))
+        };
         let Ok(address) = ip.parse::<IpAddr>() else {
             return fail("not a valid IP".to_owned());
         };
@@ -149,7 +177,7 @@ impl ClusterIps {
         v6: bool,
         dry_run: bool,
         taken: &mut Held,
-    ) -> Result<String, String> {
+    ) -> Result<String, AddressError> {
         for range in self.of_family(backend, v6) {
             let size = size(&range);
             let reserved = static_band(size);
@@ -171,7 +199,8 @@ impl ClusterIps {
                 {
                     continue;
                 }
-                if take(backend, service, &address, dry_run).await? {
+                let is_taken = take(backend, service, &address, dry_run).await;
+                if is_taken.map_err(AddressError::Store)? {
                     if !dry_run {
                         taken.ips.push(address.to_string());
                     }
@@ -179,7 +208,7 @@ impl ClusterIps {
                 }
             }
         }
-        Err(EXHAUSTED.to_owned())
+        Err(AddressError::Exhausted)
     }
 
     /// Releases an address, regardless of its owner.

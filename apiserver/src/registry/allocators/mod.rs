@@ -12,8 +12,8 @@ use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, meta};
 use crate::options::{Options, port_range};
 use crate::registry::Backend;
 use crate::storage::keys::Keys;
-use cluster_ip::ClusterIps;
-use node_port::NodePorts;
+use cluster_ip::{AddressError, ClusterIps};
+use node_port::{NodePorts, PortError};
 
 /// Where Services are stored.
 pub const SERVICES: &str = "services/specs";
@@ -155,7 +155,7 @@ impl Allocators {
         taken: &mut Held,
     ) -> Result<Result<(), Refused>, Status> {
         if needs_ips(&service["spec"])
-            && let Err(why) = self.ips.give(backend, service, before, dry_run, taken).await
+            && let Err(why) = self.ips.allocate(backend, service, before, dry_run, taken).await
         {
             return Ok(Err(Refused::Ip(why)));
         }
@@ -175,14 +175,21 @@ impl Allocators {
                 return Ok(Err(Refused::Port(index, number, self.ports.out_of_range())));
             }
         }
-        let given = self.ports.give(backend, service, before, dry_run, taken).await?;
-        Ok(given.map_err(|(index, port, why)| Refused::Port(index, port.into(), why)))
+        let given = self
+            .ports
+            .allocate(backend, service, before, dry_run, taken)
+            .await?;
+        Ok(given.map_err(|error| match error {
+            PortError::Exhausted(_) => Refused::NoFreePort,
+            PortError::Refused((index, port, why)) => Refused::Port(index, port.into(), why),
+        }))
     }
 }
 
 /// A failed allocation.
 enum Refused {
-    Ip(String),
+    Ip(AddressError),
+    NoFreePort,
     Port(usize, i64, String),
 }
 
@@ -192,9 +199,11 @@ impl Refused {
         let spec = Path::new("spec");
         match self {
             // The Service itself is valid when a range is exhausted.
-            Self::Ip(why) if why == cluster_ip::EXHAUSTED => return Status::internal(why),
-            Self::Port(_, 0, why) => return Status::internal(why),
-            Self::Ip(why) => errors.invalid(
+            Self::NoFreePort => return Status::internal(node_port::EXHAUSTED),
+            Self::Ip(error @ (AddressError::Exhausted | AddressError::Store(_))) => {
+                return Status::internal(error.to_string());
+            }
+            Self::Ip(AddressError::Refused(why)) => errors.invalid(
                 &spec.child("clusterIPs"),
                 service["spec"]["clusterIPs"].clone(),
                 why,
@@ -246,5 +255,17 @@ mod tests {
             Held::default()
         );
         assert_eq!(held.without(&held), Held::default());
+    }
+
+    #[test]
+    fn only_a_refused_request_makes_a_service_invalid() {
+        for (refused, code) in [
+            (Refused::NoFreePort, 500),
+            (Refused::Ip(AddressError::Exhausted), 500),
+            (Refused::Ip(AddressError::Store("timed out".to_owned())), 500),
+            (Refused::Ip(AddressError::Refused("taken".to_owned())), 422),
+        ] {
+            assert_eq!(refused.status(&json!({})).code, code);
+        }
     }
 }

@@ -18,6 +18,15 @@ use crate::storage::Written;
 /// A refused port: its index in `spec.ports` (past the end for the health check), its number, and the reason.
 pub type Refused = (usize, u16, String);
 
+/// Why a Service got no node port.
+#[derive(Debug, PartialEq)]
+pub(super) enum PortError {
+    /// No port is free for the entry with this index.
+    Exhausted(usize),
+    Refused(Refused),
+}
+
+pub(super) const EXHAUSTED: &str = "failed to allocate a nodePort: range is full";
 const ALLOCATED: &str = "provided port is already allocated";
 
 /// Allocates node ports.
@@ -151,6 +160,22 @@ impl NodePorts {
         dry_run: bool,
         taken: &mut Held,
     ) -> Result<Result<(), Refused>, Status> {
+        let given = self.allocate(backend, service, before, dry_run, taken).await?;
+        Ok(given.map_err(|error| match error {
+            PortError::Exhausted(index) => (index, 0, EXHAUSTED.to_owned()),
+            PortError::Refused(refused) => refused,
+        }))
+    }
+
+    /// As [`Self::give`], with a typed error.
+    pub(super) async fn allocate(
+        &self,
+        backend: &Backend,
+        service: &mut Value,
+        before: &Held,
+        dry_run: bool,
+        taken: &mut Held,
+    ) -> Result<Result<(), PortError>, Status> {
         let mut planned = Ok((service.clone(), Vec::new()));
         if dry_run {
             let (mut bitmap, _) = self.read(backend).await?;
@@ -179,30 +204,24 @@ impl NodePorts {
         service: &Value,
         before: &Held,
         bitmap: &mut Bitmap,
-    ) -> Result<(Value, Vec<u16>), Refused> {
+    ) -> Result<(Value, Vec<u16>), PortError> {
         let mut service = service.clone();
         let spec = &mut service["spec"];
         let takes_ports = spec["type"] == "NodePort"
             || (spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false);
         let (mut own, mut taken) = (before.ports.clone(), Vec::new());
-        let mut take = |bitmap: &mut Bitmap, wanted: u16, index: usize| -> Result<u16, Refused> {
+        let mut take = |bitmap: &mut Bitmap, wanted: u16, index: usize| -> Result<u16, PortError> {
             if wanted != 0 && own.contains(&wanted) {
                 return Ok(wanted);
             }
             let port = match wanted {
-                0 => self.free(bitmap).ok_or_else(|| {
-                    (
-                        index,
-                        0,
-                        "failed to allocate a nodePort: range is full".to_owned(),
-                    )
-                })?,
+                0 => self.free(bitmap).ok_or(PortError::Exhausted(index))?,
                 port => match self.bit(port) {
                     None => {
-                        return Err((index, port, self.out_of_range()));
+                        return Err(PortError::Refused((index, port, self.out_of_range())));
                     }
                     Some(bit) if bitmap.has(bit) => {
-                        return Err((index, port, ALLOCATED.to_owned()));
+                        return Err(PortError::Refused((index, port, ALLOCATED.to_owned())));
                     }
                     Some(_) => port,
                 },
@@ -216,7 +235,7 @@ impl NodePorts {
         };
         let is_new = *before == Held::default();
         if is_new {
-            check_sharing(spec)?;
+            check_sharing(spec).map_err(PortError::Refused)?;
         }
         let count = spec["ports"].as_array().map_or(0, Vec::len);
         // Requested ports go first, so that a random choice cannot take them.
@@ -328,7 +347,7 @@ mod tests {
         assert_ne!(given["spec"]["ports"][0]["nodePort"], 30002);
         assert_eq!(taken.len(), 2);
         let again = ports().plan(&service, &Held::default(), &mut bitmap).unwrap_err();
-        assert_eq!(again, (1, 30002, "provided port is already allocated".to_owned()));
+        assert_eq!(again, PortError::Refused((1, 30002, ALLOCATED.to_owned())));
         let own = Held::by(&given);
         let (same, taken) = ports().plan(&given, &own, &mut bitmap).unwrap();
         assert_eq!((same, taken.len()), (given, 0));
@@ -340,9 +359,12 @@ mod tests {
         let outside = ports()
             .plan(&asks(80), &Held::default(), &mut Bitmap::default())
             .unwrap_err();
-        assert!(outside.2.contains("30000-30003"), "{}", outside.2);
+        assert!(
+            matches!(&outside, PortError::Refused((0, 80, why)) if why.contains("30000-30003")),
+            "{outside:?}"
+        );
         let mut full = Bitmap(vec![0xff]);
         let none = ports().plan(&asks(0), &Held::default(), &mut full).unwrap_err();
-        assert!(none.2.contains("range is full"), "{}", none.2);
+        assert_eq!(none, PortError::Exhausted(0));
     }
 }
