@@ -3,8 +3,8 @@
 //! Names of kinds differ in their rule, so that is a parameter. The server fills uid, creationTimestamp and
 //! the generated name before it validates.
 
-use keelson_machinery::names;
-use keelson_machinery::{Cursor, FieldErrors, Path, Value};
+use keelson_machinery::field::ErrorType;
+use keelson_machinery::{Cursor, FieldErrors, Path, Value, go, names};
 
 use crate::check::{self, NameRule};
 use crate::equal;
@@ -95,23 +95,45 @@ fn owner_references(e: &mut FieldErrors, list: &Cursor) {
         }
         let kind = owner.child("kind").str();
         if (api_version.str(), kind) == ("v1", "Event") {
-            check::invalid(e, &owner, "/v1, Kind=Event is disallowed from being an owner");
+            let shown = owner_text(owner.value());
+            e.push(
+                ErrorType::Invalid,
+                list.path(),
+                None,
+                format!("{shown}: /v1, Kind=Event is disallowed from being an owner"),
+            );
         }
         if owner.child("controller").bool() == Some(true) {
             let current = format!("{kind}/{}", owner.child("name").str());
             match &controller {
-                Some(first) => check::invalid(
-                    e,
-                    list,
-                    format!(
-                        "Only one reference can have Controller set to true. Found \"true\" in references \
-                         for {first} and {current}"
-                    ),
-                ),
+                Some(first) => {
+                    let shown: Vec<String> = list.items().map(|one| owner_text(one.value())).collect();
+                    let detail = format!(
+                        "[{}]: Only one reference can have Controller set to true. Found \"true\" in references \
+                         for {first} and {current}",
+                        shown.join(",")
+                    );
+                    e.push(ErrorType::Invalid, list.path(), None, detail);
+                }
                 None => controller = Some(current),
             }
         }
     }
+}
+
+/// An owner reference as upstream's errors show it. A `Value` would sort the fields.
+fn owner_text(owner: &Value) -> String {
+    let fields = [
+        "apiVersion",
+        "kind",
+        "name",
+        "uid",
+        "controller",
+        "blockOwnerDeletion",
+    ]
+    .into_iter()
+    .filter_map(|name| Some(format!("\"{name}\":{}", go::json(owner.get(name)?))));
+    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
 }
 
 fn finalizers(e: &mut FieldErrors, list: &Cursor) {
@@ -375,5 +397,15 @@ mod tests {
             ]
         );
         assert!(validate_update(&old, &old).is_empty());
+    }
+
+    #[test]
+    fn shows_owner_references_in_the_order_of_their_fields() {
+        let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": uid, "controller": true});
+        let object = json!({"metadata": {"name": "a", "ownerReferences": [owner("1"), owner("2")]}});
+        let text = validate_create(&object, false, path_segment_name).to_string();
+        let start =
+            r#"Invalid value: [{"apiVersion":"v1","kind":"Pod","name":"a","uid":"1","controller":true},{"#;
+        assert!(text.contains(start), "{text}");
     }
 }
