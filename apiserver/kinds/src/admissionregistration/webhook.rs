@@ -201,6 +201,13 @@ pub fn client_config(e: &mut FieldErrors, c: &Cursor) {
 fn web_url(e: &mut FieldErrors, c: &Cursor) {
     const FORM: &str = "; desired format: https://host[/path]";
     let (rest, fragment) = c.str().split_once('#').unwrap_or((c.str(), ""));
+    if rest.contains(|letter: char| letter.is_ascii_control()) {
+        let why = format!(
+            "parse {}: net/url: invalid control character in URL",
+            keelson_machinery::go::quote(rest)
+        );
+        return e.required(c.path(), format!("url must be a valid URL: {why}{FORM}"));
+    }
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let mut escapes = rest
         .match_indices('%')
@@ -277,5 +284,12 @@ mod tests {
                 "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1",
             ]
         );
+    }
+
+    #[test]
+    fn refuses_a_url_with_a_control_character() {
+        let mut e = FieldErrors::default();
+        web_url(&mut e, &Cursor::root(&json!("https://a/b\n")));
+        assert!(e.to_string().contains("invalid control character in URL"), "{e}");
     }
 }
