@@ -116,7 +116,7 @@ pub fn conditions(e: &mut FieldErrors, list: &Cursor, params: bool) {
     })
     .for_new_expressions();
     for condition in list.items() {
-        expression(e, &condition.child("expression"), &environment, &[Type::Bool], "");
+        trimmed_expression(e, &condition.child("expression"), &environment, &[Type::Bool]);
         check::required_name(e, &condition.child("name"), names::is_qualified_name);
     }
     check::unique(e, list, "name");
@@ -130,15 +130,64 @@ pub fn expression(
     wanted: &[Type],
     missing: &str,
 ) -> Option<Program> {
-    if c.str().trim().is_empty() {
+    compiled(e, c, c.str(), environment, wanted, missing)
+}
+
+/// As [`expression`], for the fields that upstream trims before it compiles and shows them.
+pub(super) fn trimmed_expression(
+    e: &mut FieldErrors,
+    c: &Cursor,
+    environment: &Environment,
+    wanted: &[Type],
+) {
+    let text = Value::from(c.str().trim());
+    expression(e, &Cursor::at(&text, c.path().clone()), environment, wanted, "");
+}
+
+/// Compiles `source`, and reports errors at `c`.
+pub(super) fn compiled(
+    e: &mut FieldErrors,
+    c: &Cursor,
+    source: &str,
+    environment: &Environment,
+    wanted: &[Type],
+    missing: &str,
+) -> Option<Program> {
+    if source.trim().is_empty() {
         e.required(c.path(), missing);
         return None;
     }
-    match admission::compile_to(c.str(), environment, wanted) {
+    match admission::compile_to(source, environment, wanted) {
         Ok(program) => Some(program),
         Err(why) => {
             check::invalid_str(e, c, why);
             None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_positions_ignore_leading_white_space() {
+        let environment = admission::environment(Extras {
+            params: false,
+            authorizer: true,
+        })
+        .for_new_expressions();
+        let mut e = FieldErrors::default();
+        trimmed_expression(
+            &mut e,
+            &Cursor::root(&Value::from("\n\na b")),
+            &environment,
+            &[Type::Bool],
+        );
+        assert!(
+            e.to_string()
+                .contains("\"a b\": compilation failed: ERROR: <input>:1:3"),
+            "{e}"
+        );
     }
 }

@@ -408,7 +408,8 @@ fn audits(e: &mut FieldErrors, list: &Cursor, policy: &str, environment: &Enviro
             continue;
         }
         let missing = "valueExpression is not specified";
-        matching::expression(e, &value, environment, &[Type::String, Type::Null], missing);
+        let wanted = [Type::String, Type::Null];
+        matching::compiled(e, &value, value.str().trim(), environment, &wanted, missing);
     }
     check::unique(e, list, "key");
 }
@@ -434,13 +435,7 @@ fn mutation(e: &mut FieldErrors, c: &Cursor, environment: &Environment) {
             chosen.path(),
             format!("must be specified when patchType is {name}"),
         ),
-        false => drop(matching::expression(
-            e,
-            &chosen.child("expression"),
-            environment,
-            &[wanted],
-            "",
-        )),
+        false => matching::trimmed_expression(e, &chosen.child("expression"), environment, &[wanted]),
     }
     for (_, other) in WAYS.iter().filter(|(_, other)| other != field) {
         if !c.child(other).is_absent() {
