@@ -561,7 +561,11 @@ mod tests {
             ),
         ];
         for (spec, expected) in table {
-            assert_eq!(create(&Service, web(spec.clone())), expected, "{spec}");
+            assert_eq!(
+                create(&Service::IPV4_FIRST, web(spec.clone())),
+                expected,
+                "{spec}"
+            );
         }
     }
 

@@ -330,7 +330,10 @@ mod tests {
     #[test]
     fn non_structural_schema_has_a_condition_until_it_is_fixed() {
         let now = Timestamp::UNIX_EPOCH;
-        let versions = |field: Value| json!([{"name": "v1", "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": field}}}}]);
+        let versions = |field: Value| {
+            let schema = json!({"type": "object", "properties": {"a": field}});
+            json!([{"name": "v1", "schema": {"openAPIV3Schema": schema}}])
+        };
         let mut old = definition("foos", "f");
         old["spec"]["versions"] = versions(json!({}));
         let mut marked = structure_checked(&old, now).unwrap();

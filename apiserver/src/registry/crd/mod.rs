@@ -201,7 +201,7 @@ impl Defined {
     }
 }
 
-/// Null for a schema that is not structural. Others get their selectable fields, and say if the CRD keeps unknown fields.
+/// Null for a schema that is not structural. Others get the CRD's selectable fields and `preserveUnknownFields`.
 fn published_schemas(definition: &Value) -> BTreeMap<String, Value> {
     let keeps_unknown = definition["spec"]["preserveUnknownFields"] == true;
     let published = |version: &Value| {
@@ -423,7 +423,10 @@ mod tests {
     #[test]
     fn publishes_only_the_structural_versions_of_an_old_crd() {
         use serde_json::json;
-        let version = |name: &str, field: Value| json!({"name": name, "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": field}}}});
+        let version = |name: &str, field: Value| {
+            let schema = json!({"type": "object", "properties": {"a": field}});
+            json!({"name": name, "schema": {"openAPIV3Schema": schema}})
+        };
         let versions = [version("v1", json!({})), version("v2", json!({"type": "string"}))];
         let schemas = published_schemas(
             &json!({"spec": {"preserveUnknownFields": true, "versions": versions},
