@@ -8,7 +8,8 @@ mod stamp;
 
 use bytes::Bytes;
 use keelson_machinery::Value;
-use keelson_schema::{decode, json, protobuf};
+use keelson_schema::structural::Structural;
+use keelson_schema::{decode, json, protobuf, types};
 
 use crate::limits::STORED_JSON_BYTES_MAX;
 use crate::registry::Hub;
@@ -112,8 +113,8 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         schema.set_defaults(&mut value);
     }
     if let Err(why) = decode::normalize(&mut value, &hub.def) {
-        hub.def.custom.as_ref().ok_or(CodecError::Shape(why))?;
-        drop_malformed_metadata(&mut value, hub);
+        let schema = hub.def.custom.as_ref().ok_or(CodecError::Shape(why))?;
+        drop_malformed_metadata(&mut value, schema, true);
         decode::normalize(&mut value, &hub.def).map_err(CodecError::Shape)?;
     }
     let Some(object) = value.as_object_mut() else {
@@ -128,12 +129,31 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     Ok(json::to_vec(&value, &hub.def).into())
 }
 
-/// Old servers stored a custom resource's metadata unchecked. Upstream reads it without the fields of a wrong type.
-fn drop_malformed_metadata(object: &mut Value, hub: &Hub) {
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|name, value| {
-            decode::normalize(&mut serde_json::json!({"metadata": {name: value}}), &hub.def).is_ok()
+/// Metadata was stored unchecked by old servers, and before a schema declared its field an embedded resource. Upstream
+/// reads it without the fields of a wrong type.
+fn drop_malformed_metadata(value: &mut Value, schema: &Structural, is_root: bool) {
+    if let (Value::Array(items), Some(below)) = (&mut *value, &schema.items) {
+        for item in items {
+            drop_malformed_metadata(item, below, false);
+        }
+    }
+    let Value::Object(fields) = value else { return };
+    if schema.embedded && !is_root {
+        fields.retain(|name, field| match name.as_str() {
+            "apiVersion" | "kind" => field.is_string(),
+            "metadata" => field.is_object(),
+            _ => true,
         });
+    }
+    for (name, field) in fields {
+        if schema.embedded && name == "metadata" {
+            let Value::Object(metadata) = field else { continue };
+            metadata.retain(|key, one| {
+                decode::normalize(&mut serde_json::json!({key: one}), &types::object_meta()).is_ok()
+            });
+        } else if let Some(below) = schema.child(name) {
+            drop_malformed_metadata(field, below, false);
+        }
     }
 }
 
@@ -249,5 +269,16 @@ mod tests {
                 families
             );
         }
+    }
+
+    #[test]
+    fn drops_malformed_metadata_of_embedded_resources() {
+        use serde_json::json;
+        let list = json!({"type": "array", "items": {"x-kubernetes-embedded-resource": true}});
+        let schema = Structural::of_resource(&json!({"properties": {"list": list}}), false);
+        let mut stored =
+            json!({"list": [{"kind": 1, "metadata": {"name": "a", "labels": {"b": 1}}}, {"metadata": 1}]});
+        drop_malformed_metadata(&mut stored, &schema, true);
+        assert_eq!(stored, json!({"list": [{"metadata": {"name": "a"}}, {}]}));
     }
 }
