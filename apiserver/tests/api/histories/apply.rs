@@ -201,3 +201,22 @@ async fn removes_a_finalizer_while_an_owners_version_cannot_be_converted() {
     let released = world.patch(path, json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(released["metadata"]["finalizers"], Value::Null);
 }
+
+#[tokio::test]
+async fn refuses_an_applied_set_of_objects() {
+    let world = World::start().await;
+    let item = json!({"type": "object", "x-kubernetes-map-type": "atomic",
+        "properties": {"a": {"type": "integer"}}});
+    world
+        .define_spec(json!({"set": {"type": "array", "x-kubernetes-list-type": "set", "items": item}}))
+        .await;
+    let object = thing("t", json!({"set": [{"a": 1}, {"a": 2}]}));
+    let refused = world.apply(&format!("{THINGS}/t"), "m", &object).await;
+    let expected = "): .spec.set: element 0: associative list without keys has an element that's a map type";
+    assert!(
+        refused.json["message"].as_str().unwrap().ends_with(expected),
+        "{}",
+        refused.text
+    );
+    world.server.create(THINGS, object).await;
+}

@@ -223,14 +223,20 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
         }
         _ if of.is_list() => {
             let mut children = BTreeMap::new();
+            let mut is_refused = false;
             for (index, item) in items(value).iter().enumerate() {
-                let element = match item_element(item, of) {
-                    Ok(element) => element,
-                    Err(why) => {
-                        errors.push(format!(": element {index}: {why}"));
-                        continue;
-                    }
-                };
+                let element = item_element(item, of);
+                let why = element
+                    .as_ref()
+                    .err()
+                    .map(String::as_str)
+                    .or_else(|| unfit_for_set(item, of));
+                // Only the first such item of a list is reported.
+                if let Some(why) = why.filter(|_| !is_refused) {
+                    errors.push(format!(": element {index}: {why}"));
+                    is_refused = true;
+                }
+                let Ok(element) = element else { continue };
                 if children.contains_key(&element) {
                     errors.push(format!(": duplicate entries for key {}", printed(&element)));
                 }
@@ -248,6 +254,17 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
         _ => set.member = !of.is_map(value),
     }
     set
+}
+
+/// Why an item of a set cannot be applied. Other writes may store it.
+fn unfit_for_set(item: &Value, list: Type<'_>) -> Option<&'static str> {
+    match (list, item) {
+        (Type::Set(_), Value::Object(_)) => {
+            Some("associative list without keys has an element that's a map type")
+        }
+        (Type::Set(_), Value::Array(_)) => Some("not supported: associative list with lists as elements"),
+        _ => None,
+    }
 }
 
 /// [`collect_fields`] of a child, with its element in front of each new error.
