@@ -93,6 +93,9 @@ patches:
   - - MERGE /apis/apps/v1/~/deployments/patched/scale?dryRun=All
     - {spec: {replicas: 0}}
     - {spec: {replicas: -1}}
+repeated-keys:
+  - - APPLY /api/v1/~/configmaps/repeated?fieldManager=m&dryRun=All
+    - "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: repeated}\ndata:\n  a: b\n  a: c\n  b: c\n  b: d\n"
 schedules:
   - - POST /apis/batch/v1/~/cronjobs
     - {metadata: {name: timed}, spec: {schedule: "@daily", jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: &containers [{name: app, image: a}]}}}}}}

@@ -309,17 +309,16 @@ fn refuse(shown: &str, why: &str) -> Status {
 
 /// Keys given twice in an applied configuration.
 fn note_applied_twice(context: &mut Context, patch: &Patch) -> Result<(), Status> {
-    if patch.duplicates.is_empty() || patch.strictness == Strictness::Ignore {
-        return Ok(());
+    match patch.strictness {
+        Strictness::Strict if !patch.duplicates.is_empty() => {
+            return Err(Status::bad_request(format!(
+                "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  {}",
+                patch.duplicates.join("\n  ")
+            )));
+        }
+        Strictness::Warn => patch.duplicates.iter().for_each(|one| context.warn(one)),
+        _ => {}
     }
-    let why = format!(
-        "error converting YAML to JSON: yaml: unmarshal errors:\n  {}",
-        patch.duplicates.join("\n  ")
-    );
-    if patch.strictness == Strictness::Strict {
-        return Err(Status::bad_request(format!("error strict decoding YAML: {why}")));
-    }
-    context.warn(why);
     Ok(())
 }
 
