@@ -96,6 +96,10 @@ patches:
 repeated-keys:
   - - APPLY /api/v1/~/configmaps/repeated?fieldManager=m&dryRun=All
     - "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: repeated}\ndata:\n  a: b\n  a: c\n  b: c\n  b: d\n"
+applied-kind:
+  - - APPLY /api/v1/~/configmaps/other?fieldManager=m&dryRun=All
+    - {apiVersion: v1, kind: Secret, metadata: {name: other}}
+    - {apiVersion: v2, kind: ConfigMap, metadata: {name: other}}
 schedules:
   - - POST /apis/batch/v1/~/cronjobs
     - {metadata: {name: timed}, spec: {schedule: "@daily", jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: &containers [{name: app, image: a}]}}}}}}

@@ -1,7 +1,7 @@
 //! PATCH in its four forms.
 
 use bytes::Bytes;
-use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, go, meta};
+use keelson_machinery::{FieldErrors, GroupKind, GroupVersionKind, Path, Status, Value, go, meta};
 use keelson_schema::decode::{self as schema_decode, Strictness};
 use keelson_schema::managed::packed;
 use keelson_schema::{json, patch, yaml};
@@ -149,7 +149,7 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
             if !duplicates.is_empty() {
                 duplicates = yaml::repeated_keys(&text);
             }
-            check_applied(&mut body, target)?;
+            check_applied(&mut body, &target.served.gvk)?;
         }
         Form::Json => {
             duplicates.extend(unknown_keys(&body));
@@ -186,21 +186,16 @@ fn unknown_keys(operations: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Validates an apply configuration before it is merged.
-fn check_applied(value: &mut Value, target: &Target) -> Result<(), Status> {
+pub(crate) fn check_applied(value: &mut Value, expected: &GroupVersionKind) -> Result<(), Status> {
     let empty = |name: &str| value[name].as_str().unwrap_or_default().is_empty();
-    if empty("apiVersion") || empty("kind") {
+    if empty("apiVersion") || empty("kind") || check_kind(value, expected).is_err() {
+        let version = meta::api_version(value);
+        let slash = if version.contains('/') { "" } else { "/" };
+        let kind = meta::kind(value);
         return Err(Status::bad_request(format!(
-            "invalid object type: {}{}, Kind={}",
-            if meta::api_version(value).contains('/') {
-                ""
-            } else {
-                "/"
-            },
-            meta::api_version(value),
-            meta::kind(value)
+            "invalid object type: {slash}{version}, Kind={kind}"
         )));
     }
-    check_kind(value, &target.served.gvk)?;
     if value["metadata"]
         .get("managedFields")
         .is_some_and(|fields| !fields.is_null())
