@@ -80,7 +80,7 @@ pub fn update_packed(
 ) {
     let live = &*old.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
     let reset = subresource.is_empty() && entries::is_reset(new);
-    let mut owners = match reset || !subresource.is_empty() {
+    let mut owners = match reset || !subresource.is_empty() || !entries::name_their_format(new) {
         true => Vec::new(),
         false => entries::read(new),
     };

@@ -119,6 +119,15 @@ pub(super) fn read(object: &Value) -> Vec<Entry> {
     read
 }
 
+/// Whether each entry of a request names its API version and the only known type of field set.
+pub(super) fn name_their_format(object: &Value) -> bool {
+    let mut entries = meta::field(object, "managedFields")
+        .as_array()
+        .into_iter()
+        .flatten();
+    entries.all(|entry| entry["fieldsType"] == "FieldsV1" && !meta::api_version(entry).is_empty())
+}
+
 /// The request asks to forget all owners: an empty list, or one empty entry.
 pub(super) fn is_reset(object: &Value) -> bool {
     match meta::field(object, "managedFields").as_array().map(Vec::as_slice) {

@@ -292,3 +292,16 @@ fn giving_up_all_metadata_keeps_the_name() {
     assert_eq!((meta::name(&next), meta::namespace(&next)), ("a", "n"));
     assert!(meta::annotations(&next).get("note").is_none());
 }
+
+#[test]
+fn ignores_sent_owners_without_version_or_type() {
+    let mut live = config_map(json!({"k": "v"}));
+    update(None, &mut live, config_maps(), "creator", "", NOW);
+    for (key, value) in [("apiVersion", ""), ("fieldsType", ""), ("fieldsType", "FieldsV2")] {
+        let mut sent = live.clone();
+        let entry = &mut sent["metadata"]["managedFields"][0];
+        (entry["manager"], entry[key]) = ("other".into(), value.into());
+        update(Some(&live), &mut sent, config_maps(), "editor", "", LATER);
+        assert_eq!(sent, live, "{key}={value}");
+    }
+}
