@@ -249,7 +249,7 @@ pub fn apply_packed(
     let live_object = &*live.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
     let mut owners = entries::read(live_object);
     if owners.is_empty() && live.is_some() {
-        let writer = Entry::new(BEFORE_FIRST_APPLY, false, meta::api_version(applied), "");
+        let writer = Entry::new(BEFORE_FIRST_APPLY, false, meta::api_version(applied), subresource);
         let mut bare = live_object.clone();
         meta::set(&mut bare, "managedFields", Value::Null);
         owners = took(&blank(known.def), &bare, known, owners, writer, now);

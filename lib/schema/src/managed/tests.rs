@@ -305,3 +305,23 @@ fn ignores_sent_owners_without_version_or_type() {
         assert_eq!(sent, live, "{key}={value}");
     }
 }
+
+#[test]
+fn first_apply_to_a_status_leaves_the_spec_without_owner() {
+    let with = |part: &str, replicas: i64| {
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"},
+            part: {"replicas": replicas}})
+    };
+    let live = fitted(with("spec", 1), deployments());
+    let live = apply(
+        Some(&live),
+        &with("status", 1),
+        deployments(),
+        "m",
+        false,
+        "status",
+        NOW,
+    )
+    .unwrap();
+    apply_to(Some(&live), &with("spec", 2), "user", false).unwrap();
+}
