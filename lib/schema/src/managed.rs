@@ -14,6 +14,7 @@ mod entries;
 mod fields;
 mod last_applied;
 pub mod packed;
+pub mod scale;
 mod set;
 mod typed;
 mod unchanged;

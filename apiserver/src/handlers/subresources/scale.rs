@@ -3,8 +3,8 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::scale;
-use keelson_machinery::{GroupVersionKind, Status, Value, meta, yaml};
-use keelson_schema::{decode as schema_decode, types};
+use keelson_machinery::{GroupVersionKind, Status, Value, meta, time, yaml};
+use keelson_schema::{decode as schema_decode, managed, types};
 use serde_json::json;
 
 use crate::handlers::Api;
@@ -114,17 +114,7 @@ async fn decide(
     write.kind = SCALE;
     write.mutate(api, context, &mut wanted).await?;
     let mut new = checked(target, &current.value, &wanted)?;
-    match sent {
-        Sent::Patch(body)
-            if context
-                .header("content-type")
-                .starts_with("application/apply-patch") =>
-        {
-            let fields = applied_fields(api, context, target, &current.value, body).await?;
-            meta::set(&mut new, "managedFields", fields);
-        }
-        _ => owners::updated(api, context, target, &current.value, &mut new).await?,
-    }
+    record_owners(api, context, target, &old, &mut new, sent)?;
     write.validate(api, context, &wanted).await?;
     let own = Target {
         subresource: String::new(),
@@ -147,10 +137,11 @@ fn patched(
     def: &types::TypeDef,
 ) -> Result<Value, Status> {
     let merged = patch::plain(context, target, scale, body, def)?;
-    let decoded = schema_decode::value(merged, def, decode::strictness(context)?)?;
+    let mut decoded = schema_decode::value(merged, def, decode::strictness(context)?)?;
     for warning in decoded.warnings {
         context.warn(warning);
     }
+    rules::name(&mut decoded.value, target)?;
     Ok(decoded.value)
 }
 
@@ -169,21 +160,54 @@ fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Sta
     Ok(target.served.kind.apply_scale(object, wanted))
 }
 
-/// The parent's managedFields after an apply of a Scale, which claims the parent's replicas field.
-async fn applied_fields(
+/// Records the write in the managedFields of `new`, the scaled object. `old` is the Scale before the write.
+fn record_owners(
     api: &Api,
     context: &Context,
     target: &Target,
-    live: &Value,
-    body: &[u8],
-) -> Result<Value, Status> {
-    let scale = yaml::document(body).map_err(|error| Status::bad_request(error.to_string()))?;
-    let mut config =
-        json!({"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": {"name": target.name}});
-    if !scale["spec"]["replicas"].is_null() {
-        config = target.served.kind.apply_scale(&config, &scale);
-    }
-    let force = context.query.flag("force").unwrap_or(false);
-    let applied = owners::applied(api, context, target, Some(live), &config, force).await?;
-    Ok(applied["metadata"]["managedFields"].clone())
+    old: &Value,
+    new: &mut Value,
+    sent: &Sent,
+) -> Result<(), Status> {
+    let def = types::of_kind(&SCALE).ok_or_else(Status::no_such_path)?;
+    let served = &target.served;
+    let replicas_in = |api_version: &str| {
+        let version = api_version.rsplit('/').next().unwrap_or_default();
+        let other = api
+            .registry
+            .find(&served.gvk.group, version, &served.info.resource);
+        let kind = other.as_ref().map_or(&served.kind, |other| &other.kind);
+        kind.apply_scale(&json!({}), &json!({"spec": {"replicas": 1}}))
+    };
+    let mut old = old.clone();
+    managed::scale::copy_owners(new, &mut old, &replicas_in);
+    let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
+    let written = match sent {
+        Sent::Patch(body)
+            if context
+                .header("content-type")
+                .starts_with("application/apply-patch") =>
+        {
+            let mut config = yaml::document(body).map_err(|error| Status::bad_request(error.to_string()))?;
+            patch::check_applied(&mut config, &SCALE)?;
+            let force = context.query.flag("force").unwrap_or(false);
+            managed::apply(
+                Some(&old),
+                &config,
+                def,
+                &manager,
+                force,
+                &target.subresource,
+                &now,
+            )?
+        }
+        _ => {
+            let mut written = served.kind.scale_of(new);
+            managed::update(Some(&old), &mut written, def, &manager, &target.subresource, &now);
+            written
+        }
+    };
+    managed::scale::return_owners(&written, new, &replicas_in);
+    owners::unpack_custom(target, new);
+    Ok(())
 }

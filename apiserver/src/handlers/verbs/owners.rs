@@ -123,7 +123,7 @@ pub async fn applied(
 }
 
 /// Conversion webhooks and schemas read custom resources at many places, so those are never packed.
-fn unpack_custom(target: &Target, object: &mut Value) {
+pub(crate) fn unpack_custom(target: &Target, object: &mut Value) {
     if target.served.def.custom.is_some() {
         managed::packed::unpack(object);
     }

@@ -5,6 +5,7 @@
 mod apply;
 mod dependencies;
 mod registry;
+mod scale;
 mod schemas;
 mod stored;
 
