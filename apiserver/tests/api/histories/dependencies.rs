@@ -1,7 +1,5 @@
 //! Writes that depend on other objects, on flags or on webhooks.
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -19,7 +17,14 @@ async fn pod_waits_for_the_default_service_account() {
     let world = World::start_with("--enable-admission-plugins=ServiceAccount").await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let late_account = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        // A later pod that names another account takes the same steps and does not wait.
+        let mut other = pod.clone();
+        other["spec"]["serviceAccountName"] = "other".into();
+        let refused = world
+            .server
+            .post("root", "/api/v1/namespaces/default/pods", other)
+            .await;
+        assert_eq!(refused.code, 403, "{}", refused.text);
         let account = json!({"metadata": {"name": "default"}});
         world
             .server
