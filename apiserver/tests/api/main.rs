@@ -50,6 +50,7 @@ mod security;
 mod separators;
 mod services;
 mod side_by_side;
+mod size_sweeps;
 mod stale_series;
 mod takeover;
 mod unchanged_spec;
