@@ -446,3 +446,67 @@ async fn passes_a_large_input_message_in_frames() {
     client.send(Message::binary(vec![0; 1 + BYTES])).await.unwrap();
     assert_eq!(received.await.unwrap(), BYTES);
 }
+
+/// Payloads around each change of a WebSocket frame's length field and around the largest SPDY frame, and of several
+/// entropies.
+fn payloads() -> impl Iterator<Item = Vec<u8>> {
+    let sizes = [1, 124, 125, 126, 65_534, 65_535, 65_536, 1 << 20, (1 << 20) + 1];
+    let counted = sizes.map(|size: usize| (0..=250_u8).cycle().take(size).collect::<Vec<u8>>());
+    counted
+        .into_iter()
+        .chain(keelson_testkit::gzip::texts().step_by(13))
+}
+
+/// Sends each payload and expects it back in any number of messages, which all start with their channel's prefix.
+async fn expect_echoes(
+    mut client: tokio_tungstenite::WebSocketStream<TcpStream>,
+    input: &[u8],
+    output: &[u8],
+) {
+    for payload in payloads() {
+        let message = Message::binary([input, payload.as_slice()].concat());
+        client.send(message).await.unwrap();
+        let mut received = Vec::new();
+        while received.len() < payload.len() {
+            let data = client.next().await.unwrap().unwrap().into_data();
+            received.extend_from_slice(data.strip_prefix(output).unwrap());
+        }
+        assert!(received == payload, "{} bytes", payload.len());
+    }
+}
+
+#[tokio::test]
+async fn exec_carries_any_size_and_entropy() {
+    let (kubelet, _) = backend(|_, mut stream| async move {
+        stream.write_all(SWITCHING.as_bytes()).await.unwrap();
+        let mut left: usize = payloads().map(|payload| payload.len()).sum();
+        while left > 0 {
+            let (head, _, payload) = frame(&mut stream).await;
+            if head == [0, 0, 0, 3] {
+                left -= payload.len();
+                let length = (payload.len() as u32).to_be_bytes();
+                let echo = [[0, 0, 0, 5].as_slice(), length.as_slice(), payload.as_slice()].concat();
+                stream.write_all(&echo).await.unwrap();
+            }
+        }
+    })
+    .await;
+    let client = websocket(front(Call::Exec, kubelet).await, "v5.channel.k8s.io").await;
+    expect_echoes(client, &[0], &[1]).await;
+}
+
+#[tokio::test]
+async fn port_forward_carries_any_size_and_entropy() {
+    let (kubelet, _) = backend(|_, mut stream| async move {
+        stream.write_all(SWITCHING.as_bytes()).await.unwrap();
+        let sizes: Vec<usize> = payloads().map(|payload| payload.len()).collect();
+        for size in sizes {
+            let mut payload = vec![0; size];
+            stream.read_exact(&mut payload).await.unwrap();
+            stream.write_all(&payload).await.unwrap();
+        }
+    })
+    .await;
+    let address = front(Call::PortForward, kubelet).await;
+    expect_echoes(websocket(address, "SPDY/3.1+portforward.k8s.io").await, &[], &[]).await;
+}
