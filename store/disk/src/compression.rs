@@ -84,6 +84,29 @@ mod tests {
         assert_eq!(decompress(&compressed[2..]).unwrap(), text());
     }
 
+    /// Reads the documented layout with zstd's streaming decoder.
+    #[test]
+    fn any_size_and_entropy_follows_the_layout() {
+        let random: Vec<u8> = (0..8_200_u32)
+            .flat_map(|seed| <sha2::Sha256 as sha2::Digest>::digest(seed.to_le_bytes()))
+            .collect();
+        for size in (9..=18).flat_map(|bits| [0, 1, 100].map(|more| (1_usize << bits) + more)) {
+            for mask in [0, 0x03, 0x0f, 0x3f, 0xff_u8] {
+                let plain: Vec<u8> = random[..size].iter().map(|byte| byte & mask).collect();
+                let Some(compressed) = compress(b"", &plain) else {
+                    assert!(mask > 0x0f, "{size} bytes, mask {mask}");
+                    continue;
+                };
+                assert_eq!(compressed[4..HEADER_BYTES], (size as u32).to_le_bytes());
+                let streamed = zstd::stream::decode_all(&compressed[HEADER_BYTES..]).unwrap();
+                assert!(
+                    streamed == plain && decompress(&compressed).unwrap() == plain,
+                    "{size} bytes"
+                );
+            }
+        }
+    }
+
     #[test]
     fn leaves_short_long_and_dense_input_plain() {
         assert_eq!(compress(b"", &[0; PLAIN_BYTES_MIN - 1]), None);

@@ -144,7 +144,12 @@ mod tests {
     /// Whatever the sizes of pairs and pieces, the client reads one message with the same content.
     #[test]
     fn pieces_add_up_to_one_message() {
-        for (count, bytes) in [(0, 0), (1, 10), (500, 1_000), (3, 200_000)] {
+        // A pair's length needs another byte, or a piece is full.
+        let edges = (100..130)
+            .chain(16_350..16_390)
+            .chain(PIECE_BYTES - 50..PIECE_BYTES + 5);
+        let cases = [(0, 0), (1, 10), (500, 1_000), (3, 200_000)].into_iter();
+        for (count, bytes) in cases.chain(edges.map(|bytes| (3, bytes))) {
             let kvs: Vec<KeyValue> = (0..count).map(|number| kv(number, bytes)).collect();
             let pairs = kvs.iter().enumerate().map(|(number, kv)| match number % 2 {
                 0 => Pair::Decoded(Arc::new(Record {
