@@ -2,6 +2,7 @@
 //!
 //! A rule lists one alternative per line. `%{name}` expands a rule, and `%{"name"}` expands it into a JSON string. At
 //! the depth limit only alternatives without references are chosen, and the first, which must therefore lead to an end.
+//! In a case, `$case` is its number and `$step` the number of the line.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,14 +13,17 @@ use rand::seq::IteratorRandom;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::case::{Case, MERGE_PATCH, Request, Suite};
+use crate::case::{APPLY, Case, JSON, MERGE_PATCH, Request, Suite};
 
-const FILES: &[&str] = &[
+/// Grammars of single requests.
+pub const REQUESTS: &[&str] = &[
     "schemas.yaml",
     "cel.yaml",
     "custom-resources.yaml",
     "pod-security.yaml",
 ];
+/// Grammars whose cases store objects and change them many times.
+pub const HISTORIES: &[&str] = &["histories.yaml"];
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,11 +43,11 @@ struct Template {
     teardown: String,
 }
 
-pub fn suites(random: &mut StdRng, requests: usize, directory: &Path) -> Result<Vec<Suite>> {
+pub fn suites(random: &mut StdRng, requests: usize, directory: &Path, files: &[&str]) -> Result<Vec<Suite>> {
     let mut all = Grammar::default();
-    for file in FILES {
-        let grammar: Grammar =
-            keelson_machinery::yaml::from_slice(&std::fs::read(directory.join(file))?).context(file)?;
+    for file in files {
+        let grammar: Grammar = keelson_machinery::yaml::from_slice(&std::fs::read(directory.join(file))?)
+            .with_context(|| (*file).to_owned())?;
         all.suites.extend(grammar.suites);
         all.rules.extend(grammar.rules);
     }
@@ -56,18 +60,21 @@ pub fn suites(random: &mut StdRng, requests: usize, directory: &Path) -> Result<
 
 impl Grammar {
     fn suite(&self, template: &Template, cases: usize, random: &mut StdRng) -> Result<Suite> {
-        let mut requests = |lines: &str| -> Result<Vec<Request>> {
+        let mut requests = |lines: &str, case: usize| -> Result<Vec<Request>> {
             self.expand(lines, template.depth, random)?
+                .replace("$case", &case.to_string())
                 .lines()
-                .map(request)
+                .enumerate()
+                .map(|(step, line)| request(&line.replace("$step", &step.to_string())))
                 .collect()
         };
-        let cases = (0..cases).map(|number| Ok(Case::new(number.to_string(), requests(&template.case)?)));
+        let cases =
+            (0..cases).map(|number| Ok(Case::new(number.to_string(), requests(&template.case, number)?)));
         Ok(Suite {
             name: template.name.clone(),
             cases: cases.collect::<Result<_>>()?,
-            setup: requests(&template.setup)?,
-            teardown: requests(&template.teardown)?,
+            setup: requests(&template.setup, 0)?,
+            teardown: requests(&template.teardown, 0)?,
         })
     }
 
@@ -99,6 +106,13 @@ impl Grammar {
 }
 
 fn request(line: &str) -> Result<Request> {
+    // Its response is not compared, because a controller in the server may have written before it or not.
+    if let Some(line) = line.strip_prefix("PREPARE ") {
+        return request(line).map(|prepared| Request {
+            wait: true,
+            ..prepared
+        });
+    }
     let (method, rest) = line.split_once(' ').unwrap_or((line, ""));
     let (path, body) = rest.split_once(' ').unwrap_or((rest, "null"));
     // Parsing keeps the last of repeated keys, so alternatives can override each other.
@@ -107,8 +121,19 @@ fn request(line: &str) -> Result<Request> {
         "POST" => Request::post(path, body),
         "TABLE" => Request::post(path, body).table(),
         "PATCH" => Request::patch(path, MERGE_PATCH, body),
+        "APPLY" => Request::patch(path, APPLY, body),
+        "CLIENT-APPLY" => client_side_apply(path, body),
+        "PUT" => Request::new("PUT", path, JSON, body),
+        "GET" => Request::get(path),
         "DELETE" => Request::delete(path),
         "WAIT" => Request::wait_for(path),
         _ => bail!("unknown method in {line}"),
     })
+}
+
+/// What `kubectl apply` sends for an existing object, except that it removes no field.
+fn client_side_apply(path: &str, mut object: Value) -> Request {
+    let noted = object.to_string();
+    object["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"] = noted.into();
+    Request::patch(path, MERGE_PATCH, object).query("fieldManager=kubectl-client-side-apply")
 }

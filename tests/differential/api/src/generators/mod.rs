@@ -22,11 +22,10 @@ pub async fn suites(options: &Options, known: &Known, upstream: &Server) -> Resu
     let percent = |share: usize| options.requests * share / 100;
     let mut suites = listed::suites(&options.data.join("requests.yaml"))?;
     suites.extend(patches::suites(&mut random(), percent(10)));
-    suites.extend(grammar::suites(
-        &mut random(),
-        percent(10),
-        &options.data.join("grammars"),
-    )?);
+    let grammars = options.data.join("grammars");
+    for (cases, files) in [(percent(10), grammar::REQUESTS), (percent(3), grammar::HISTORIES)] {
+        suites.extend(grammar::suites(&mut random(), cases, &grammars, files)?);
+    }
     suites.extend(fields::suites(&mut random(), percent(80), options, known, upstream).await?);
     Ok(suites)
 }
