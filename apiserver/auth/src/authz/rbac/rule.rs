@@ -102,7 +102,13 @@ impl Rule {
                 .urls
                 .iter()
                 .all(|url| self.urls.iter().any(|own| url_matches(own, url)))
-            && (self.names.is_empty() || (!other.names.is_empty() && has_all(&self.names, &other.names)))
+            && self.covers_names(other)
+    }
+
+    /// A `*` among the names is an ordinary name.
+    fn covers_names(&self, other: &Rule) -> bool {
+        self.names.is_empty()
+            || (!other.names.is_empty() && other.names.iter().all(|name| has(&self.names, name)))
     }
 
     fn covers_resources(&self, other: &Rule) -> bool {
@@ -299,5 +305,17 @@ mod tests {
         )];
         let any_name = rule(json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}));
         assert_eq!(covers(&one_name, std::slice::from_ref(&any_name)), [any_name]);
+    }
+
+    #[test]
+    fn a_star_among_resource_names_covers_only_itself() {
+        let named = |name: &str| {
+            [rule(
+                json!({"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"],
+            "resourceNames": [name]}),
+            )]
+        };
+        assert_eq!(covers(&named("*"), &named("db")), named("db"));
+        assert!(covers(&named("*"), &named("*")).is_empty());
     }
 }
