@@ -148,8 +148,8 @@ impl<'a> Write<'a> {
     async fn judge(&self, api: &Api, context: &mut Context, object: &Value) -> Result<(), Status> {
         if self.operation != Operation::Delete {
             let mut request = request::attributes(context);
-            request.name.clone_from(&self.target.name);
             escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)?;
+            request.name.clone_from(&self.target.name);
             if request.group == REGISTRATION {
                 admission::refuse_reserved_name(&self.attributes(api, context), object)?;
             }

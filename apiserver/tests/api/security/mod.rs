@@ -14,6 +14,7 @@ mod manifests;
 mod nodes;
 mod page_gate;
 mod permissions;
+mod rights;
 pub mod server;
 mod signers;
 mod starting;

@@ -81,7 +81,8 @@ fn check_role(
     } else {
         "clusterroles"
     };
-    let escalate = special(request, "escalate", verb_resource, name);
+    // A POST has no name in its path, so a right to escalate named roles does not cover it.
+    let escalate = special(request, "escalate", verb_resource, &request.name);
     if authorizer.authorize(&escalate).0 == Decision::Allow {
         return Ok(());
     }
