@@ -40,7 +40,7 @@ pub const NODE_RULES: &[Rule] = &[
     on("create get list watch", "core", "nodes"),
     on("update patch", "core", "nodes/status"),
     on("update patch", "core", "nodes"),
-    on("create update patch", "core", "events"),
+    EVENTS,
     on(READ, "core", "pods"),
     on("create delete", "core", "pods"),
     on("update patch", "core", "pods/status"),
@@ -88,8 +88,9 @@ const EDIT_RULES: &[Rule] = &[
         WRITE,
         "core",
         "replicationcontrollers replicationcontrollers/scale serviceaccounts services services/proxy \
-         persistentvolumeclaims configmaps secrets events",
+         persistentvolumeclaims configmaps secrets",
     ),
+    on(WRITE, "core events.k8s.io", "events"),
     on("create", "core", "serviceaccounts/token"),
     on(
         WRITE,
@@ -121,9 +122,10 @@ const VIEW_RULES: &[Rule] = &[
     on(
         READ,
         "core",
-        "limitranges resourcequotas bindings events pods/status resourcequotas/status namespaces/status \
+        "limitranges resourcequotas bindings pods/status resourcequotas/status namespaces/status \
          replicationcontrollers/status pods/log",
     ),
+    on(READ, "core events.k8s.io", "events"),
     on(READ, "core", "namespaces"),
     on(READ, "discovery.k8s.io", "endpointslices"),
     on(

@@ -70,6 +70,7 @@ const CONTROLLER_PREFIX: &str = "system:controller:";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authz::rbac::rule::{Rule, covers};
     use std::collections::BTreeSet;
 
     #[test]
@@ -118,5 +119,25 @@ mod tests {
             ]},
         });
         assert_eq!(edit, &wanted);
+    }
+
+    #[test]
+    fn view_and_edit_cover_the_events_group() {
+        for (name, verb) in [
+            ("system:aggregate-to-view", "list"),
+            ("system:aggregate-to-edit", "create"),
+        ] {
+            let objects = objects();
+            let (_, role) = objects
+                .iter()
+                .find(|(_, object)| object["metadata"]["name"] == name)
+                .unwrap();
+            let wanted =
+                json!([{"verbs": [verb], "apiGroups": ["", "events.k8s.io"], "resources": ["events"]}]);
+            assert!(
+                covers(&Rule::list(&role["rules"]), &Rule::list(&wanted)).is_empty(),
+                "{name}"
+            );
+        }
     }
 }

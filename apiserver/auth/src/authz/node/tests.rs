@@ -168,3 +168,14 @@ fn has_no_opinion_on_other_users() {
     let unknown = "unknown node for user \"system:node:\"".to_owned();
     assert_eq!(node.authorize(&get), (Decision::NoOpinion, unknown));
 }
+
+#[test]
+fn nodes_write_events_in_both_groups() {
+    for text in ["create dev//events//", "patch dev/events.k8s.io/events//e"] {
+        assert_eq!(
+            Node::new(cluster()).authorize(&request("n1", text)).0,
+            Decision::Allow,
+            "{text}"
+        );
+    }
+}
