@@ -129,7 +129,6 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
             on("update patch", "core", "persistentvolumeclaims/status"),
             on(READ, "core", "persistentvolumeclaims"),
             EVENTS,
-            on("get", "core", "services"),
         ],
     ),
     (
@@ -231,7 +230,6 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
             on("list watch", "core", "nodes"),
             EVENTS,
             on("watch", "core", "events"),
-            on("get", "core", "services"),
         ],
     ),
     (

@@ -6,17 +6,11 @@ use super::rule::Subject::{ServiceAccount, User};
 use super::rule::{EVENTS, READ, Rule, Subject, binding, named, namespaced_role, on};
 use crate::user::{KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER};
 
-const fn leader_locking(component: &'static str) -> [Rule; 3] {
-    [
-        on("watch", "core", "configmaps"),
-        named("get update", "core", "configmaps", component),
-        on(
-            "get watch list create update",
-            "coordination.k8s.io",
-            "leases leasecandidates",
-        ),
-    ]
-}
+const LEADER_LOCKING: &[Rule] = &[on(
+    "get watch list create update",
+    "coordination.k8s.io",
+    "leases leasecandidates",
+)];
 
 const ROLES: &[(&str, &str, &[Rule])] = &[
     (
@@ -47,12 +41,12 @@ const ROLES: &[(&str, &str, &[Rule])] = &[
     (
         "kube-system",
         "system::leader-locking-kube-controller-manager",
-        &leader_locking("kube-controller-manager"),
+        LEADER_LOCKING,
     ),
     (
         "kube-system",
         "system::leader-locking-kube-scheduler",
-        &leader_locking("kube-scheduler"),
+        LEADER_LOCKING,
     ),
     (
         "kube-public",
