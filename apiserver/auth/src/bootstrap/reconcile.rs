@@ -9,6 +9,9 @@ use super::flow_control::{AUTOUPDATE_SPEC, MANDATORY};
 use super::rule::AUTOUPDATE;
 use crate::authz::rbac::rule::{Rule, covers};
 
+const DISCOVERY: &str = "system:discovery";
+const PUBLIC_INFO_VIEWER: &str = "system:public-info-viewer";
+
 /// One write. The server performs them in order; a conflict means another server did the same, and is no error.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -40,6 +43,13 @@ pub fn plan(
         let name = metadata["name"].as_str().unwrap_or("");
         let resource = resource.clone();
         match stored(&resource, metadata["namespace"].as_str(), name) {
+            None if resource.resource == "clusterrolebindings" && name == PUBLIC_INFO_VIEWER => {
+                let object = match stored(&resource, None, DISCOVERY) {
+                    Some(discovery) => inherited(object, &discovery),
+                    None => object.clone(),
+                };
+                actions.push(Action::Create { resource, object });
+            }
             None => actions.push(Action::Create {
                 resource,
                 object: object.clone(),
@@ -48,6 +58,26 @@ pub fn plan(
         }
     }
     actions
+}
+
+/// The shipped binding with the subjects and metadata of the one that it was split from, so that access which an
+/// operator closed there stays closed.
+fn inherited(shipped: &Value, source: &Value) -> Value {
+    let mut object = shipped.clone();
+    let copy = |to: &mut Value, from: &Value, field: &str| match (to.as_object_mut(), from.get(field)) {
+        (Some(to), Some(value)) => to.insert(field.to_owned(), value.clone()),
+        (Some(to), None) => to.remove(field),
+        (None, _) => None,
+    };
+    copy(&mut object, source, "subjects");
+    for field in ["labels", "annotations"] {
+        copy(&mut object["metadata"], &source["metadata"], field);
+    }
+    if !protected(&object) {
+        object = with_metadata(shipped, &object);
+        add_missing(&mut object, &shipped["subjects"], "subjects");
+    }
+    object
 }
 
 fn update(resource: GroupResource, shipped: &Value, stored: &Value) -> Option<Action> {
@@ -228,5 +258,31 @@ mod tests {
         assert_eq!(check("service-accounts", &stored), []);
         stored["metadata"]["annotations"][AUTOUPDATE_SPEC] = "true".into();
         assert_eq!(check("service-accounts", &stored).len(), 1);
+    }
+
+    #[test]
+    fn a_recreated_public_info_binding_inherits_from_discovery() {
+        let binding = |name: &str| {
+            super::super::objects()
+                .into_iter()
+                .find(|(resource, object)| {
+                    resource.resource == "clusterrolebindings" && object["metadata"]["name"] == name
+                })
+                .unwrap()
+        };
+        for (autoupdate, subjects) in [("false", 1), ("true", 3)] {
+            let (_, mut discovery) = binding(DISCOVERY);
+            discovery["subjects"][0]["name"] = "operators".into();
+            discovery["metadata"]["annotations"][AUTOUPDATE] = autoupdate.into();
+            let actions = plan(&[binding(PUBLIC_INFO_VIEWER)], |_, _, name| {
+                (name == DISCOVERY).then(|| Arc::new(discovery.clone()))
+            });
+            let [Action::Create { object, .. }] = actions.as_slice() else {
+                panic!("{actions:?}")
+            };
+            assert_eq!(object["roleRef"]["name"], PUBLIC_INFO_VIEWER);
+            assert_eq!(object["subjects"][0]["name"], "operators");
+            assert_eq!(object["subjects"].as_array().unwrap().len(), subjects);
+        }
     }
 }
