@@ -122,6 +122,10 @@ fn updated_role(shipped: &Value, stored: &Value) -> Option<Value> {
         }
         add_missing(&mut object["aggregationRule"], selectors, "clusterRoleSelectors");
     } else {
+        // Otherwise the aggregation controller would overwrite the shipped rules.
+        if let Some(fields) = object.as_object_mut() {
+            fields.remove("aggregationRule");
+        }
         let held = Rule::list(&stored["rules"]);
         let missing = covers(&held, &Rule::list(&shipped["rules"]));
         if !missing.is_empty() {
@@ -284,5 +288,16 @@ mod tests {
             assert_eq!(object["subjects"][0]["name"], "operators");
             assert_eq!(object["subjects"].as_array().unwrap().len(), subjects);
         }
+    }
+
+    #[test]
+    fn a_plain_role_loses_an_added_aggregation_rule() {
+        let (resource, object) = shipped("system:kube-dns");
+        let mut stored = object.clone();
+        stored["aggregationRule"] = json!({"clusterRoleSelectors": [{}]});
+        assert_eq!(
+            check("system:kube-dns", &stored),
+            [Action::Update { resource, object }]
+        );
     }
 }
