@@ -13,7 +13,10 @@ pub struct Reference {
 
 impl Reference {
     fn to_value(&self) -> Value {
-        json!({"name": self.name, "uid": self.uid})
+        match self.uid.is_empty() {
+            true => json!({"name": self.name}),
+            false => json!({"name": self.name, "uid": self.uid}),
+        }
     }
 
     fn from_value(value: &Value) -> Option<Self> {

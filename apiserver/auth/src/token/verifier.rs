@@ -203,7 +203,10 @@ fn user_of(claims: &Claims) -> UserInfo {
     }
     if let Some(node) = &claims.binding.node {
         add(EXTRA_NODE_NAME, node.name.clone());
-        add(EXTRA_NODE_UID, node.uid.clone());
+        // A pod's token has only the name of a node that did not exist.
+        if !node.uid.is_empty() {
+            add(EXTRA_NODE_UID, node.uid.clone());
+        }
     }
     user
 }
@@ -352,5 +355,21 @@ mod tests {
         let other = rcgen::KeyPair::generate().unwrap().serialize_pem();
         verifier.replace_keys(keys::public_keys(other.as_bytes()).unwrap());
         assert!(verifier.verify(&token, &api, at(2000)).is_err());
+    }
+
+    #[test]
+    fn an_absent_node_has_no_uid() {
+        let mut claims = claims();
+        claims.binding.node = Some(Reference {
+            name: "gone".to_owned(),
+            uid: String::new(),
+        });
+        assert_eq!(
+            claims.to_value()["kubernetes.io"]["node"],
+            json!({"name": "gone"})
+        );
+        let user = user_of(&claims);
+        assert_eq!(user.extra[EXTRA_NODE_NAME], ["gone"]);
+        assert!(!user.extra.contains_key(EXTRA_NODE_UID));
     }
 }
