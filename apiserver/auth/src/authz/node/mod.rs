@@ -256,7 +256,8 @@ fn own_node(node: &str, request: &Attributes) -> Verdict {
     match (request.subresource.as_ref(), request.verb.as_ref()) {
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
         ("", "get" | "list" | "watch") => {
-            if request.name == node || selects(request, "metadata.name", node) {
+            let selects_itself = request.name.is_empty() && selects(request, "metadata.name", node);
+            if request.name == node || selects_itself {
                 return Ok(());
             }
             match request.name.is_empty() {

@@ -179,3 +179,14 @@ fn nodes_write_events_in_both_groups() {
         );
     }
 }
+
+#[test]
+fn a_selector_does_not_open_another_node() {
+    let mut other = request("n1", "get //nodes//n2");
+    other.field_selector = vec![SelectorRequirement {
+        key: "metadata.name".to_owned(),
+        operator: "In",
+        values: vec!["n1".to_owned()],
+    }];
+    assert_eq!(Node::new(cluster()).authorize(&other).0, Decision::NoOpinion);
+}
