@@ -1,5 +1,7 @@
 //! LimitRanger: default requests and limits of containers, and the bounds a namespace sets.
 
+use std::collections::BTreeSet;
+
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use keelson_rules::resources::{PodResources, ResourceList, list_from_json};
@@ -35,7 +37,7 @@ impl Admission for LimitRanger {
         object: &mut Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        if a.operation == Operation::Create && a.is("", "pods") {
+        if a.is_any("", "pods") && a.old.and_then(meta::deletion_timestamp).is_none() {
             for range in reader.list(&LIMIT_RANGES, Some(a.namespace)) {
                 set_defaults(object, &range);
             }
@@ -60,6 +62,8 @@ impl Admission for LimitRanger {
                     false => check_claim(limit, object, &mut errors),
                 }
             }
+            let mut seen = BTreeSet::new();
+            errors.retain(|error| seen.insert(error.clone()));
             match errors.as_slice() {
                 [] => {}
                 [one] => return Err(a.forbidden(object, one)),
@@ -202,7 +206,13 @@ fn ratio(
         return Err(format!("{head}, but no limit is specified or limit is 0"));
     };
     let provided = limit.as_f64() / request.as_f64();
-    match provided > bound.as_f64() {
+    // In integers, since 2.1 / 0.7 exceeds 3 in floating point.
+    let milli = |quantity: &Quantity| quantity.times(1000).as_i64().map(i128::from);
+    let exceeds = match (milli(limit), milli(request), milli(bound)) {
+        (Some(limit), Some(request), Some(bound)) => limit * 1000 > request * bound,
+        _ => provided > bound.as_f64(),
+    };
+    match exceeds {
         true => Err(format!("{head}, but provided ratio is {provided:.6}")),
         false => Ok(()),
     }
@@ -303,5 +313,34 @@ mod tests {
                 wanted
             );
         }
+    }
+
+    #[test]
+    fn a_ratio_at_its_bound_is_allowed() {
+        let ranges = [range(
+            json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "3"}}),
+        )];
+        for (limit, allowed) in [("2100m", true), ("2101m", false)] {
+            let resources = json!({"requests": {"cpu": "700m"}, "limits": {"cpu": limit}});
+            let done = Case::pod(Operation::Create, pod(resources)).run(&LimitRanger, &ranges);
+            assert_eq!(done.object().is_some(), allowed, "{limit}");
+        }
+    }
+
+    #[test]
+    fn a_resize_gets_the_defaults() {
+        let mut case = Case::pod(Operation::Update, pod(json!({"requests": {"cpu": "2"}})));
+        (case.subresource, case.old) = ("resize", Some(pod(json!({"requests": {"cpu": "1"}}))));
+        let ranges = [range(json!({"type": "Container", "default": {"cpu": "4"}}))];
+        let pod = case.run(&LimitRanger, &ranges).object().unwrap();
+        assert_eq!(pod["spec"]["containers"][0]["resources"]["limits"]["cpu"], "4");
+    }
+
+    #[test]
+    fn equal_errors_are_reported_once() {
+        let pod = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
+        let ranges = [range(json!({"type": "Container", "min": {"cpu": "1"}}))];
+        let done = Case::pod(Operation::Create, pod).run(&LimitRanger, &ranges);
+        assert_eq!(done.message().matches("minimum cpu").count(), 1);
     }
 }
