@@ -71,7 +71,14 @@ impl Admission for ServiceAccount {
         let account = account(a, pod, reader)?;
         match meta::annotation(&account, ENFORCE_ANNOTATION) {
             Some("true" | "True" | "TRUE" | "t" | "T" | "1") => {
-                limit_secrets(&account, pod).map_err(|why| a.forbidden(pod, &why))
+                // The rest of an existing pod was admitted when it was created.
+                let added = json!({"spec": {"ephemeralContainers": pod["spec"]["ephemeralContainers"]}});
+                let checked = if a.operation == Operation::Create {
+                    pod
+                } else {
+                    &added
+                };
+                limit_secrets(&account, checked).map_err(|why| a.forbidden(pod, &why))
             }
             _ => Ok(()),
         }
@@ -149,7 +156,7 @@ fn validate_mirror(pod: &Value) -> Result<(), &'static str> {
     let mut sources =
         items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
     match sources.any(|source| source["serviceAccountToken"].is_object()) {
-        true => Err("a mirror pod may not use service account token volume projections"),
+        true => Err("a mirror pod may not use ServiceAccountToken volume projections"),
         false => Ok(()),
     }
 }
@@ -192,9 +199,12 @@ fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
             }
         }
     }
-    for secret in items(&spec["imagePullSecrets"]).map(|secret| str_of(&secret["name"])) {
+    for (index, secret) in items(&spec["imagePullSecrets"])
+        .map(|secret| str_of(&secret["name"]))
+        .enumerate()
+    {
         if !items(&account["imagePullSecrets"]).any(|own| own["name"] == secret) {
-            return Err(refused(format!("imagePullSecret=\"{secret}\"")) + " imagePullSecret");
+            return Err(refused(format!("imagePullSecrets[{index}].name=\"{secret}\"")) + " imagePullSecret");
         }
     }
     Ok(())
@@ -318,6 +328,20 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    #[test]
+    fn adding_an_ephemeral_container_checks_only_its_secrets() {
+        let mut strict = account(json!({}));
+        strict["metadata"]["annotations"][ENFORCE_ANNOTATION] = "true".into();
+        for (from, allowed) in [(json!([]), true), (json!([{"secretRef": {"name": "db"}}]), false)] {
+            let spec = json!({"serviceAccountName": "default", "volumes": [{"secret": {"secretName": "db"}}],
+                "ephemeralContainers": [{"name": "debug", "envFrom": from}]});
+            let mut case = Case::pod(Operation::Update, json!({"spec": spec}));
+            case.subresource = "ephemeralcontainers";
+            let done = case.run(&ServiceAccount, std::slice::from_ref(&strict));
+            assert_eq!(done.object().is_some(), allowed);
         }
     }
 }
