@@ -6,7 +6,8 @@ use keelson_machinery::{GroupResource, ObjectReader, Status};
 use keelson_rules::resources::list_from_json;
 use serde_json::Value;
 
-use crate::value::{items, push, str_of};
+use super::tolerations;
+use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
 const CLASSES: GroupResource = GroupResource::new("node.k8s.io", "runtimeclasses");
@@ -34,8 +35,12 @@ impl Admission for RuntimeClass {
         };
         let spec = &mut pod["spec"];
         let done = set_overhead(spec, &class["overhead"]["podFixed"])
-            .and_then(|()| set_scheduling(spec, &class["scheduling"]));
-        done.map_err(|why| a.forbidden(pod, &why))
+            .and_then(|()| set_node_selector(spec, &class["scheduling"]));
+        done.map_err(|why| a.forbidden(pod, &why))?;
+        for toleration in items(&class["scheduling"]["tolerations"]) {
+            tolerations::merge(pod, toleration);
+        }
+        Ok(())
     }
 
     fn validate(
@@ -83,7 +88,7 @@ fn set_overhead(spec: &mut Value, overhead: &Value) -> Result<(), String> {
     Ok(())
 }
 
-fn set_scheduling(spec: &mut Value, scheduling: &Value) -> Result<(), String> {
+fn set_node_selector(spec: &mut Value, scheduling: &Value) -> Result<(), String> {
     for (key, value) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
         let own = &mut spec["nodeSelector"][key.as_str()];
         if !own.is_null() && own != value {
@@ -94,11 +99,6 @@ fn set_scheduling(spec: &mut Value, scheduling: &Value) -> Result<(), String> {
             ));
         }
         *own = value.clone();
-    }
-    for toleration in items(&scheduling["tolerations"]) {
-        if !items(&spec["tolerations"]).any(|own| own == toleration) {
-            push(&mut spec["tolerations"], toleration.clone());
-        }
     }
     Ok(())
 }
@@ -156,6 +156,18 @@ mod tests {
             ),
         ] {
             assert_eq!(run(spec).message(), format!("pods \"web\" is forbidden: {why}"));
+        }
+    }
+
+    #[test]
+    fn redundant_tolerations_are_dropped() {
+        let broader = json!({"key": "vm", "operator": "Exists"});
+        let narrower = json!({"key": "vm", "effect": "NoSchedule"});
+        for (own, kept) in [(broader.clone(), broader), (narrower, json!({"key": "vm"}))] {
+            let pod = run(json!({"runtimeClassName": "vm", "tolerations": [own]}))
+                .object()
+                .unwrap();
+            assert_eq!(pod["spec"]["tolerations"], json!([kept]));
         }
     }
 }

@@ -37,6 +37,18 @@ fn tolerate(pod: &mut Value, toleration: Value) {
     }
 }
 
+/// As [`tolerate`], and removes the pod's tolerations that the added one makes redundant.
+pub(super) fn merge(pod: &mut Value, toleration: &Value) {
+    let tolerations = &mut pod["spec"]["tolerations"];
+    if items(tolerations).any(|own| covers(own, toleration)) {
+        return;
+    }
+    if let Some(own) = tolerations.as_array_mut() {
+        own.retain(|own| !covers(toleration, own));
+    }
+    push(tolerations, toleration.clone());
+}
+
 fn no_schedule(key: &str) -> Value {
     json!({"key": key, "operator": "Exists", "effect": taints::NO_SCHEDULE})
 }
