@@ -45,6 +45,7 @@ impl Admission for OwnerReferencesPermissionEnforcement {
             group: a.resource.group.clone(),
             version: a.resource.version.clone(),
             resource: a.resource.resource.clone(),
+            subresource: a.subresource.to_owned().into(),
             name: a.name.to_owned(),
             is_resource: true,
             ..Attributes::default()
@@ -63,8 +64,13 @@ impl Admission for OwnerReferencesPermissionEnforcement {
             is_resource: true,
             ..Attributes::default()
         };
-        let newly_blocking =
-            |reference: &&Value| reference["blockOwnerDeletion"] == true && !old.contains(reference);
+        let blocks = |reference: &Value| reference["blockOwnerDeletion"] == true;
+        let newly_blocking = |reference: &&Value| {
+            blocks(reference)
+                && !old
+                    .iter()
+                    .any(|before| before["uid"] == reference["uid"] && blocks(before))
+        };
         for reference in new.iter().filter(newly_blocking).filter(|_| !allowed(&any_owner)) {
             let (api_version, kind) = (str_of(&reference["apiVersion"]), str_of(&reference["kind"]));
             let Some((resource, namespaced)) = self.owner_resource(api_version, kind, reader) else {
@@ -170,6 +176,41 @@ mod tests {
                 plugin
                     .validate(&attributes, &case.object, &reader(&[crd]))
                     .is_ok(),
+                allowed
+            );
+        }
+    }
+
+    /// May delete pods, and nothing on their subresources.
+    struct Deleter;
+
+    impl Authorizer for Deleter {
+        fn authorize(&self, request: &Attributes) -> (Decision, String) {
+            match request.verb == "delete" && request.subresource.is_empty() {
+                true => (Decision::Allow, String::new()),
+                false => (Decision::NoOpinion, String::new()),
+            }
+        }
+    }
+
+    #[test]
+    fn editing_a_blocking_reference_needs_only_delete_on_the_written_path() {
+        let plugin = OwnerReferencesPermissionEnforcement {
+            resource_of: crate::Config::default().resource_of,
+        };
+        let owned = |controller: bool| {
+            json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "n1",
+                "uid": "1", "blockOwnerDeletion": true, "controller": controller}]}})
+        };
+        for (subresource, allowed) in [("", true), ("resize", false)] {
+            let mut case = Case::pod(Operation::Update, owned(true));
+            (case.subresource, case.old) = (subresource, Some(owned(false)));
+            let attributes = AdmissionAttributes {
+                authorizer: &Deleter,
+                ..case.attributes()
+            };
+            assert_eq!(
+                plugin.validate(&attributes, &case.object, &reader(&[])).is_ok(),
                 allowed
             );
         }
