@@ -24,6 +24,9 @@ const KUBELET_LABELS: [&str; 11] = [
 pub(super) fn check(request: &Request<'_>) -> Verdict {
     let (own, node) = (request.own, request.object);
     if request.a.operation == Operation::Create {
+        ensure(node["spec"]["configSource"].is_null(), || {
+            format!("node {own:?} is not allowed to create pods with a non-nil configSource")
+        })?;
         let forbidden = forbidden_labels(&Value::Null, meta::labels(node));
         ensure(forbidden.is_empty(), || {
             format!(
@@ -40,6 +43,10 @@ pub(super) fn check(request: &Request<'_>) -> Verdict {
         return Ok(());
     }
     let old = request.a.old.unwrap_or(&Value::Null);
+    let source = &node["spec"]["configSource"];
+    ensure(source.is_null() || *source == old["spec"]["configSource"], || {
+        format!("node {own:?} is not allowed to update configSource to a new non-nil configSource")
+    })?;
     ensure(same_list(&old["spec"]["taints"], &node["spec"]["taints"]), || {
         format!("node {own:?} is not allowed to modify taints")
     })?;

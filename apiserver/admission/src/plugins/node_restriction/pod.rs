@@ -127,7 +127,7 @@ fn owner(request: &Request<'_>) -> Verdict {
         format!("node {own:?} can only create pods with an owner reference set to itself")
     })?;
     ensure(owner["controller"] == true, || {
-        format!("node {own:?} can only create pods with a controller reference set to itself")
+        format!("node {own:?} can only create pods with a controller owner reference set to itself")
     })?;
     ensure(owner["blockOwnerDeletion"] != true, || {
         format!("node {own:?} must not set blockOwnerDeletion on an owner reference")

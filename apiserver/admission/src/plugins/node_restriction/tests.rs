@@ -205,7 +205,8 @@ fn tokens_are_for_pods_of_the_node() {
         (ask("own", "own-uid", json!(["disk"])), ""),
         (
             ask("own", "own-uid", json!(["other"])),
-            "audience \"other\" not found in pod spec volume",
+            "audience \"other\" not found in pod spec volume, system:node:n1 is not authorized to request \
+             tokens for this audience",
         ),
         (
             ask("other", "other-uid", json!([])),
@@ -296,5 +297,19 @@ fn node_cannot_change_its_own_owners() {
         case.old = Some(json!({"metadata": {"name": "n1"}}));
         let expected = "nodes \"n1\" is forbidden: node \"n1\" is not allowed to modify ownerReferences";
         assert_eq!(run(case).message(), expected);
+    }
+}
+
+#[test]
+fn a_node_cannot_set_its_config_source() {
+    for operation in [Operation::Create, Operation::Update] {
+        let node =
+            json!({"metadata": {"name": "n1"}, "spec": {"configSource": {"configMap": {"name": "c"}}}});
+        let done = case(operation, ("", "Node", "nodes"), node).run(&NodeRestriction, &[]);
+        assert!(
+            done.message().ends_with("non-nil configSource"),
+            "{}",
+            done.message()
+        );
     }
 }

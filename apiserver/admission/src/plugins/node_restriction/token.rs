@@ -49,7 +49,11 @@ fn audience(request: &Request<'_>, pod: &Value) -> Verdict {
     let known =
         in_volumes(pod, audience) || in_drivers(request, pod, audience) || authorized(request, audience);
     ensure(known, || {
-        format!("audience {audience:?} not found in pod spec volume")
+        format!(
+            "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for \
+             this audience",
+            request.a.user.name
+        )
     })
 }
 
@@ -95,6 +99,7 @@ fn authorized(request: &Request<'_>, audience: &str) -> bool {
         user: request.a.user.clone(),
         verb: "request-serviceaccounts-token-audience".into(),
         namespace: request.a.namespace.to_owned(),
+        version: "v1".into(),
         resource: audience.to_owned().into(),
         name: request.a.name.to_owned(),
         is_resource: true,
