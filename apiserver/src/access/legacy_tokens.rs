@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use keelson_auth::UserInfo;
-use keelson_auth::token::legacy::{LAST_USED_LABEL, LegacyTokens};
+use keelson_auth::limits::TOKEN_BYTES_MAX;
+use keelson_auth::token::legacy::{LAST_USED_LABEL, LegacyTokens, TokenSecret};
 use keelson_machinery::{GroupResource, Status, Value, meta};
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -72,6 +73,22 @@ impl LegacyTokenTracker {
                 write_label(&backend, &found.secret, &today).await;
                 drop(slot);
             });
+        }
+    }
+
+    /// Call it after `token` was refused. The label keeps an invalidated token that is still in use from deletion.
+    pub(crate) async fn record_refused(&self, token: &str, now: Timestamp) {
+        if token.len() > TOKEN_BYTES_MAX {
+            return;
+        }
+        let Some(found) = self.tokens.secret_of(token).filter(TokenSecret::is_invalidated) else {
+            return;
+        };
+        let today = date(now);
+        if meta::label(&found.secret, LAST_USED_LABEL) < Some(today.as_str())
+            && let Ok(_slot) = self.writes.try_acquire()
+        {
+            write_label(&self.backend, &found.secret, &today).await;
         }
     }
 }

@@ -74,8 +74,11 @@ async fn authenticate(filters: &Filters, context: &Context) -> Result<Option<Arc
         api.token_authenticators
             .review(&token, &api.auth.bearer.audiences, context.now),
     )
-    .await?;
-    reviewed
+    .await;
+    if reviewed.is_err() {
+        Box::pin(api.legacy_tokens.record_refused(&token, context.now)).await;
+    }
+    reviewed?
         .map(|(user, _)| Some(union::with_group(user)))
         .ok_or(error)
 }

@@ -19,6 +19,7 @@ use crate::user::{UserInfo, service_account_groups, service_account_user};
 const ISSUER: &str = "kubernetes/serviceaccount";
 /// Label with the date a Secret's token was last used. The controller manager invalidates unused tokens by it.
 pub const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
+/// Label with the date on which the controller manager invalidated an unused token.
 const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
 
 /// Verifies Secret-based tokens.
@@ -36,6 +37,15 @@ pub struct TokenSecret {
     pub secret: Arc<Value>,
     /// The service account lists the Secret, as it does for those generated before Kubernetes 1.24.
     pub is_auto_generated: bool,
+}
+
+impl TokenSecret {
+    /// Whether the token is refused until a label is removed from the Secret.
+    pub fn is_invalidated(&self) -> bool {
+        self.secret["metadata"]["labels"][INVALID_SINCE_LABEL]
+            .as_str()
+            .is_some_and(|date| !date.is_empty())
+    }
 }
 
 struct Claims<'a> {
@@ -116,10 +126,7 @@ impl TokenAuthenticator for LegacyTokens {
             let found = self
                 .look_up(token, &claims)
                 .ok_or_else(|| rejected("Token has been invalidated"))?;
-            if found.secret["metadata"]["labels"][INVALID_SINCE_LABEL]
-                .as_str()
-                .is_some_and(|date| !date.is_empty())
-            {
+            if found.is_invalidated() {
                 return Err(AuthError::Token(format!(
                     "the token in secret {}/{} has been marked invalid: use the TokenRequest API, or remove the \
                      label {INVALID_SINCE_LABEL} from the secret",

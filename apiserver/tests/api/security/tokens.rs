@@ -190,10 +190,8 @@ async fn token_webhook_is_cached_and_fails_closed() {
     ));
 }
 
-#[tokio::test]
-async fn secret_based_tokens_are_tracked_and_revocable() {
-    let (store, files) = (Store::start().await, Files::new());
-    let server = Secured::start(&store, &files, "").await;
+/// Returns the claims, the token in the Secret `ci`, and another token with the same claims.
+async fn create_token_secret(server: &Secured, files: &Files) -> (Value, String, String) {
     let account = server
         .create(
             ACCOUNTS,
@@ -212,6 +210,14 @@ async fn secret_based_tokens_are_tracked_and_revocable() {
     let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token",
         "stringData": {"token": token}});
     server.create(SECRETS, secret).await;
+    (claims, token, not_stored)
+}
+
+#[tokio::test]
+async fn secret_based_tokens_are_tracked_and_revocable() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "").await;
+    let (claims, token, not_stored) = create_token_secret(&server, &files).await;
     let first = server.get(&token, CONFIG_MAPS).await;
     assert!(
         first.headers["warning"]
@@ -239,6 +245,15 @@ async fn secret_based_tokens_are_tracked_and_revocable() {
         })
         .await;
     }
+    let (last_used, old) = ("kubernetes.io/legacy-token-last-used", "2020-01-01");
+    let labels = json!({"kubernetes.io/legacy-token-invalid-since": old, last_used: old});
+    let patch = json!({"metadata": {"labels": labels}});
+    server.send("root", Method::PATCH, &path, &[], &patch).await;
+    eventually("the use of an invalidated token is recorded", async || {
+        server.user_of(&token).await.is_null()
+            && server.get("root", &path).await.json["metadata"]["labels"][last_used] != old
+    })
+    .await;
     server.delete(&path).await;
     eventually("the token is revoked", async || {
         server.user_of(&token).await.is_null()
