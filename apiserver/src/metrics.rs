@@ -7,6 +7,7 @@ mod caches;
 mod controllers;
 mod conversions;
 mod hooks;
+mod reloads;
 mod repairs;
 mod requests;
 mod store;
@@ -91,6 +92,8 @@ pub struct Metrics {
     pub aggregated: Aggregated,
     pub(crate) controllers: controllers::Controllers,
     pub(crate) versions: versions::Versions,
+    pub(crate) authentication_reloads: reloads::Reloads,
+    pub(crate) authorization_reloads: reloads::Reloads,
     caches: Caches,
     certificate_expirations: Histogram,
     in_flight: Family<InFlightLabels, Gauge>,
@@ -114,6 +117,8 @@ impl Default for Metrics {
             aggregated: Aggregated::new(&registry),
             controllers: controllers::Controllers::new(&registry),
             versions: versions::Versions::new(&registry),
+            authentication_reloads: reloads::Reloads::new(&registry, "authentication"),
+            authorization_reloads: reloads::Reloads::new(&registry, "authorization"),
             caches: Caches::new(&registry),
             certificate_expirations: histogram(EXPIRATIONS),
             in_flight: Family::default(),

@@ -13,12 +13,14 @@ use anyhow::Context as _;
 use keelson_base::Shutdown;
 use keelson_flowcontrol::Dispatcher;
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 use crate::access::LegacyTokenTracker;
 use crate::auth;
 use crate::controllers::bootstrap;
 use crate::controllers::flow_control;
 use crate::filters::auth_files::AuthFiles;
+use crate::filters::config_files::ConfigFile;
 use crate::filters::{Filters, InFlight};
 use crate::handlers::Api;
 use crate::handlers::admission::{Waiting, setup};
@@ -70,8 +72,15 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
     log_warnings(&crate::outbound::proxy::warnings());
     let server_tls = tls::config(&options)?;
     let done = bootstrap::Done::default();
+    let config_files = ConfigFile::all(&options);
     let server = build(&options, &done, &shutdown)?;
     let background = background::start(&server.api, &options, done);
+    // Dropping the set ends its tasks.
+    let mut reloads = JoinSet::new();
+    for file in config_files {
+        let api = server.api.clone();
+        reloads.spawn(async move { file.keep(&api).await });
+    }
     tracing::info!(address = %listener.local_addr()?, "serving");
     keelson_base::notify::ready();
     let streams = match options.serving.http2_max_streams_per_connection {

@@ -22,7 +22,7 @@ const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 const REDIRECTS_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+pub(crate) enum FetchError {
     #[error(transparent)]
     Request(#[from] outbound::Error),
     #[error("invalid URL {0:?}")]
@@ -93,17 +93,25 @@ impl IssuerKeys {
                 tokio::time::sleep_until(at + FETCH_INTERVAL).await;
             }
             *last_fetch = Some(Instant::now());
-            match timeout(ISSUER_TIMEOUT, own.fetch())
-                .await
-                .unwrap_or(Err(outbound::Error::Timeout.into()))
-            {
-                Ok(keys) => *own.keys.write() = Arc::new(keys),
-                Err(error) => {
-                    tracing::warn!(issuer = own.issuer.url, %error, "cannot fetch OIDC signing keys")
-                }
+            if let Err(error) = own.load().await {
+                tracing::warn!(issuer = own.issuer.url, %error, "cannot fetch OIDC signing keys");
             }
         });
         let _ = task.await;
+    }
+
+    /// Fetches the keys of an issuer that is not in use yet.
+    pub(super) async fn preload(&self) -> Result<(), FetchError> {
+        *self.last_fetch.lock().await = Some(Instant::now());
+        self.load().await
+    }
+
+    async fn load(&self) -> Result<(), FetchError> {
+        let keys = timeout(ISSUER_TIMEOUT, self.fetch())
+            .await
+            .map_err(|_| outbound::Error::Timeout)??;
+        *self.keys.write() = Arc::new(keys);
+        Ok(())
     }
 
     async fn fetch(&self) -> Result<KeySet, FetchError> {

@@ -13,7 +13,7 @@ use keelson_auth::{Auth, AuthError};
 use parking_lot::RwLock;
 
 use super::TokenWebhook;
-use super::issuer_keys::IssuerKeys;
+use super::issuer_keys::{FetchError, IssuerKeys};
 use super::limits::TOKEN_LOOKUP_TIMEOUT;
 use crate::cache::Progress;
 use crate::outbound;
@@ -27,6 +27,14 @@ pub enum IssuersError {
     Client(String, outbound::Error),
     #[error("the anonymous section cannot be changed without a restart")]
     AnonymousChanged,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReloadError {
+    #[error(transparent)]
+    Issuers(#[from] IssuersError),
+    #[error("cannot fetch the signing keys of issuer {0}: {1}")]
+    Keys(String, FetchError),
 }
 
 struct Issuer {
@@ -72,6 +80,27 @@ impl TokenAuthenticators {
     /// # Errors
     /// The configuration cannot be applied; the current one stays.
     pub fn configure(&self, config: AuthenticationConfig) -> Result<(), IssuersError> {
+        let issuers = self.prepare(config)?;
+        *self.issuers.write() = issuers.into();
+        Ok(())
+    }
+
+    /// As [`Self::configure`], but only if the keys of each new or changed issuer can be fetched, so that a wrong
+    /// URL or CA locks nobody out.
+    pub(crate) async fn reload(&self, config: AuthenticationConfig) -> Result<(), ReloadError> {
+        let issuers = self.prepare(config)?;
+        let previous = self.issuers.read().clone();
+        for Issuer { authenticator, keys } in &issuers {
+            let is_known = previous.iter().any(|old| Arc::ptr_eq(&old.keys, keys));
+            if !is_known && let Err(error) = keys.preload().await {
+                return Err(ReloadError::Keys(authenticator.issuer.url.clone(), error));
+            }
+        }
+        *self.issuers.write() = issuers.into();
+        Ok(())
+    }
+
+    fn prepare(&self, config: AuthenticationConfig) -> Result<Vec<Issuer>, IssuersError> {
         if config.anonymous != self.anonymous {
             return Err(IssuersError::AnonymousChanged);
         }
@@ -87,8 +116,7 @@ impl TokenAuthenticators {
             };
             issuers.push(Issuer { authenticator, keys });
         }
-        *self.issuers.write() = issuers.into();
-        Ok(())
+        Ok(issuers)
     }
 
     /// The first authenticator's user that accepts the token for one of `audiences`.

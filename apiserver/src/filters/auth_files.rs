@@ -1,25 +1,19 @@
-//! Reloads CA bundles, token keys and the authentication and authorization configuration files.
+//! Reloads CA bundles and token keys.
 //!
 //! Incoming requests trigger a check, at most every `CHECK_INTERVAL`. Content that cannot be applied leaves the
-//! previous content in effect and is retried at each check, since a file that it refers to may appear later.
+//! previous content in effect and is retried at each check.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use keelson_auth::authn::config::AuthenticationConfig;
-use keelson_auth::authz;
 use parking_lot::Mutex;
 
+use super::stamps::{CHECK_INTERVAL, Stamps, stamps};
 use crate::handlers::Api;
 use crate::options::Options;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Applies the contents of a group's files.
 type Reload = fn(&Api, &[Vec<u8>]) -> anyhow::Result<()>;
-/// Inode and change time of each file. Unlike the modification time, tools cannot preserve them across an edit.
-type Stamps = Vec<Option<(u64, i64, i64)>>;
 
 /// The watched files.
 #[derive(Debug)]
@@ -42,20 +36,11 @@ struct Group {
     reload: Reload,
 }
 
-fn stamps(files: &[PathBuf]) -> Stamps {
-    let stamp = |path| {
-        std::fs::metadata(path)
-            .ok()
-            .map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
-    };
-    files.iter().map(stamp).collect()
-}
-
 impl AuthFiles {
     /// Call it before the files are first read, so that no change is missed.
     pub fn new(options: &Options) -> Self {
         let authn = &options.authn;
-        let groups: [(&[PathBuf], Reload); 5] = [
+        let groups: [(&[PathBuf], Reload); 3] = [
             (authn.client_ca_file.as_slice(), |api, pem| {
                 Ok(api.auth.reload_client_ca(&pem.concat())?)
             }),
@@ -64,18 +49,6 @@ impl AuthFiles {
             }),
             (&authn.service_account_key_file, |api, pem| {
                 Ok(api.auth.reload_service_account_keys(pem)?)
-            }),
-            (
-                options.external_authn.authentication_config.as_slice(),
-                |api, content| {
-                    let config = AuthenticationConfig::parse(&content.concat(), api.auth.verifier.issuers())?;
-                    Ok(api.token_authenticators.configure(config)?)
-                },
-            ),
-            (options.authz.authorization_config.as_slice(), |api, content| {
-                Ok(api
-                    .authorizers
-                    .configure(authz::config::parse(&content.concat())?)?)
             }),
         ];
         let groups = groups.map(|(files, reload)| Group {

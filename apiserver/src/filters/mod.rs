@@ -5,10 +5,12 @@
 pub mod auth_files;
 mod authentication;
 mod authorization;
+pub(crate) mod config_files;
 mod deadline;
 mod fairness;
 mod impersonation;
 mod in_flight;
+mod stamps;
 mod switches;
 
 use std::sync::Arc;

@@ -141,6 +141,40 @@ async fn authentication_config_maps_claims_limits_anonymous_access_and_reloads()
 }
 
 #[tokio::test]
+async fn a_reload_with_a_wrong_issuer_ca_keeps_the_working_configuration() {
+    let (store, files, key) = (Store::start().await, Files::new(), new_key());
+    let issuer = Backend::start(&files).await;
+    publish(&issuer, &key);
+    let configure = |authority: String| {
+        let config = json!({
+            "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+            "jwt": [{
+                "issuer": {"url": issuer.url, "audiences": ["cluster"], "certificateAuthority": authority},
+                "claimMappings": {"username": {"expression": "claims.sub"}},
+            }],
+        });
+        files.write("authn.yaml", config);
+    };
+    configure(files.read("backend.crt"));
+    let server = Secured::start(&store, &files, "--authentication-config=authn.yaml").await;
+    configure(
+        rcgen::generate_simple_self_signed(["other".to_owned()])
+            .unwrap()
+            .cert
+            .pem(),
+    );
+    eventually("the failure is counted", async || {
+        server.get("root", "/metrics").await.text.lines().any(|line| {
+            line.starts_with("apiserver_authentication_config_controller_automatic_reloads_total")
+                && line.ends_with(r#"status="failure"} 1"#)
+        })
+    })
+    .await;
+    let token = id_token(&issuer, &key, json!({}));
+    assert_eq!(server.user_of(&token).await["username"], "ann");
+}
+
+#[tokio::test]
 async fn token_webhook_is_cached_and_fails_closed() {
     let (store, files) = (Store::start().await, Files::new());
     let webhook = Backend::start(&files).await;
