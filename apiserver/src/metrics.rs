@@ -3,6 +3,7 @@
 mod admission;
 mod aggregated;
 mod authentication;
+mod authorization;
 mod caches;
 mod controllers;
 mod conversions;
@@ -31,6 +32,7 @@ pub use crate::request::audit::metrics::Audits;
 pub use admission::{Admission, Step};
 pub use aggregated::Aggregated;
 pub use authentication::Authentication;
+pub(crate) use authorization::AuthorizationWebhooks;
 pub use caches::Caches;
 pub use conversions::{Conversion, Conversions};
 pub use hooks::{Asked, Hooks};
@@ -94,6 +96,7 @@ pub struct Metrics {
     pub(crate) versions: versions::Versions,
     pub(crate) authentication_reloads: reloads::Reloads,
     pub(crate) authorization_reloads: reloads::Reloads,
+    pub(crate) authorization_webhooks: AuthorizationWebhooks,
     caches: Caches,
     certificate_expirations: Histogram,
     in_flight: Family<InFlightLabels, Gauge>,
@@ -119,6 +122,7 @@ impl Default for Metrics {
             versions: versions::Versions::new(&registry),
             authentication_reloads: reloads::Reloads::new(&registry, "authentication"),
             authorization_reloads: reloads::Reloads::new(&registry, "authorization"),
+            authorization_webhooks: AuthorizationWebhooks::new(&registry),
             caches: Caches::new(&registry),
             certificate_expirations: histogram(EXPIRATIONS),
             in_flight: Family::default(),

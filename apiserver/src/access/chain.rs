@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use super::authorizer_webhook::AuthorizerWebhook;
 use super::limits::BLOCKING_REVIEWS_MAX;
 use super::revoked::{self, RevokedUsers};
+use crate::metrics::AuthorizationWebhooks;
 use crate::outbound::kubeconfig::Remote;
 use crate::registry::Backend;
 
@@ -93,6 +94,7 @@ pub struct AuthorizerChain {
     rbac: Arc<Rbac>,
     abac: Option<Arc<Abac>>,
     decisions: Family<[(&'static str, String); 3], Counter>,
+    webhook_metrics: AuthorizationWebhooks,
     blocked_threads: Semaphore,
     revoked: RevokedUsers,
 }
@@ -106,6 +108,7 @@ impl AuthorizerChain {
             rbac,
             abac: abac.map(Arc::new),
             decisions: Family::default(),
+            webhook_metrics: backend.metrics.authorization_webhooks.clone(),
             blocked_threads: Semaphore::new(BLOCKING_REVIEWS_MAX),
             revoked: RevokedUsers::default(),
         };
@@ -148,7 +151,13 @@ impl AuthorizerChain {
                 let path = &webhook.kubeconfig;
                 let remote =
                     Remote::load(path).map_err(|error| ChainError::Kubeconfig(path.clone(), error))?;
-                Source::Webhook(Box::new(AuthorizerWebhook::new(remote, webhook)))
+                let metrics = self.webhook_metrics.clone();
+                Source::Webhook(Box::new(AuthorizerWebhook::new(
+                    name.clone(),
+                    remote,
+                    webhook,
+                    metrics,
+                )))
             }
             (None, Some(abac)) if kind == "ABAC" => Source::Local(abac.clone(), Some(abac.clone())),
             (None, _) => Source::Local(

@@ -80,6 +80,11 @@ impl MatchConditions {
         Self(compiled.collect())
     }
 
+    /// Whether every request is sent.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// # Errors
     /// A condition failed to evaluate and no other was false.
     pub fn matches(&self, request: &Attributes) -> Result<bool, EvaluateError> {

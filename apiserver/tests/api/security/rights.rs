@@ -3,6 +3,7 @@
 use http::Method;
 use serde_json::json;
 
+use super::backend::Backend;
 use super::server::{Files, RBAC, Secured, eventually};
 use crate::cluster::Store;
 
@@ -28,4 +29,48 @@ async fn escalate_on_a_named_role_does_not_cover_a_post() {
         .send("ann", Method::PUT, &format!("{roles}/wide"), &[], &role)
         .await;
     assert_eq!(put.code, 201, "{}", put.text);
+}
+
+async fn assert_series(server: &Secured, wanted: &[&str]) {
+    let text = server.get("root", "/metrics").await.text;
+    for series in wanted {
+        assert!(text.lines().any(|line| line == *series), "no {series}");
+    }
+}
+
+#[tokio::test]
+async fn authorization_webhooks_are_counted() {
+    let (store, files) = (Store::start().await, Files::new());
+    let webhook = Backend::start(&files).await;
+    webhook.review(|spec| match spec["user"] == "ann" {
+        true => Some(json!({"allowed": true})),
+        false => Some(json!({"allowed": "malformed"})),
+    });
+    let guard = json!({
+        "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": "NoOpinion",
+        "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": files.dir().join("backend.conf")},
+        "matchConditionSubjectAccessReviewVersion": "v1",
+        "matchConditions": [{"expression": "request.resourceAttributes.resource == 'pods'"}],
+    });
+    let config = json!({
+        "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration",
+        "authorizers": [{"type": "Webhook", "name": "g", "webhook": guard}],
+    });
+    files.write("authz.yaml", config);
+    let server = Secured::start(&store, &files, "--authorization-config=authz.yaml").await;
+    for (user, path) in [
+        ("ann", "/api/v1/pods"),
+        ("ben", "/api/v1/pods"),
+        ("ann", "/api/v1/nodes"),
+        ("ann", "/version"),
+    ] {
+        server.get(user, path).await;
+    }
+    let wanted = [
+        r#"apiserver_authorization_webhook_evaluations_total{name="g",result="success"} 1"#,
+        r#"apiserver_authorization_webhook_evaluations_fail_open_total{name="g",result="error"} 1"#,
+        r#"apiserver_authorization_match_condition_exclusions_total{name="g",type="Webhook"} 1"#,
+        r#"apiserver_authorization_match_condition_evaluation_errors_total{name="g",type="Webhook"} 1"#,
+    ];
+    assert_series(&server, &wanted).await;
 }
