@@ -8,6 +8,7 @@ mod caches;
 mod controllers;
 mod conversions;
 mod hooks;
+mod pod_security;
 mod reloads;
 mod repairs;
 mod requests;

@@ -7,6 +7,7 @@ pub mod attributes;
 mod certificate_request;
 pub mod chain;
 pub mod dynamic;
+mod finding;
 pub mod plugins;
 pub mod pod_certificates;
 pub mod quota;
@@ -18,6 +19,7 @@ mod value;
 
 pub use attributes::{AdmissionAttributes, Operation};
 pub use chain::{AbridgePermit, Chain, Config, ConfigError, chain};
+pub use finding::Finding;
 
 use keelson_machinery::{GroupResource, ObjectReader, Status};
 use serde_json::Value;
@@ -99,6 +101,17 @@ pub trait Admission: Send + Sync {
         _object: &Value,
         _reader: &dyn ObjectReader,
     ) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// What is to be counted after [`Self::validate`], whose outcome is `is_allowed`.
+    fn findings(
+        &self,
+        _attributes: &AdmissionAttributes<'_>,
+        _object: &Value,
+        _reader: &dyn ObjectReader,
+        _is_allowed: bool,
+    ) -> Vec<Finding> {
         Vec::new()
     }
 

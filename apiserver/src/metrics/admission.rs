@@ -9,6 +9,8 @@ use keelson_machinery::{ObjectReader, Status, Value};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::pod_security::PodSecurity;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
     operation: &'static str,
@@ -36,6 +38,7 @@ type Histograms<L> = Family<L, Histogram>;
 pub struct Admission {
     steps: Histograms<Labels>,
     plugins: Histograms<PluginLabels>,
+    pod_security: PodSecurity,
 }
 
 fn durations() -> Histogram {
@@ -58,6 +61,7 @@ impl Admission {
         let admission = Self {
             steps: Family::new_with_constructor(durations),
             plugins: Family::new_with_constructor(durations),
+            pod_security: PodSecurity::new(registry),
         };
         registry.register(
             "apiserver_admission_step_admission_duration_seconds",
@@ -85,6 +89,7 @@ impl Admission {
         Box::new(Observed {
             plugin,
             durations: self.plugins.clone(),
+            pod_security: self.pod_security.clone(),
         })
     }
 }
@@ -93,6 +98,7 @@ impl Admission {
 struct Observed {
     plugin: Box<dyn Plugin>,
     durations: Histograms<PluginLabels>,
+    pod_security: PodSecurity,
 }
 
 impl Observed {
@@ -149,9 +155,13 @@ impl Plugin for Observed {
         object: &Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        self.call(attributes, Step::Validate, |plugin| {
+        let outcome = self.call(attributes, Step::Validate, |plugin| {
             plugin.validate(attributes, object, reader)
-        })
+        });
+        for finding in self.plugin.findings(attributes, object, reader, outcome.is_ok()) {
+            self.pod_security.record(attributes, finding);
+        }
+        outcome
     }
 
     fn effects(

@@ -74,3 +74,29 @@ async fn authorization_webhooks_are_counted() {
     ];
     assert_series(&server, &wanted).await;
 }
+
+#[tokio::test]
+async fn pod_security_evaluations_are_counted() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "").await;
+    let labels = json!({"pod-security.kubernetes.io/warn": "restricted"});
+    server
+        .create(
+            "/api/v1/namespaces",
+            json!({"metadata": {"name": "dev", "labels": labels}}),
+        )
+        .await;
+    let template = json!({"metadata": {"name": "web"},
+        "template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}});
+    server
+        .create("/api/v1/namespaces/dev/podtemplates", template)
+        .await;
+    let wanted = [
+        concat!(
+            r#"pod_security_evaluations_total{decision="deny",mode="warn",policy_level="restricted","#,
+            r#"policy_version="latest",request_operation="create",resource="controller",subresource=""} 1"#,
+        ),
+        r#"pod_security_exemptions_total{request_operation="create",resource="pod",subresource=""} 0"#,
+    ];
+    assert_series(&server, &wanted).await;
+}

@@ -18,8 +18,8 @@ use serde_json::Value;
 
 use crate::settings::{Error, Format, require, versioned};
 use crate::value::{items, str_of};
-use crate::{Admission, AdmissionAttributes, Operation};
-use policy::Policy;
+use crate::{Admission, AdmissionAttributes, Finding, Operation};
+use policy::{Policy, Standard};
 
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 /// The prefix of namespace labels and audit annotations.
@@ -207,6 +207,40 @@ impl Admission for PodSecurity {
             return Err(a.forbidden(pod, &format!("violates {report}")));
         }
         Ok(())
+    }
+
+    /// `audit` and `warn` are reported only for violations.
+    fn findings(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+        is_allowed: bool,
+    ) -> Vec<Finding> {
+        if a.is("", "namespaces") {
+            return Vec::new();
+        }
+        let (pod, policy, label_errors) = match self.treatment(a, object, reader) {
+            Treatment::Unaffected => return Vec::new(),
+            Treatment::Exempt(_) => return vec![Finding::Exempt],
+            Treatment::Checked {
+                pod,
+                policy,
+                label_errors,
+            } => (pod, policy, label_errors),
+        };
+        let is_pod = a.is_any("", "pods");
+        let violates = |standard: Standard| match is_pod && standard == policy.enforce {
+            true => !is_allowed,
+            false => !checks::violations(standard, pod).is_empty(),
+        };
+        let candidates = [
+            (!label_errors.is_empty()).then_some(Finding::InvalidLabels),
+            is_pod.then(|| policy.enforce.finding("enforce", is_allowed)),
+            violates(policy.audit).then(|| policy.audit.finding("audit", false)),
+            (is_allowed && violates(policy.warn)).then(|| policy.warn.finding("warn", false)),
+        ];
+        candidates.into_iter().flatten().collect()
     }
 
     fn warnings(

@@ -6,6 +6,7 @@ use keelson_machinery::{FieldErrors, Path, meta};
 use serde_json::Value;
 
 use super::PREFIX;
+use crate::Finding;
 
 /// The minor version that `latest` stands for.
 const LATEST: u32 = u32::MAX;
@@ -35,6 +36,15 @@ impl Standard {
         level: Level::Privileged,
         minor: LATEST,
     };
+
+    pub(super) fn finding(self, mode: &'static str, is_allowed: bool) -> Finding {
+        Finding::Evaluated {
+            mode,
+            level: LEVELS[self.level as usize].0,
+            minor: (self.minor != LATEST && self.level != Level::Privileged).then_some(self.minor),
+            is_allowed,
+        }
+    }
 }
 
 impl fmt::Display for Standard {
