@@ -5,6 +5,7 @@ mod aggregated;
 mod authentication;
 mod authorization;
 mod caches;
+mod certificates;
 mod controllers;
 mod conversions;
 mod hooks;
@@ -35,6 +36,7 @@ pub use aggregated::Aggregated;
 pub use authentication::Authentication;
 pub(crate) use authorization::AuthorizationWebhooks;
 pub use caches::Caches;
+pub(crate) use certificates::Issuance;
 pub use conversions::{Conversion, Conversions};
 pub use hooks::{Asked, Hooks};
 pub use repairs::{Repaired, Repairs};
@@ -98,6 +100,7 @@ pub struct Metrics {
     pub(crate) authentication_reloads: reloads::Reloads,
     pub(crate) authorization_reloads: reloads::Reloads,
     pub(crate) authorization_webhooks: AuthorizationWebhooks,
+    pub(crate) certificates: certificates::Certificates,
     caches: Caches,
     certificate_expirations: Histogram,
     in_flight: Family<InFlightLabels, Gauge>,
@@ -124,6 +127,7 @@ impl Default for Metrics {
             authentication_reloads: reloads::Reloads::new(&registry, "authentication"),
             authorization_reloads: reloads::Reloads::new(&registry, "authorization"),
             authorization_webhooks: AuthorizationWebhooks::new(&registry),
+            certificates: certificates::Certificates::new(&registry),
             caches: Caches::new(&registry),
             certificate_expirations: histogram(EXPIRATIONS),
             in_flight: Family::default(),

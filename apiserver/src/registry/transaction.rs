@@ -17,6 +17,7 @@ use keelson_schema::{decode, json};
 use crate::cache::Entry;
 use crate::cache::feed::Decode;
 use crate::limits::{OBJECT_DEPTH_MAX, UPDATE_ATTEMPTS_MAX};
+use crate::metrics::Issuance;
 use crate::registry::Backend;
 use crate::registry::Hub;
 use crate::registry::convert;
@@ -304,9 +305,23 @@ impl<'a> Transaction<'a> {
         &mut self,
         (outcome, reservation): (Outcome, Reservation),
     ) -> Result<Option<Done>, Status> {
+        let issuance = self.issuance(&outcome);
         let written = self.commit(outcome).await;
         reservation.settle(self.backend, &written).await;
+        if let (Some(issuance), Ok(Some(_))) = (issuance, &written) {
+            self.backend.metrics.certificates.record(issuance);
+        }
         written
+    }
+
+    /// The certificate that the outcome adds to a CertificateSigningRequest.
+    fn issuance(&self, outcome: &Outcome) -> Option<Issuance> {
+        let info = self.hub.kind.info();
+        let is_request = info.resource == "certificatesigningrequests" && info.group == "certificates.k8s.io";
+        match (outcome, &self.current) {
+            (Outcome::Put(new), Some(current)) if is_request => Issuance::of(new, &current.value),
+            _ => None,
+        }
     }
 
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
