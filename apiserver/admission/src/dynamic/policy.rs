@@ -228,6 +228,10 @@ fn invocations<'a>(
                 continue;
             }
         };
+        if let Some(why) = params::kind_problem(&policy.parameter_kind, reader) {
+            found.push(refused(None, &why));
+            continue;
+        }
         for binding in &policy.bindings {
             let matches = binding
                 .matching
