@@ -63,3 +63,12 @@ fn devices_are_charged_by_class() {
         5
     );
 }
+
+#[test]
+fn limits_of_extended_resources_are_not_counted() {
+    let name = "limits.example.com/gpu";
+    let pod = json!({"spec": {"containers": [{"resources": {"limits": {"example.com/gpu": "1"}}}]}});
+    let quota = json!({"status": {"hard": {name: "0"}, "used": {name: "0"}}});
+    assert_eq!(charge(&PODS, &quota, &pod, None), Ok(None));
+    assert!(!usage(&PODS, &pod).contains_key(name));
+}

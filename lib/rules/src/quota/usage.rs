@@ -13,6 +13,8 @@ pub(super) const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devic
 /// A request for all devices is charged the most that one claim can be allocated.
 const DEVICES_PER_CLAIM_MAX: i64 = 32;
 const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
+/// The resources whose limits count. A quota on any other limit has no effect.
+const LIMITED: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// Core resources whose objects are counted under their plain name too.
 pub const PLAIN_COUNTS: [&str; 7] = [
     "pods",
@@ -84,7 +86,9 @@ fn pod(usage: &mut ResourceList, pod: &PodResources) {
         usage.insert(format!("requests.{name}"), quantity);
     }
     for (name, quantity) in pod.limits() {
-        usage.insert(format!("limits.{name}"), quantity);
+        if LIMITED.contains(&name.as_str()) {
+            usage.insert(format!("limits.{name}"), quantity);
+        }
     }
 }
 
@@ -157,12 +161,14 @@ pub fn tracks(resource: &GroupResource, name: &str) -> bool {
     }
     match resource.resource.as_ref() {
         "pods" => {
-            let compute = name
-                .strip_prefix("requests.")
-                .or_else(|| name.strip_prefix("limits."));
             matches!(name, "pods" | "cpu" | "memory" | "ephemeral-storage")
                 || name.starts_with("hugepages-")
-                || compute.is_some_and(|rest| rest != "storage")
+                || name
+                    .strip_prefix("requests.")
+                    .is_some_and(|rest| rest != "storage")
+                || name
+                    .strip_prefix("limits.")
+                    .is_some_and(|rest| LIMITED.contains(&rest))
         }
         "services" => matches!(name, "services" | "services.nodeports" | "services.loadbalancers"),
         "persistentvolumeclaims" => {
