@@ -65,6 +65,30 @@ pub fn charge_with(
     old: Option<&Value>,
     more: &ResourceList,
 ) -> Result<Option<Value>, QuotaError> {
+    add_usage(resource, quota, object, old, more, true)
+}
+
+/// Like [`charge`], for a status update. That reports what is already in use, so it may exceed the quota.
+///
+/// # Errors
+/// The quota's usage is not known yet.
+pub fn charge_status(
+    resource: &GroupResource,
+    quota: &Value,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<Option<Value>, QuotaError> {
+    add_usage(resource, quota, object, old, &ResourceList::new(), false)
+}
+
+fn add_usage(
+    resource: &GroupResource,
+    quota: &Value,
+    object: &Value,
+    old: Option<&Value>,
+    more: &ResourceList,
+    refuses_excess: bool,
+) -> Result<Option<Value>, QuotaError> {
     let mut hard = list_from_json(&quota["status"]["hard"]);
     hard.retain(|name, _| tracks(resource, name) || more.contains_key(name));
     if hard.is_empty() || !in_scopes(resource, quota, object) {
@@ -106,7 +130,7 @@ pub fn charge_with(
     let mut charged = quota.clone();
     for (name, more) in &requested {
         let total = used[name].add(more);
-        if total > hard[name] {
+        if refuses_excess && total > hard[name] {
             exceeded.push(name.as_str());
         }
         charged["status"]["used"][name] = total.to_string().into();

@@ -84,8 +84,11 @@ impl Admission for ResourceQuota {
         };
         let mut effects = Vec::new();
         for quota in &quotas {
-            let charged = quota::charge_with(&resource, quota, object, a.old, &extended)
-                .map_err(|error| a.forbidden(object, &error.to_string()))?;
+            let charged = match a.subresource {
+                "status" => quota::charge_status(&resource, quota, object, a.old),
+                _ => quota::charge_with(&resource, quota, object, a.old, &extended),
+            };
+            let charged = charged.map_err(|error| a.forbidden(object, &error.to_string()))?;
             effects.extend(charged.filter(|_| !a.dry_run).map(|object| Effect::UpdateStatus {
                 resource: QUOTAS,
                 object,

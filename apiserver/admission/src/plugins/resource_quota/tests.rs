@@ -161,3 +161,23 @@ fn claim_is_charged_for_the_extended_resource_of_its_class() {
     let (_, message) = case.effects(&ResourceQuota, &[class, quota]);
     assert!(message.contains("requested: requests.a.b/gpu=2"), "{message}");
 }
+
+#[test]
+fn a_claim_status_is_charged_beyond_the_quota() {
+    let old = json!({"spec": {"resources": {"requests": {"storage": "1Gi"}}}});
+    let mut claim = old.clone();
+    claim["status"]["allocatedResources"]["storage"] = "3Gi".into();
+    let mut case = Case::new(
+        Operation::Update,
+        ("", "PersistentVolumeClaim", "persistentvolumeclaims"),
+        claim,
+    );
+    (case.subresource, case.old) = ("status", Some(old));
+    let full = quota(
+        json!({}),
+        json!({"requests.storage": "2Gi"}),
+        json!({"requests.storage": "1Gi"}),
+    );
+    let (effects, message) = case.effects(&ResourceQuota, &[full]);
+    assert_eq!((effects.len(), message.as_str()), (1, ""));
+}
