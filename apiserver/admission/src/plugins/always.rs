@@ -67,6 +67,12 @@ impl Admission for AlwaysPullImages {
                 container["imagePullPolicy"] = "Always".into();
             }
         }
+        if a.operation == Operation::Create {
+            for volume in items_mut(&mut pod["spec"], "volumes").filter(|volume| volume["image"].is_object())
+            {
+                volume["image"]["pullPolicy"] = "Always".into();
+            }
+        }
         Ok(())
     }
 
@@ -79,6 +85,13 @@ impl Admission for AlwaysPullImages {
         {
             let policy = container.child("imagePullPolicy");
             if policy.str() != "Always" {
+                e.not_supported(policy.path(), policy.str(), &["Always"]);
+            }
+        }
+        for volume in spec.child("volumes").items() {
+            let image = volume.child("image");
+            let policy = image.child("pullPolicy");
+            if a.operation == Operation::Create && !image.is_zero() && policy.str() != "Always" {
                 e.not_supported(policy.path(), policy.str(), &["Always"]);
             }
         }
@@ -132,5 +145,20 @@ mod tests {
             Case::pod(Operation::Create, pod).run(&AlwaysDeny, &[]).message(),
             "pods \"web\" is forbidden: admission control is denying all modifications"
         );
+    }
+
+    #[test]
+    fn image_volumes_are_always_pulled() {
+        let volumes = json!([{"image": {"reference": "a", "pullPolicy": "Never"}}, {"emptyDir": {}}]);
+        let case = Case::pod(Operation::Create, json!({"spec": {"volumes": volumes}}));
+        let objects = crate::testing::reader(&[]);
+        assert!(
+            AlwaysPullImages
+                .validate(&case.attributes(), &case.object, &objects)
+                .is_err()
+        );
+        let pod = case.run(&AlwaysPullImages, &[]).object().unwrap();
+        assert_eq!(pod["spec"]["volumes"][0]["image"]["pullPolicy"], "Always");
+        assert_eq!(pod["spec"]["volumes"][1], json!({"emptyDir": {}}));
     }
 }
