@@ -194,6 +194,23 @@ mount_in_a_sub_path() {
     umount --recursive "$out/outer"
 }
 
+# A process of the host has the pod's mount open.
+busy_mount() {
+    local uid point
+    mkdir "$out/busy"
+    volume busy "local: {path: $out/busy}"
+    use busy busy
+    reports busy
+    uid=$(kubectl get pod busy -o 'jsonpath={.metadata.uid}')
+    point=$(findmnt -rn -o TARGET | grep -m 1 "/$uid/volumes/.*/busy-pv$")
+    exec 3< "$point"
+    kubectl delete pod busy --wait=false > /dev/null
+    until_true "$limit" "the kubelet finds the mount busy" grep 'busy-pv.*a process still uses it' "$dir/log/kubelet.log"
+    mountpoint -q "$point"
+    exec 3<&-
+    until_true "$limit" "the volume is unmounted" absent findmnt -n "$point"
+}
+
 mount_options() {
     mkdir "$out/options"
     volume noexec "local: {path: $out/options}, mountOptions: [noexec]"
@@ -448,7 +465,7 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(growing_device mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
+own=(busy_mount growing_device mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \

@@ -168,12 +168,19 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
             mount(None::<&str>, point.as_str(), None::<&str>, flags, None::<&str>)?;
         }
     }
-    for point in points {
-        umount2(point.as_str(), MntFlags::UMOUNT_NOFOLLOW)
-            .or_else(|_| umount2(point.as_str(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW))
-            .map_err(io::Error::from)?;
+    points.iter().try_for_each(|point| unmount(point))
+}
+
+/// A busy mount is an error. Detached, it would look free while its user still writes to it.
+fn unmount(point: &str) -> io::Result<()> {
+    match umount2(point, MntFlags::UMOUNT_NOFOLLOW) {
+        Ok(()) => Ok(()),
+        Err(nix::errno::Errno::EBUSY) => {
+            let message = format!("cannot unmount {point:?}: a process still uses it");
+            Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
+        }
+        Err(_) => Ok(umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?),
     }
-    Ok(())
 }
 
 pub fn is_mount_point(dir: &Path) -> bool {
