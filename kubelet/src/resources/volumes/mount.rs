@@ -192,10 +192,36 @@ pub fn is_mount_point(dir: &Path) -> bool {
     own.dev() != parent.dev()
 }
 
-fn mount_points() -> io::Result<Vec<String>> {
+/// The other mount points that show what is mounted on `dir`.
+pub(super) fn references(dir: &Path) -> io::Result<Vec<String>> {
+    match mounts_below(dir)?.last() {
+        Some(outermost) => Ok(references_in(&mount_table()?, outermost)),
+        None => Ok(Vec::new()),
+    }
+}
+
+fn references_in(table: &str, point: &str) -> Vec<String> {
+    // The device, the directory in its file system, and the mount point.
+    let mounts = Vec::from_iter(table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(2);
+        Some((fields.next()?, fields.next()?, unescape(fields.next()?)))
+    }));
+    let Some(own) = mounts.iter().rfind(|mount| mount.2 == point) else {
+        return Vec::new();
+    };
+    let others = mounts
+        .iter()
+        .filter(|mount| mount.0 == own.0 && mount.1 == own.1 && mount.2 != point);
+    others.map(|mount| mount.2.clone()).collect()
+}
+
+fn mount_table() -> io::Result<String> {
     // A subPath's line holds names that a pod has chosen, which need not be UTF-8.
-    let table = fs::read("/proc/self/mountinfo")?;
-    Ok(String::from_utf8_lossy(&table)
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
+}
+
+fn mount_points() -> io::Result<Vec<String>> {
+    Ok(mount_table()?
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .map(unescape)
@@ -223,6 +249,16 @@ mod tests {
                 .unwrap()
                 .contains(&"/proc".to_owned())
         );
+    }
+
+    #[test]
+    fn finds_other_mounts_of_the_same_directory() {
+        let table = "1 0 8:0 / / rw\n\
+                     2 1 8:16 / /staged rw\n\
+                     3 1 8:16 / /my\\040backup rw\n\
+                     4 1 8:16 /part /part rw\n";
+        assert_eq!(references_in(table, "/staged"), ["/my backup"]);
+        assert_eq!(references_in(table, "/unmounted").len(), 0);
     }
 
     #[test]

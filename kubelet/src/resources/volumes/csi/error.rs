@@ -73,6 +73,8 @@ pub(crate) enum Error {
     Save(PathBuf, io::Error),
     #[error("failed to clean mount dir {}: {}", .0.display(), .1)]
     Clean(PathBuf, io::Error),
+    #[error("the staged volume {} is also mounted at {}", .0.display(), .1.join(", "))]
+    Referenced(PathBuf, Vec<String>),
     #[error("UnmountVolume.TearDown failed for volume {0:?} : {1}")]
     TearDown(String, Box<Error>),
 }

@@ -345,6 +345,7 @@ impl Csi {
             volume_id: id.handle.clone(),
             staging_target_path: text(&place),
         };
+        check_references(&place)?;
         self.done.lock().remove(&place);
         driver.node_unstage(request).await?;
         remove(&directory, STAGED)?;
@@ -488,6 +489,18 @@ pub(super) fn text(path: &Path) -> String {
 fn write(saved: &Saved, label: &str, directory: &Path) -> Result<(), Error> {
     let written = saved.write_with_label(directory, label);
     written.map_err(|error| Error::Save(directory.into(), error))
+}
+
+/// A volume that the host has mounted elsewhere must not be detached and given to another node.
+fn check_references(place: &Path) -> Result<(), Error> {
+    let mut others = mount::references(place).map_err(|error| Error::Path(place.into(), error))?;
+    // These are copies of the kubelet's directory, or other volumes on the same network share.
+    others.retain(|point| !point.contains("/plugins/kubernetes.io/") && !point.contains(names::DIRECTORY));
+    if others.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::Referenced(place.into(), others))
+    }
 }
 
 /// Removes the directory of a volume, with what the driver may have left mounted.
