@@ -133,6 +133,16 @@ enlarge() {
     kubectl patch pvc "$1" --subresource status -p '{status: {allocatedResourceStatuses: {storage: NodeResizePending}}}' > /dev/null
 }
 
+growing_directory() {
+    mkdir "$out/larger"
+    volume larger "local: {path: $out/larger}"
+    use larger larger
+    reports larger
+    enlarge larger 2Gi
+    becomes pvc/larger '{.status.capacity.storage}{.status.allocatedResourceStatuses.storage}' 2Gi
+    kubectl delete pod larger > /dev/null
+}
+
 growing_device() {
     local device size='{.status.capacity.storage}{.status.allocatedResourceStatuses.storage}'
     truncate -s 16M "$out/growing.disk"
@@ -465,7 +475,7 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(busy_mount growing_device mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
+own=(busy_mount growing_device growing_directory mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
 # Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \

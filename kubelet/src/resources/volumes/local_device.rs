@@ -46,7 +46,7 @@ impl LocalDevice {
 pub(super) struct LocalDevices {
     /// One for each device of the node that was used, by its number.
     locks: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>,
-    /// The uids of the pods that have mounted a device.
+    /// The uids of the pods with a `local` volume that the kubelet expands.
     pub(super) users: Mutex<BTreeSet<String>>,
 }
 

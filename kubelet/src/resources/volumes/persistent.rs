@@ -145,6 +145,10 @@ impl Volumes {
                     if plugin == LOCAL && !claims::is_block(&claim.volume) {
                         path = self.mount_local(pod, claim, path, target).await.map_err(failed)?;
                     }
+                    // The default class's provisioner updates its claims itself.
+                    if plugin == LOCAL && !is_of_default_class(&claim.volume) {
+                        self.expand_local(pod, claim, None, &path).await;
+                    }
                     (path, None)
                 }
             },
@@ -315,9 +319,15 @@ impl Volumes {
             }
             _ => {}
         }
+        self.expand_local(pod, claim, Some(device), &target).await;
+        Ok(target)
+    }
+
+    /// Completes a pending expansion. Without `device` there is no file system to grow, so only the claim changes.
+    async fn expand_local(&self, pod: &Pod, claim: &Claim<'_>, device: Option<LocalDevice>, target: &Path) {
         self.local_devices.users.lock().insert(pod::uid(pod).into());
         // The volume is usable at its old size, so a failure does not hold the pod back.
-        if let Err(error) = self.grow_device(claim, device, &target).await {
+        if let Err(error) = self.grow(claim, device, target).await {
             let message = claim.failed("NodeExpandVolume", error).to_string();
             let recorder = &self.csi.recorder;
             recorder.event_on(
@@ -327,14 +337,15 @@ impl Volumes {
                 message,
             );
         }
-        Ok(target)
     }
 
-    async fn grow_device(&self, claim: &Claim<'_>, device: LocalDevice, target: &Path) -> Result<(), Error> {
+    async fn grow(&self, claim: &Claim<'_>, device: Option<LocalDevice>, target: &Path) -> Result<(), Error> {
         let Some((object, growth)) = claim.growth.as_ref().filter(|_| !claim.read_only) else {
             return Ok(());
         };
-        self.local_devices.grow(device, target).await?;
+        if let Some(device) = device {
+            self.local_devices.grow(device, target).await?;
+        }
         let name = claim.volume.name_any();
         Ok(self.csi.expansion_done(object.clone(), growth, &name).await?)
     }
@@ -429,12 +440,15 @@ async fn check_local_path(volume: &PersistentVolume) -> Result<(), Error> {
 /// Databases refuse group-writable data, so this is the default on the default StorageClass.
 fn applies_group_once(pod: &Pod, volume: &PersistentVolume) -> bool {
     let context = pod::spec(pod).security_context.as_ref();
+    context.is_none_or(|context| context.fs_group_change_policy.is_none()) && is_of_default_class(volume)
+}
+
+fn is_of_default_class(volume: &PersistentVolume) -> bool {
     let (key, provisioner) = DEFAULT_CLASS;
-    context.is_none_or(|context| context.fs_group_change_policy.is_none())
-        && volume
-            .annotations()
-            .get(key)
-            .is_some_and(|name| name == provisioner)
+    volume
+        .annotations()
+        .get(key)
+        .is_some_and(|name| name == provisioner)
 }
 
 /// The directory name of the volume's plugin.
