@@ -170,6 +170,7 @@ impl Pods {
         };
         self.allocate(&handle, workers);
         workers.insert(pod::uid(pod).to_owned(), handle);
+        self.resume_preemptions(pod, workers);
         self.unclaimed.lock().remove(pod::uid(pod));
         let fresh = !self.adopted.contains(pod::uid(pod))
             && !pod::is_static(pod)
@@ -471,6 +472,25 @@ impl Pods {
             .into_iter()
             .map(|victim| self.preempt(&workers[pod::uid(victim)]))
             .collect())
+    }
+
+    /// A restart forgets preemptions. Two pods that stay have the same exclusive CPUs only after one.
+    fn resume_preemptions(&self, pod: &Pod, workers: &HashMap<String, Handle>) {
+        let Some(cpus) = &self.host.cpus else { return };
+        let stays = |uid: &str| {
+            workers
+                .get(uid)
+                .is_some_and(|handle| handle.is_active() && !handle.mailbox.is_terminating())
+        };
+        for other in cpus.sharers(pod::uid(pod)) {
+            if stays(pod::uid(pod))
+                && stays(&other)
+                && let Some(victim) = preemption::earlier_victim(pod, &workers[&other].requested)
+            {
+                // The handover check holds the critical pod back.
+                drop(self.preempt(&workers[pod::uid(victim)]));
+            }
+        }
     }
 
     fn preempt(&self, victim: &Handle) -> oneshot::Receiver<()> {

@@ -10,12 +10,8 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], node: &NodeView<'_>) -> Option
     if !pod::is_critical(pod) {
         return None;
     }
-    let outranks = |other: &Pod| {
-        pod::spec(other).priority.is_some() && pod::spec(pod).priority > pod::spec(other).priority
-    };
-    let (mut victims, mut kept): (Vec<&Pod>, Vec<&Pod>) = others
-        .iter()
-        .partition(|other| !pod::is_critical(other) || outranks(other));
+    let (mut victims, mut kept): (Vec<&Pod>, Vec<&Pod>) =
+        others.iter().partition(|other| may_preempt(pod, other));
     // Spare as many as possible, the best protected first.
     victims.sort_by_key(|victim| {
         let qos = resources::qos(victim);
@@ -37,11 +33,36 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], node: &NodeView<'_>) -> Option
     admission::check(pod, &kept, node).is_ok().then_some(victims)
 }
 
+fn may_preempt(pod: &Pod, other: &Pod) -> bool {
+    let outranks = pod::spec(other).priority.is_some() && pod::spec(pod).priority > pod::spec(other).priority;
+    pod::is_critical(pod) && (!pod::is_critical(other) || outranks)
+}
+
+/// Which of two pods with the same exclusive CPUs was preempted for the other.
+pub(crate) fn earlier_victim<'a>(a: &'a Pod, b: &'a Pod) -> Option<&'a Pod> {
+    if may_preempt(a, b) {
+        Some(b)
+    } else {
+        may_preempt(b, a).then_some(a)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     use serde_json::{from_value, json};
+
+    #[test]
+    fn only_a_critical_pod_keeps_shared_cpus() {
+        let [low, high, critical] = [1, 2, 2_000_000_000].map(|priority| {
+            from_value::<Pod>(json!({"spec": {"priority": priority, "containers": []}})).unwrap()
+        });
+        assert_eq!(earlier_victim(&low, &critical), Some(&low));
+        assert_eq!(earlier_victim(&critical, &low), Some(&low));
+        assert_eq!(earlier_victim(&low, &high), None);
+        assert_eq!(earlier_victim(&critical, &critical), None);
+    }
 
     #[test]
     fn critical_pod_evicts_only_what_it_needs() {
