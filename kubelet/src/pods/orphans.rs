@@ -14,7 +14,7 @@ use keelson_proto::cri::v1::{
 use super::Pods;
 use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
-use crate::rules::handover::Leaving;
+use crate::rules::handover::{self, Leaving, Sharers};
 use crate::rules::runtime::labels;
 use crate::rules::{admission, pod};
 use crate::settings::limits;
@@ -30,6 +30,13 @@ pub(super) struct Running {
     is_from_api: bool,
     sandboxes: Vec<String>,
     containers: Vec<String>,
+}
+
+impl Running {
+    /// Whether `new` waits for this pod's name or ports. `new` may be the API server, which garbage collection awaits.
+    fn obstructs(&self, new: &Pod) -> bool {
+        handover::obstacle(new, std::slice::from_ref(&self.pod), &Sharers::default()).is_some()
+    }
 }
 
 impl Pods {
@@ -80,7 +87,7 @@ impl Pods {
             true => has_api_pods,
             false => current
                 .iter()
-                .any(|new| pod::is_static(new) && old.pod.has_name_of(new)),
+                .any(|new| pod::is_static(new) && old.obstructs(new)),
         };
         {
             let mut unclaimed = self.unclaimed.lock();
@@ -177,6 +184,22 @@ fn declared_ports(container: &Container) -> Vec<ContainerPort> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renamed_static_pod_replaces_the_one_with_its_port() {
+        let pod = |name: &str, port: i32| -> Pod {
+            let container =
+                serde_json::json!({"name": "c", "ports": [{"containerPort": 80, "hostPort": port}]});
+            let pod = serde_json::json!({"metadata": {"uid": name, "name": name}, "spec": {"containers": [container]}});
+            serde_json::from_value(pod).unwrap()
+        };
+        let old = Running {
+            pod: Leaving::of(&pod("old", 80), true),
+            ..Running::default()
+        };
+        assert!(old.obstructs(&pod("new", 80)));
+        assert!(!old.obstructs(&pod("new", 81)));
+    }
 
     #[test]
     fn finds_running_pods_with_their_host_ports() {
