@@ -46,9 +46,13 @@ pub fn is_finished(object: &Value) -> bool {
 
 /// Whether finalizers hold the object: its own, and of a namespace those of its spec.
 pub fn is_held(object: &Value) -> bool {
+    has_contents(object) || meta::finalizers(object).next().is_some()
+}
+
+/// Whether the object is a namespace with finalizers in its spec.
+pub(crate) fn has_contents(object: &Value) -> bool {
     let contents = &object["spec"]["finalizers"];
-    let has_contents = is_namespace(object) && contents.as_array().is_some_and(|list| !list.is_empty());
-    has_contents || meta::finalizers(object).next().is_some()
+    is_namespace(object) && contents.as_array().is_some_and(|list| !list.is_empty())
 }
 
 /// Custom resources may have the same kind, and any spec.

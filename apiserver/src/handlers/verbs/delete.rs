@@ -12,6 +12,7 @@ use super::delete_options::{DeleteOptions, Propagation};
 use super::{Target, rules, unchanged_spec, unsafe_delete};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
+use crate::registry::metadata::has_contents;
 use crate::registry::traits;
 use crate::registry::transaction::{Current, Done, Outcome};
 use crate::request::context::Context;
@@ -97,12 +98,18 @@ async fn decide(
     } else {
         &without_dependents
     };
-    let first = meta::deletion_timestamp(old).is_none();
-    let marked = match (evicted, first) {
-        (true, _) => Some(eviction::marked(old, context.now)),
-        (false, true) => target.served.kind.marked_for_deletion(old, context.now),
-        (false, false) => None,
-    };
+    // The first request only marks a CRD: it keeps its generation, and the options do not apply.
+    if meta::deletion_timestamp(old).is_none()
+        && let Some(mut marked) = target.served.kind.marked_for_deletion(old, context.now)
+    {
+        meta::set_str(
+            &mut marked,
+            "deletionTimestamp",
+            &time::format_rfc3339(context.now),
+        );
+        return Ok(Outcome::Put(marked));
+    }
+    let marked = evicted.then(|| eviction::marked(old, context.now));
     let outcome = plan(
         marked.as_ref().unwrap_or(old),
         options,
@@ -152,6 +159,11 @@ pub fn plan(
     graceful: impl Fn(Option<i64>) -> Option<i64>,
     orphans_by_default: bool,
 ) -> Outcome {
+    if rules::is_namespace(old)
+        && let Some(kept) = kept_namespace(old, options, now)
+    {
+        return Outcome::Put(kept);
+    }
     let mut object = old.clone();
     let mut grace = None;
     if meta::deletion_timestamp(old).is_some() {
@@ -170,18 +182,36 @@ pub fn plan(
     }
     set_finalizers(&mut object, options, orphans_by_default);
     let held = rules::is_held(&object);
-    if held && grace.is_none() && meta::deletion_timestamp(&object).is_none() {
-        mark(&mut object, now, 0);
-        count_generation(&mut object);
-        if rules::is_namespace(&object) {
-            meta::of_mut(&mut object).remove("deletionGracePeriodSeconds");
-            object["status"]["phase"] = "Terminating".into();
+    if held && grace.is_none() {
+        if meta::deletion_timestamp(&object).is_none() {
+            mark(&mut object, now, 0);
+            count_generation(&mut object);
+        } else {
+            meta::set(&mut object, "deletionGracePeriodSeconds", 0.into());
         }
     }
     match held || grace.is_some_and(|grace| grace > 0) {
         true => Outcome::Put(object),
         false => Outcome::Remove((object != *old).then_some(object)),
     }
+}
+
+/// A namespace as a delete leaves it: the first request marks it, and later ones change nothing until its contents
+/// are gone. `None` from then on, when it is deleted like any other object.
+fn kept_namespace(old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Value> {
+    if meta::deletion_timestamp(old).is_some() {
+        return has_contents(old).then(|| old.clone());
+    }
+    let mut object = old.clone();
+    meta::set_str(&mut object, "deletionTimestamp", &time::format_rfc3339(now));
+    object["status"]["phase"] = "Terminating".into();
+    let mut options = options.clone();
+    // For a namespace, `orphanDependents: false` asks for foreground deletion.
+    if options.orphan == Some(false) {
+        (options.orphan, options.propagation) = (None, Some(Propagation::Foreground));
+    }
+    set_finalizers(&mut object, &options, false);
+    Some(object)
 }
 
 /// Replaces the running grace period with a shorter one, and returns the new period. One that is already over becomes a
@@ -360,5 +390,27 @@ mod tests {
             assert_eq!(object["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
             assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 1);
         }
+    }
+
+    #[test]
+    fn first_delete_only_marks_a_namespace() {
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {}, "spec": {}});
+        let Outcome::Put(marked) = delete(namespace, json!({}), None) else {
+            panic!("removed");
+        };
+        assert_eq!(marked["status"]["phase"], "Terminating");
+        assert!(matches!(delete(marked, json!({}), None), Outcome::Remove(None)));
+    }
+
+    #[test]
+    fn only_the_first_delete_sets_the_policy_of_a_namespace() {
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {},
+            "spec": {"finalizers": ["kubernetes"]}});
+        let Outcome::Put(marked) = delete(namespace, json!({"orphanDependents": false}), None) else {
+            panic!("removed");
+        };
+        assert_eq!(marked["metadata"]["finalizers"], json!([FOREGROUND]));
+        let again = delete(marked.clone(), json!({"propagationPolicy": "Orphan"}), None);
+        assert!(matches!(again, Outcome::Put(same) if same == marked));
     }
 }
