@@ -198,6 +198,23 @@ pub fn is_cleaned_up(definition: &Value) -> bool {
         && meta::finalizers(definition).any(|finalizer| finalizer == CLEANUP)
 }
 
+/// Says that the deletion of its instances has begun.
+pub fn cleaning(definition: &Value, now: Timestamp) -> Option<Value> {
+    if !is_cleaned_up(definition) {
+        return None;
+    }
+    let mut new = definition.clone();
+    put(
+        set::object(&mut new, "status"),
+        "Terminating",
+        "True",
+        "InstanceDeletionInProgress",
+        "CustomResource deletion is in progress",
+        now,
+    );
+    (new != *definition).then_some(new)
+}
+
 /// The definition without what kept it: its instances are gone.
 pub fn released(definition: &Value, now: Timestamp) -> Option<Value> {
     if !is_cleaned_up(definition) {
@@ -322,6 +339,9 @@ mod tests {
         assert_eq!(marked["metadata"]["finalizers"], json!([CLEANUP]));
         assert!(is_true(&marked, "Terminating") && !is_cleaned_up(&marked));
         marked["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        let marked = cleaning(&marked, now).unwrap();
+        assert_eq!(reasons(&marked), ["InstanceDeletionInProgress"]);
+        assert_eq!(cleaning(&marked, now), None);
         let released = released(&marked, now).unwrap();
         assert_eq!(released["metadata"].get("finalizers"), None);
         assert!(!is_true(&released, "Terminating"));

@@ -35,6 +35,10 @@ pub(super) async fn run(backend: Arc<Backend>, name: String) {
 }
 
 async fn clean(backend: &Backend, name: &str) -> Result<(), Status> {
+    write(backend, name, |stored| {
+        lifecycle::cleaning(stored, Timestamp::now())
+    })
+    .await?;
     // The definition may change meanwhile, and its objects are then cached anew.
     while let Some(hub) = hub(backend, name) {
         backend.progress.wait_current().await?;
