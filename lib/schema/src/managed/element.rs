@@ -46,6 +46,11 @@ pub(super) fn canonical(element: Element) -> Option<Element> {
     }
 }
 
+/// Whether the element has a type that only a later format could define.
+pub(super) fn has_unknown_type(element: &str) -> bool {
+    matches!(element.as_bytes(), [kind, b':', ..] if !b"fkvi".contains(kind))
+}
+
 /// One key with a string, as most are: `{"name":"a"}` is canonical as it stands.
 fn is_plain_key(text: &str) -> bool {
     let inner = text.strip_prefix("{\"").and_then(|rest| rest.strip_suffix("\"}"));

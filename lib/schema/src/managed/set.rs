@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
-use super::element::{Element, canonical, push_element};
+use super::element::{Element, canonical, has_unknown_type, push_element};
 
 /// A node of the tree of paths: whether its own path is in the set, and what is below.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -235,6 +235,10 @@ impl<'de> Visitor<'de> for SetVisitor {
                 member = true;
                 continue;
             }
+            if has_unknown_type(&element) {
+                entries.next_value::<IgnoredAny>()?;
+                continue;
+            }
             let element = canonical(element).ok_or_else(|| de::Error::custom("invalid path element"))?;
             let mut child: Set = entries.next_value()?;
             child.member |= child.children.is_empty();
@@ -277,6 +281,12 @@ mod tests {
         for bad in [json!([]), json!({"x": {}}), json!({"k:1": {}}), json!({"v:": {}})] {
             assert_eq!(parse(&bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn skips_elements_of_an_unknown_type() {
+        let set = parse(&json!({"f:a": {"f:b": {}, "z:c": {"f:d": {}}}})).unwrap();
+        assert_eq!(set.to_text(), r#"{"f:a":{"f:b":{}}}"#);
     }
 
     type Paths = BTreeSet<Vec<String>>;
