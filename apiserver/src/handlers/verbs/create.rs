@@ -105,11 +105,24 @@ pub async fn store_new(
         let outcome = attempt_once(api, context, &target, object, dry_run).await;
         attempt += 1;
         match outcome {
-            Err(status) if status.reason == "AlreadyExists" && attempt < GENERATE_NAME_ATTEMPTS => {}
+            Err(status) if status.reason == "AlreadyExists" => {
+                if attempt >= GENERATE_NAME_ATTEMPTS {
+                    return Err(no_unique_name(status));
+                }
+            }
             other => return other,
         }
         object = serde_json::from_slice(&text).map_err(|error| Status::internal(error.to_string()))?;
     }
+}
+
+/// The last collision of a generated name, as an error that tells the client to try again.
+fn no_unique_name(mut collision: Status) -> Status {
+    collision
+        .message
+        .push_str(", the server was not able to generate a unique name for the object");
+    collision.details["retryAfterSeconds"] = 1.into();
+    collision
 }
 
 /// Whether the object asks the server for a name.
@@ -241,5 +254,19 @@ async fn store(
             &name,
             transaction.current().map(|current| &*current.value),
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use keelson_machinery::GroupResource;
+
+    #[test]
+    fn last_name_collision_asks_for_a_retry() {
+        let status = no_unique_name(Status::already_exists(&GroupResource::new("", "pods"), "a"));
+        assert_eq!(status.code, 409);
+        assert_eq!(status.details["retryAfterSeconds"], 1);
+        assert!(status.message.contains("unique name"), "{}", status.message);
     }
 }
