@@ -213,8 +213,7 @@ fn groups(registry: &Registry) -> Vec<Group> {
 /// Groups of custom resources come last, by name. One may have the name of a built-in group, and is then a part of it.
 fn add_custom_resources(groups: &mut Vec<Group>, custom_resources: &CustomResources) {
     let built_in = groups.len();
-    for served in custom_resources.served() {
-        let info = &served.info;
+    for info in custom_resources.discovered() {
         let place = match groups.iter().position(|group| group.name == info.group) {
             Some(place) => place,
             None => {
@@ -224,8 +223,8 @@ fn add_custom_resources(groups: &mut Vec<Group>, custom_resources: &CustomResour
         };
         let versions = &mut groups[place].versions;
         match versions.iter_mut().find(|(version, _)| *version == info.version) {
-            Some((_, resources)) => resources.push(info.clone()),
-            None => versions.push((info.version.to_string(), vec![info.clone()])),
+            Some((_, resources)) => resources.push(info),
+            None => versions.push((info.version.to_string(), vec![info])),
         }
     }
     groups[built_in..].sort_by(|a, b| a.name.cmp(&b.name));

@@ -75,6 +75,22 @@ impl CustomResources {
         self.0.values().flat_map(|defined| defined.served())
     }
 
+    /// Every resource in every served version, as discovery lists it: without the verbs that write, once its CRD is
+    /// terminating.
+    pub(crate) fn discovered(&self) -> impl Iterator<Item = ResourceInfo> {
+        self.0.values().flat_map(|defined| {
+            let is_terminating = lifecycle::is_true(&defined.definition, "Terminating");
+            defined.served().map(move |served| {
+                let mut info = ResourceInfo::clone(&served.info);
+                if is_terminating {
+                    info.verbs
+                        .retain(|verb| !matches!(&**verb, "create" | "update" | "patch"));
+                }
+                info
+            })
+        })
+    }
+
     /// Their OpenAPI description.
     pub fn published(&self) -> Vec<Custom<'_>> {
         self.0.values().flat_map(|defined| defined.published()).collect()

@@ -3,6 +3,7 @@
 //! With `KEELSON_TEST_UPSTREAM=1` these run against upstream's API server. Those marked "Since 1.36" fail on 1.34.
 
 mod apply;
+mod deletions;
 mod dependencies;
 mod registry;
 mod scale;
