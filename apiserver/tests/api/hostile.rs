@@ -182,7 +182,7 @@ fn others() -> Vec<Sent> {
             Method::POST,
             &format!("{one}/binding"),
             JSON,
-            r#"{"target":{"kind":"Node","name":"n"}}"#,
+            r#"{"metadata":{"name":"p"},"target":{"kind":"Node","name":"n"}}"#,
         ),
         sent(
             Method::POST,

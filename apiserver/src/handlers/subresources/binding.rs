@@ -3,7 +3,7 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::binding;
-use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status, time};
+use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status, Value, meta, time};
 use keelson_schema::types;
 use serde_json::json;
 
@@ -24,9 +24,12 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     let mut posted = decode::object(context, &BINDING, def).await?;
     let mut target = target.clone();
     if target.name.is_empty() {
-        keelson_machinery::meta::name(&posted).clone_into(&mut target.name);
+        meta::name(&posted).clone_into(&mut target.name);
     }
-    rules::name(&mut posted, &target)?;
+    if target.name.is_empty() {
+        return Err(Status::bad_request("Name parameter required."));
+    }
+    check_pod_name(&posted, &target, &BINDING)?;
     rules::place(&mut posted, &target)?;
     let dry_run = context.dry_run()?;
     let mut write = Write::new(&target, Operation::Create, None, dry_run);
@@ -59,6 +62,15 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
             }
         }
     }
+}
+
+/// A Binding or Eviction must name the pod of the path.
+pub(super) fn check_pod_name(posted: &Value, target: &Target, gvk: &GroupVersionKind) -> Result<(), Status> {
+    if meta::name(posted) == target.name {
+        return Ok(());
+    }
+    let message = format!("name in URL does not match name in {} object", gvk.kind);
+    Err(Status::bad_request(message))
 }
 
 /// What subresources answer that have no object of their own.

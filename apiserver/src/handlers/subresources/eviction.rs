@@ -7,7 +7,7 @@ use keelson_machinery::{
 };
 use keelson_schema::types;
 
-use super::binding::success;
+use super::binding::{check_pod_name, success};
 use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
 use crate::handlers::verbs::delete_options::{DeleteOptions, IGNORE_READ_ERRORS};
@@ -26,7 +26,7 @@ const ATTEMPTS: usize = 20;
 pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let def = types::of_kind(&EVICTION).ok_or_else(Status::no_such_path)?;
     let mut posted = decode::object_of_versions(context, &EVICTION, def, Some("policy/v1beta1")).await?;
-    rules::name(&mut posted, target)?;
+    check_pod_name(&posted, target, &EVICTION)?;
     rules::place(&mut posted, target)?;
     let mut options = DeleteOptions::parse(posted["deleteOptions"].clone())?;
     if options.ignores_read_errors() {

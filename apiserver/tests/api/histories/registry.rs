@@ -83,3 +83,20 @@ async fn definitions_and_api_services_need_a_resource_version_for_an_update() {
         assert_eq!(reply.code, 422, "{path}: {}", reply.text);
     }
 }
+
+#[tokio::test]
+async fn binding_and_eviction_must_name_the_pod() {
+    let world = World::start().await;
+    for (path, body) in [
+        ("pods/a/binding", json!({"target": {"name": "node"}})),
+        ("bindings", json!({"target": {"name": "node"}})),
+        (
+            "pods/a/eviction",
+            json!({"apiVersion": "policy/v1", "kind": "Eviction"}),
+        ),
+    ] {
+        let path = format!("/api/v1/namespaces/default/{path}");
+        let reply = world.server.post("root", &path, body).await;
+        assert_eq!(reply.code, 400, "{path}: {}", reply.text);
+    }
+}
