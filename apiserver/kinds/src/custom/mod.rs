@@ -252,6 +252,13 @@ impl Kind for CustomResource {
         self.schema.set_defaults(obj);
     }
 
+    /// The oldest custom resources were stored without a generation.
+    fn complete_stored(&self, obj: &mut Value) {
+        if obj["metadata"].is_object() && meta::generation(obj) == 0 {
+            strategy::first_generation(obj);
+        }
+    }
+
     fn other_schema(&self, api_version: &str) -> Option<&Structural> {
         let found = self
             .other_schemas

@@ -177,3 +177,16 @@ fn status_update_checks_the_selector_but_not_the_desired_replicas() {
     assert_eq!(errors.0.len(), 1, "{errors}");
     assert_eq!(errors.0[0].field, ".status.selector");
 }
+
+#[test]
+fn stored_object_without_a_generation_is_read_with_the_first() {
+    for (metadata, generation) in [
+        (json!({}), 1),
+        (json!({"generation": 0}), 1),
+        (json!({"generation": 3}), 3),
+    ] {
+        let mut stored = json!({"metadata": metadata});
+        crontabs().complete_stored(&mut stored);
+        assert_eq!(stored["metadata"]["generation"], generation);
+    }
+}
