@@ -61,16 +61,14 @@ impl Scaling {
     pub(super) fn check_status(&self, obj: &Value, e: &mut FieldErrors) {
         check_replicas(e, &self.declared[1], self.status_replicas.first(obj));
         let selector = self.selector.as_ref().and_then(|path| path.first(obj));
-        if let Some(other) = selector.filter(|value| !value.is_null() && !value.is_string()) {
+        if let Some(other) = selector.filter(|value| !value.is_string()) {
             e.invalid(&Path::new(&self.declared[2]), other.clone(), "should be a string");
         }
     }
 }
 
 fn check_replicas(e: &mut FieldErrors, path: &str, replicas: Option<&Value>) {
-    let Some(replicas) = replicas.filter(|value| !value.is_null()) else {
-        return;
-    };
+    let Some(replicas) = replicas else { return };
     let detail = match replicas.as_i64() {
         Some(number) if number < 0 => "should be a non-negative integer",
         Some(number) if number > i64::from(i32::MAX) => "should be less than or equal to 2147483647",

@@ -190,3 +190,18 @@ fn stored_object_without_a_generation_is_read_with_the_first() {
         assert_eq!(stored["metadata"]["generation"], generation);
     }
 }
+
+#[test]
+fn null_is_no_replica_count_or_selector() {
+    let scaling = crontabs().scaling.unwrap();
+    let errors = |obj: Value| {
+        let mut e = FieldErrors::default();
+        scaling.check(&obj, &mut e);
+        e.0.len()
+    };
+    assert_eq!(errors(json!({"spec": null})), 0);
+    assert_eq!(
+        errors(json!({"spec": {"replicas": null}, "status": {"replicas": null, "selector": null}})),
+        3
+    );
+}
