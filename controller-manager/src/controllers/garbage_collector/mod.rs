@@ -231,18 +231,12 @@ impl Collector {
             self.report_invalid_namespace(uid, dependent, owner);
             return Ok(None);
         }
-        let present = |waits| {
-            Some(if waits {
-                OwnerState::Waiting
-            } else {
-                OwnerState::Solid
-            })
-        };
         {
             let graph = self.graph.lock();
             if let Some(node) = graph.get(&owner.uid).filter(|node| !node.virtual_) {
-                if node.place.is_named_by(&place) {
-                    return Ok(present(node.foreground));
+                // The graph can only keep a dependent. A foreground deletion may since have become an orphaning one.
+                if node.place.is_named_by(&place) && !node.foreground {
+                    return Ok(Some(OwnerState::Solid));
                 }
                 if !node.place.namespace.is_empty() && node.place.namespace != place.namespace {
                     self.report_invalid_namespace(uid, dependent, owner);
@@ -258,9 +252,12 @@ impl Collector {
             self.graph.lock().note_absent(&owner.uid.as_str().into(), place);
             return Ok(Some(OwnerState::Gone));
         };
-        Ok(present(
-            live.deletion_timestamp.is_some() && live.finalizers.iter().any(|f| f == FOREGROUND),
-        ))
+        let waits = live.deletion_timestamp.is_some() && live.finalizers.iter().any(|f| f == FOREGROUND);
+        Ok(Some(if waits {
+            OwnerState::Waiting
+        } else {
+            OwnerState::Solid
+        }))
     }
 
     fn report_invalid_namespace(&self, uid: &Uid, dependent: &Place, owner: &LiveOwner) {

@@ -48,6 +48,7 @@ fn owner_kind_may_be_in_lower_case() {
 }
 
 struct Running {
+    /// Patches and deletions.
     patches: mpsc::Receiver<String>,
     _context: Context,
 }
@@ -59,7 +60,7 @@ impl Running {
     {
         let (patched, patches) = mpsc::channel(8);
         let client = crate::testing::client(move |request| {
-            if request.starts_with("PATCH") {
+            if request.starts_with("PATCH") || request.starts_with("DELETE") {
                 _ = patched.try_send(request.clone());
             }
             respond(request)
@@ -189,4 +190,27 @@ async fn orphans_dependents_whose_group_fails_discovery() {
         "PATCH /apis/example.com/v1/dependents/d"
     );
     assert_eq!(collector.next_patch().await, "PATCH /api/v1/owners/o");
+}
+
+/// The list shows the owner in foreground deletion, but that has been called off. Only its reference to an absent
+/// owner is taken from the dependent.
+#[tokio::test]
+async fn foreground_deletion_is_confirmed_by_a_live_read() {
+    let mut collector = Running::start(|request| async move {
+        if request.contains("watch=true") {
+            std::future::pending().await
+        } else if request.contains("/owners?") {
+            object_or_list(&request, &deleted_owner(FOREGROUND))
+        } else if request.contains("/owners") {
+            object_or_list(&request, &deleted_owner("example.com/held"))
+        } else if request.contains("/dependents") {
+            let mut metadata = dependent();
+            let absent = json!({"apiVersion": "v1", "kind": "owners", "name": "x", "uid": "x"});
+            metadata["ownerReferences"].as_array_mut().unwrap().push(absent);
+            object_or_list(&request, &metadata)
+        } else {
+            json!({"items": [group("", "Current", &["owners", "dependents"])]})
+        }
+    });
+    assert_eq!(collector.next_patch().await, "PATCH /api/v1/dependents/d");
 }
