@@ -113,6 +113,18 @@ struct LiveOwner {
     block_owner_deletion: Option<bool>,
 }
 
+impl LiveOwner {
+    /// Where the reference points when `dependent` holds it.
+    fn place(&self, dependent: &Place) -> Place {
+        Place {
+            api_version: self.api_version.as_str().into(),
+            kind: self.kind.as_str().into(),
+            namespace: dependent.namespace.clone(),
+            name: self.name.clone(),
+        }
+    }
+}
+
 impl Collector {
     fn enqueue(&self, work: Work) {
         work.delete.into_iter().for_each(|uid| self.deletions.add(uid));
@@ -175,6 +187,9 @@ impl Collector {
             let Some(owner_state) = self.owner_state(uid, &node.place, owner).await? else {
                 return Ok(None);
             };
+            if owner_state != OwnerState::Solid {
+                self.require_served_version(&owner.place(&node.place)).await?;
+            }
             standings.push((owner.uid.clone(), owner_state));
         }
         let (dependents, circular) = (
@@ -219,12 +234,7 @@ impl Collector {
         dependent: &Place,
         owner: &LiveOwner,
     ) -> Result<Option<OwnerState>, WorkError> {
-        let place = Place {
-            api_version: owner.api_version.as_str().into(),
-            kind: owner.kind.as_str().into(),
-            namespace: dependent.namespace.clone(),
-            name: owner.name.clone(),
-        };
+        let place = owner.place(dependent);
         if place.namespace.is_empty()
             && resource_of(&self.resources.read(), &place).is_some_and(|r| r.namespaced)
         {
@@ -258,6 +268,30 @@ impl Collector {
         } else {
             OwnerState::Solid
         }))
+    }
+
+    /// Fails if a reference names a served kind in a version that is not served. Upstream cannot resolve such a
+    /// reference, and keeps the dependent.
+    async fn require_served_version(&self, owner: &Place) -> Result<(), WorkError> {
+        let version = owner.api_version.rsplit('/').next().unwrap_or_default();
+        let preferred = resource_of(&self.resources.read(), owner).cloned();
+        let Some(preferred) = preferred.filter(|resource| resource.version != version) else {
+            return Ok(());
+        };
+        // The core group has one version.
+        if preferred.group.is_empty() {
+            return Err(unmapped(owner));
+        }
+        let group_version = format!("{}/{}", preferred.group, path_segment(version));
+        let listed = match self.client.list_api_group_resources(&group_version).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
+            answer => answer?.resources,
+        };
+        if listed.iter().any(|resource| resource.name == preferred.plural) {
+            Ok(())
+        } else {
+            Err(unmapped(owner))
+        }
     }
 
     fn report_invalid_namespace(&self, uid: &Uid, dependent: &Place, owner: &LiveOwner) {

@@ -214,3 +214,57 @@ async fn foreground_deletion_is_confirmed_by_a_live_read() {
     });
     assert_eq!(collector.next_patch().await, "PATCH /api/v1/dependents/d");
 }
+
+#[tokio::test]
+async fn keeps_a_dependent_whose_absent_owner_is_named_in_an_unserved_version() {
+    for (version, is_deleted) in [("v1", true), ("v2", true), ("v3", false)] {
+        let (deleted, mut deletions) = mpsc::channel(1);
+        let client = crate::testing::client(move |request| {
+            if request.starts_with("DELETE") {
+                _ = deleted.try_send(());
+            }
+            let owner = json!({"apiVersion": format!("example.com/{version}"), "kind": "Thing", "name": "o",
+                "uid": "o"});
+            std::future::ready(match request.as_str() {
+                "GET /apis/example.com/v2" => json!({"resources": [{"name": "things"}]}),
+                "GET /apis/example.com/v3" => json!({"resources": []}),
+                _ => json!({"metadata": {"uid": "d", "ownerReferences": [owner]}}),
+            })
+        });
+        let served = Resource {
+            group: "example.com".into(),
+            version: "v1".into(),
+            plural: "things".into(),
+            kind: "Thing".into(),
+            namespaced: false,
+            verbs: Vec::new(),
+        };
+        let collector = Collector {
+            client: client.clone(),
+            recorder: Recorder::new(client, NAME, None),
+            graph: Mutex::default(),
+            resources: RwLock::new(vec![Arc::new(served)]),
+            deletions: Queue::default(),
+            orphans: Queue::default(),
+        };
+        collector.graph.lock().apply(graph::Seen {
+            uid: "d".into(),
+            place: Place {
+                api_version: "example.com/v1".into(),
+                kind: "Thing".into(),
+                namespace: String::new(),
+                name: "d".into(),
+            },
+            owners: Vec::new(),
+            deleting: false,
+            foreground: false,
+            orphan: false,
+        });
+        assert_eq!(
+            collector.try_delete(&"d".into()).await.is_ok(),
+            is_deleted,
+            "{version}"
+        );
+        assert_eq!(deletions.try_recv().is_ok(), is_deleted, "{version}");
+    }
+}
