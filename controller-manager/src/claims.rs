@@ -58,6 +58,13 @@ pub(crate) fn is_used_by(claim: &PersistentVolumeClaim, pod: &CachedPod) -> bool
     })
 }
 
+/// Whether a `persistentVolumeClaim` volume of the pod has the claim's name.
+pub(crate) fn is_named_by(claim: &PersistentVolumeClaim, pod: &CachedPod) -> bool {
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    let mut volumes = pod.spec.claims.iter();
+    volumes.any(|volume| matches!(volume, ClaimVolume::Persistent { claim_name } if **claim_name == *name))
+}
+
 /// The name of the claim of a pod's ephemeral volume.
 pub fn own_name(pod: &ObjectMeta, volume_name: &str) -> String {
     format!("{}-{volume_name}", pod.name.as_deref().unwrap_or_default())

@@ -143,11 +143,11 @@ fn report_use(claim: &PersistentVolumeClaim, is_unused: bool, now: Timestamp) ->
 }
 
 /// Whether a pod blocks a claim's deletion. An unscheduled pod does not, because kubelets start no pod on a deleted
-/// claim. A finished pod does. A deleted pod releases its own claims once it has stopped, or its foreground deletion
-/// would wait for them forever.
+/// claim. A finished pod does. A deleted pod releases its ephemeral claims once it has stopped, or its foreground
+/// deletion would wait for them forever.
 fn uses(pod: &CachedPod, claim: &PersistentVolumeClaim) -> bool {
     let has_node = !crate::pods::node_name(pod).is_empty();
-    let is_released = is_shut_down(pod) && claims::is_controlled_by(claim, pod);
+    let is_released = is_shut_down(pod) && !claims::is_named_by(claim, pod);
     has_node && claims::is_used_by(claim, pod) && !is_released
 }
 
@@ -177,6 +177,8 @@ mod tests {
         let mut own = claim("p-scratch");
         let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true}]);
         own.metadata.owner_references = serde_json::from_value(owner).unwrap();
+        let mut controlled = own.clone();
+        controlled.metadata.name = Some("data".into());
         let spec = |node: &str| {
             json!({"nodeName": node, "containers": [], "volumes": [
                 {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
@@ -199,6 +201,7 @@ mod tests {
             (pod(spec("n"), "Pending"), claim("p-scratch"), false),
             (deleted(30), own.clone(), true),
             (deleted(0), own, false),
+            (deleted(0), controlled, true),
             (deleted(0), claim("data"), true),
         ];
         for (pod, claim, expected) in table {
