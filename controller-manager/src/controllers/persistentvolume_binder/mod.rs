@@ -243,7 +243,6 @@ fn reconcile_claim(
                 "Two claims are bound to the same volume, this one is bound incorrectly",
             ),
         },
-        (false, _) if claim.metadata.deletion_timestamp.is_some() => Plan::nothing(),
         (false, Some(name)) => bind_requested(claim, name, volumes.first()),
         (false, None) => {
             let waits = class.is_some_and(waits_for_consumer);

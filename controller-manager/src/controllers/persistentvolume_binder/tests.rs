@@ -324,3 +324,10 @@ fn requested_volume_is_refused_if_deleted_or_reserved_without_a_namespace() {
         assert_eq!(writes(&plan), reason);
     }
 }
+
+#[test]
+fn claim_is_bound_while_it_is_being_deleted() {
+    let deleted = claim(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+    let plan = reconcile_claim(&deleted, &[volume("v", "5Gi", json!({}))], None, None, &[]);
+    assert_eq!(writes(&plan), "Update v");
+}
