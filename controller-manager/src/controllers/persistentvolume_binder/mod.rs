@@ -32,6 +32,8 @@ const SOURCE: &str = "persistentvolume-controller";
 const WORKERS: usize = 4;
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Names the CSI driver that reclaims an in-tree volume.
+const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 const PROVISIONERS: [&str; 2] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/storage-provisioner",
@@ -506,6 +508,10 @@ fn release(volume: &PersistentVolume) -> Plan {
     let now = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     if !matches!(now, Some("Released" | "Failed")) {
         return phase(volume, "Released", None);
+    }
+    let mut annotations = volume.metadata.annotations.iter().flatten();
+    if annotations.any(|(name, driver)| name == MIGRATED_TO && !driver.is_empty()) {
+        return Plan::nothing();
     }
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let is_csi = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());

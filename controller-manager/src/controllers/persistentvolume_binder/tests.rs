@@ -331,3 +331,12 @@ fn claim_is_bound_while_it_is_being_deleted() {
     let plan = reconcile_claim(&deleted, &[volume("v", "5Gi", json!({}))], None, None, &[]);
     assert_eq!(writes(&plan), "Update v");
 }
+
+#[test]
+fn migrated_volume_is_left_to_its_driver() {
+    for (driver, expected) in [("example.com", ""), ("", "v is Failed, VolumeFailedDelete")] {
+        let state = json!({"metadata": {"annotations": {MIGRATED_TO: driver}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});
+        assert_eq!(writes(&release(&volume("v", "5Gi", state))), expected);
+    }
+}
