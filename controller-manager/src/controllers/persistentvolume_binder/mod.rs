@@ -458,8 +458,8 @@ fn reconcile_volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeCl
     let claim = claim.filter(|claim| claim.metadata.uid.as_deref() == Some(uid));
     match claim.map(volume_of) {
         None => release_unless_claimed(volume, uid),
-        // The claim's plan completes the binding.
-        Some(None) => Plan::nothing(),
+        // The claim's plan completes the binding, if it can.
+        Some(None) => claim.map_or_else(Plan::nothing, |claim| report_mode_mismatch(volume, claim)),
         Some(name) if name == volume.metadata.name.as_deref() => phase(volume, "Bound", None),
         // The claim is bound to another volume. The provisioner deletes the one that it created for it.
         Some(_) if has(&volume.metadata.annotations, PROVISIONED_BY) && policy(volume) == "Delete" => {
@@ -467,6 +467,26 @@ fn reconcile_volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeCl
         }
         Some(_) => unbind(volume),
     }
+}
+
+/// Records an event on both if the volume is reserved for a claim of another `volumeMode`.
+fn report_mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
+    let offered = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
+    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
+    let mut plan = Plan::nothing();
+    if (offered == Some("Block")) != (wanted == Some("Block")) {
+        let text = format!(
+            "Cannot bind PersistentVolume to requested PersistentVolumeClaim \"{}\" due to incompatible volumeMode.",
+            claim.metadata.name.as_deref().unwrap_or_default()
+        );
+        plan.note(Note::warning(volume, "VolumeMismatch", text));
+        let text = format!(
+            "Cannot bind PersistentVolume \"{}\" to requested PersistentVolumeClaim due to incompatible volumeMode.",
+            volume.metadata.name.as_deref().unwrap_or_default()
+        );
+        plan.note(Note::warning(claim, "VolumeMismatch", text));
+    }
+    plan
 }
 
 fn policy(volume: &PersistentVolume) -> &str {

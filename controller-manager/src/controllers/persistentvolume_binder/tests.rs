@@ -340,3 +340,12 @@ fn migrated_volume_is_left_to_its_driver() {
         assert_eq!(writes(&release(&volume("v", "5Gi", state))), expected);
     }
 }
+
+#[test]
+fn reserved_volume_of_another_mode_is_reported() {
+    let reserved = volume("v", "5Gi", reference("data", "uid-data"));
+    for (mode, expected) in [("Filesystem", ""), ("Block", "VolumeMismatch, VolumeMismatch")] {
+        let unbound = claim(json!({"spec": {"volumeMode": mode}}));
+        assert_eq!(writes(&reconcile_volume(&reserved, Some(&unbound))), expected);
+    }
+}
