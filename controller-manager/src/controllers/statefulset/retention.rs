@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use keelson_controller::Action;
+use keelson_controller::{Action, Note};
 
 use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
@@ -50,13 +50,16 @@ fn wanted_owner(
 }
 
 /// The claim with `wanted` in place of its references to the set and the pod; `None` if nothing changes. A claim that
-/// something else controls gets no reference.
+/// something else controls gets no reference, and one of an earlier set or pod is left alone.
 fn with_owner(
     claim: &PersistentVolumeClaim,
     wanted: Option<OwnerReference>,
     set: &StatefulSet,
     pod: &CachedPod,
 ) -> Option<PersistentVolumeClaim> {
+    if has_earlier_owner(claim, set, pod) {
+        return None;
+    }
     let references = claim.metadata.owner_references.iter().flatten().cloned();
     let (ours, mut others): (Vec<_>, Vec<_>) = references
         .partition(|r| [set.metadata.uid.as_ref(), pod.identity.uid.as_ref()].contains(&Some(&r.uid)));
@@ -70,13 +73,58 @@ fn with_owner(
     Some(updated)
 }
 
+/// Whether the claim refers to another set or pod with the name of this one.
+fn has_earlier_owner(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &CachedPod) -> bool {
+    let current = [owner::reference(set), owner::reference(pod)];
+    claim.metadata.owner_references.iter().flatten().any(|old| {
+        current.iter().any(|new| {
+            (&old.api_version, &old.kind, &old.name) == (&new.api_version, &new.kind, &new.name)
+                && old.uid != new.uid
+        })
+    })
+}
+
+/// An event for each claim of the pod that a `Delete` policy does not apply to, because it belongs to something else.
+pub(super) fn conflicts(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) -> Vec<Note> {
+    let deletes = spec
+        .persistent_volume_claim_retention_policy
+        .as_ref()
+        .is_some_and(|policy| {
+            [policy.when_deleted.as_deref(), policy.when_scaled.as_deref()].contains(&Some("Delete"))
+        });
+    let Some(ordinal) = identity::ordinal(seen.set, pod).filter(|_| deletes) else {
+        return Vec::new();
+    };
+    let ours = [seen.set.metadata.uid.as_ref(), pod.identity.uid.as_ref()];
+    let conflict = |template| {
+        let name = identity::claim_name(seen.set, template, ordinal);
+        let claim = (seen.claim)(&name)?;
+        let is_foreign = owner::controller_of(&claim.metadata).is_some_and(|r| !ours.contains(&Some(&r.uid)));
+        (is_foreign || has_earlier_owner(&claim, seen.set, pod)).then(|| {
+            let text =
+                format!("The retention policy does not apply to claim {name}, which has another owner");
+            Note::warning(seen.set, "ConflictingController", text)
+        })
+    };
+    spec.volume_claim_templates
+        .iter()
+        .flatten()
+        .filter_map(conflict)
+        .collect()
+}
+
 /// Whether a claim of this ordinal, which has no pod, is about to be deleted with its previous pod.
 pub(super) fn has_stale_claim(seen: &Observed, spec: &StatefulSetSpec, ordinal: i32) -> bool {
     let templates = spec.volume_claim_templates.iter().flatten();
     let mut claims =
         templates.filter_map(|template| (seen.claim)(&identity::claim_name(seen.set, template, ordinal)));
+    let policy = spec.persistent_volume_claim_retention_policy.as_ref();
+    let deletes = policy.is_some_and(|policy| policy.when_scaled.as_deref() == Some("Delete"));
     claims.any(|claim| {
-        owner::controller_of(&claim.metadata)
-            .is_some_and(|owner| owner.kind == "Pod" && owner.name == identity::pod_name(seen.set, ordinal))
+        claim.metadata.owner_references.iter().flatten().any(|owner| {
+            (deletes || owner.controller == Some(true))
+                && owner.kind == "Pod"
+                && owner.name == identity::pod_name(seen.set, ordinal)
+        })
     })
 }

@@ -394,3 +394,35 @@ fn revision_cannot_choose_the_namespace_of_a_pod() {
     assert_eq!(pod.body["metadata"]["labels"]["forged"], "yes");
     assert_eq!(pod.body["metadata"]["namespace"], "tenant");
 }
+
+#[test]
+fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
+    let mut set = set(1, "OrderedReady");
+    set.spec
+        .as_mut()
+        .unwrap()
+        .persistent_volume_claim_retention_policy =
+        object(json!({"whenDeleted": "Delete", "whenScaled": "Delete"}));
+    let spec = set.spec.as_ref().unwrap();
+    for (api_version, kind, name) in [("apps/v1", "StatefulSet", "db"), ("v1", "Pod", "db-0")] {
+        let owners = json!([{"apiVersion": api_version, "kind": kind, "name": name, "uid": "earlier"}]);
+        let seen = Observed {
+            set: &set,
+            pods: &[pod(0, "r", "Pending", false)],
+            revisions: &[],
+            name_taken: &|_| false,
+            claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": owners}})))),
+            pod_exists: &|_| false,
+        };
+        assert!(
+            retention::updates(&seen, spec, &seen.pods[0]).is_empty(),
+            "{kind}"
+        );
+        assert_eq!(
+            retention::conflicts(&seen, spec, &seen.pods[0]).len(),
+            1,
+            "{kind}"
+        );
+        assert_eq!(retention::has_stale_claim(&seen, spec, 0), kind == "Pod");
+    }
+}

@@ -138,6 +138,8 @@ impl Walk<'_> {
     }
 
     fn apply_retention(&mut self, pod: &CachedPod) {
+        let conflicts = retention::conflicts(self.seen, self.spec, pod);
+        self.plan.report.notes.extend(conflicts);
         self.plan
             .actions
             .extend(retention::updates(self.seen, self.spec, pod));
