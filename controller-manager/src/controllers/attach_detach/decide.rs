@@ -23,6 +23,9 @@ const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
 /// The interval of the events about an attachment that its attacher has not answered.
 const ATTACH_TIMEOUT_S: i64 = 120;
 
+/// The annotation by which a kubelet leaves attaching to this controller.
+const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+
 /// A node with pods that want the volume.
 pub struct Wanted {
     pub node: Arc<Node>,
@@ -81,7 +84,7 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
 fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) {
     let volume = seen.volume.as_deref();
     let mut is_free = !volume.is_some_and(is_exclusive) || seen.attachments.is_empty();
-    for wanted in &seen.wanted {
+    for wanted in seen.wanted.iter().filter(|wanted| is_managed(&wanted.node)) {
         let node = name(&wanted.node);
         if seen
             .attachments
@@ -97,6 +100,12 @@ fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) 
         }
         refuse(volume, wanted, plan);
     }
+}
+
+/// Whether this controller attaches volumes to the node.
+pub(super) fn is_managed(node: &Node) -> bool {
+    let annotations = node.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key(MANAGED))
 }
 
 /// Records a Multi-Attach event on each pod.
@@ -343,7 +352,8 @@ pub(super) mod tests {
             .collect();
         let status = json!({"volumesInUse": in_use, "volumesAttached": attached,
                             "conditions": [{"type": "Ready", "status": ready}]});
-        read(json!({"metadata": {"name": name, "resourceVersion": "7"}, "status": status}))
+        let metadata = json!({"name": name, "resourceVersion": "7", "annotations": {MANAGED: "true"}});
+        read(json!({"metadata": metadata, "status": status}))
     }
 
     fn attachment(node: &Arc<Node>, attached: bool) -> Attachment {
@@ -423,6 +433,12 @@ pub(super) mod tests {
             0,
         );
         assert!(events(&settled).is_empty());
+    }
+
+    #[test]
+    fn attaches_nothing_to_an_unmanaged_node() {
+        let unmanaged: Arc<Node> = read(json!({"metadata": {"name": "a"}}));
+        assert!(events(&plan("ReadWriteOnce", vec![wanted(&unmanaged)], vec![], 0)).is_empty());
     }
 
     #[test]

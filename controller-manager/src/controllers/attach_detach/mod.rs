@@ -20,7 +20,7 @@ use keelson_rules::taints;
 use parking_lot::Mutex;
 
 use self::decide::{Attachment, Observed, Wanted};
-use super::persistentvolume_binder as binder;
+use super::{node_lifecycle, persistentvolume_binder as binder};
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
@@ -56,6 +56,7 @@ pub fn start(context: &Context) {
     attacher.volumes.add_index(binder::BY_CLAIM, binder::by_claim);
     attacher.volumes.add_index(aliases::INDEX, aliases::of_volume);
     attacher.pods.add_index(claims::INDEX, claims::index);
+    attacher.pods.add_index(node_lifecycle::BY_NODE, pods::by_node);
     let volume =
         |attachment: &VolumeAttachment| volume_of(attachment).map(str::to_owned).into_iter().collect();
     attacher.attachments.add_index(BY_VOLUME, volume);
@@ -113,6 +114,17 @@ impl Attacher {
                 queue_iscsi(&own, iscsi::of_volume(&volume));
             }
         };
+        let (of_node, all) = (of_claim.clone(), self.pods.clone());
+        self.nodes.on(move |event| {
+            let node = event.object();
+            let was_managed = matches!(event, Event::Modified { old, .. } if decide::is_managed(old));
+            if !was_managed && decide::is_managed(node) {
+                let name = node.metadata.name.as_deref().unwrap_or_default();
+                for pod in all.by_index(node_lifecycle::BY_NODE, name) {
+                    claims::of_pod(&pod).iter().for_each(&of_node);
+                }
+            }
+        });
         let of_pod = of_claim.clone();
         (self.pods).on(move |event| claims::of_pod(event.object()).iter().for_each(&of_pod));
         (self.claims).on(move |event| of_claim(&Key::of(event.object().as_ref())));
@@ -364,7 +376,7 @@ fn relevant_fields(node: &Node) -> impl PartialEq + '_ {
     (
         status.and_then(|status| status.volumes_in_use.as_ref()),
         status.and_then(|status| status.volumes_attached.as_ref()),
-        super::node_lifecycle::ready(node),
+        node_lifecycle::ready(node),
         taints::of_node(node),
     )
 }
