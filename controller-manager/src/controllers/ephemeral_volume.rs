@@ -72,8 +72,9 @@ fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>
             Some(_) => {
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
                 let text = format!(
-                    "ephemeral volume controller: PVC {namespace}/{name} was not created for pod {namespace}/{} \
+                    "ephemeral volume {}: PVC {namespace}/{name} was not created for pod {namespace}/{} \
                      (pod is not owner)",
+                    volume.name,
                     pod.metadata.name.as_deref().unwrap_or_default()
                 );
                 plan.note(Note::warning(pod, "FailedBinding", text));
@@ -105,7 +106,7 @@ fn create(pod: &Pod, volume: &Volume, name: String) -> Option<Action> {
     let failed = Note::warning(
         pod,
         "FailedBinding",
-        "ephemeral volume controller: create PVC {name}: {error}",
+        format!("ephemeral volume {}: create PVC {{name}}: {{error}}", volume.name),
     );
     Some(Action::create(&claim).on_failure(failed))
 }
@@ -137,6 +138,11 @@ mod tests {
         pod.metadata.uid = Some("another".into());
         let refused = reconcile(&pod, |_| Some(claim.clone()));
         assert_eq!((refused.actions.len(), refused.report.notes.len()), (0, 1));
+        assert!(
+            refused.report.notes[0]
+                .message
+                .starts_with("ephemeral volume v: ")
+        );
         pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
             Timestamp::UNIX_EPOCH,
         ));
