@@ -16,15 +16,16 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::selector;
 use parking_lot::Mutex;
+use serde_json::json;
 
 use self::backoff::Backoff;
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
 use crate::pod_cache::CachedPod;
-use crate::{owner, pods, triggers};
+use crate::{owner, pods, template, triggers};
 
 const NAME: &str = "daemonset-controller";
 /// Pods created or deleted per plan, at most.
@@ -167,6 +168,10 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
             return Plan::of(vec![Action::update_status(&updated)]);
         }
     };
+    let merges = merge_duplicates(seen, &current);
+    if !merges.is_empty() {
+        return Plan::of(merges);
+    }
     let hash = history::hash(&current);
     let node_states = node_states(seen, spec);
     let mut plan = Plan::nothing();
@@ -189,6 +194,39 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     plan.actions.extend(surplus_revisions(seen, spec, &current));
     status(seen, spec, &node_states, hash, &mut plan, now);
     plan
+}
+
+/// Moves the pods of other revisions with the current template to `current`, so that they are not replaced. Once none
+/// is left, deletes those revisions.
+fn merge_duplicates(seen: &Observed, current: &ControllerRevision) -> Vec<Action> {
+    let is_duplicate = |revision: &&Arc<ControllerRevision>| {
+        let data = revision.data.as_ref().zip(current.data.as_ref());
+        revision.metadata.name != current.metadata.name
+            && data.is_some_and(|(a, b)| template::same(&a.0, &b.0))
+    };
+    let duplicates: Vec<_> = seen.revisions.iter().filter(is_duplicate).collect();
+    let hash = history::hash(current);
+    let is_outdated = |pod: &&Arc<CachedPod>| {
+        hash_of(pod).is_some_and(|own| own != hash && duplicates.iter().any(|r| history::hash(r) == own))
+    };
+    let relabel = |pod: &Arc<CachedPod>| {
+        let patch = json!({"metadata": {"labels": {HASH_LABEL: hash}}});
+        Action::patch(Verb::MergePatch, pod.as_ref(), patch).tolerating(&[404])
+    };
+    let patches: Vec<Action> = seen
+        .pods
+        .iter()
+        .filter(is_outdated)
+        .take(BURST)
+        .map(relabel)
+        .collect();
+    if !patches.is_empty() {
+        return patches;
+    }
+    duplicates
+        .into_iter()
+        .map(|revision| Action::delete(revision.as_ref()))
+        .collect()
 }
 
 /// Deletes the oldest unused revisions beyond the limit. Unlike a StatefulSet's, those in use count towards it.

@@ -6,7 +6,6 @@ use k8s_openapi::api::apps::v1::{DaemonSetUpdateStrategy, RollingUpdateDaemonSet
 use k8s_openapi::api::core::v1::{NodeSpec, Pod, PodCondition, PodSpec, PodStatus, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use keelson_controller::Verb;
 use keelson_rules::taints::{NO_EXECUTE, NO_SCHEDULE, taint};
 
 fn set(surge: i32) -> DaemonSet {
@@ -273,5 +272,26 @@ fn only_a_surging_set_replaces_a_pod_that_is_still_terminating() {
             writes(&decide(&set, &[node("n1", &[])], &pods, &[revision(&set)])),
             expected
         );
+    }
+}
+
+#[test]
+fn duplicate_revision_replaces_no_pod() {
+    let set = set(0);
+    let first = revision(&set);
+    let mut second = first.as_ref().clone();
+    second.metadata.name = Some("d-second".into());
+    second.metadata.labels = Some([(HASH_LABEL.to_owned(), "second".to_owned())].into());
+    second.revision += 1;
+    let revisions = [first.clone(), Arc::new(second)];
+    let first_name = first.metadata.name.as_deref().unwrap();
+    for (hash, verb, target) in [
+        (history::hash(&first), Verb::MergePatch, "a"),
+        ("second", Verb::Delete, first_name),
+    ] {
+        let pods = [pod("a", "n1", hash, "Running", true)];
+        let plan = decide(&set, &[node("n1", &[])], &pods, &revisions);
+        let actions: Vec<_> = plan.actions.iter().map(|a| (a.verb, &*a.target.name)).collect();
+        assert_eq!(actions, [(verb, target)]);
     }
 }
