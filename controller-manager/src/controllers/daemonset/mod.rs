@@ -179,6 +179,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     if create.is_empty() && delete.is_empty() {
         (create, delete) = rollout::step(spec, &node_states, hash, now);
     }
+    delete.extend(unscheduled_without_node(seen));
     let failed = |verb: &str| format!("Error {verb}: {{error}}");
     plan.actions.extend(delete.iter().take(BURST).map(|pod| {
         Action::delete(pod.as_ref())
@@ -246,6 +247,25 @@ fn surplus_revisions(seen: &Observed, spec: &DaemonSetSpec, current: &Controller
     let limit = spec.revision_history_limit.unwrap_or(10) - in_use;
     let name = current.metadata.name.as_deref().unwrap_or_default();
     history::cleanup(seen.revisions, &live, &[name], Some(limit.max(0)))
+}
+
+/// The pods that wait for a node that is gone. The pod garbage collector deletes only scheduled ones.
+fn unscheduled_without_node(seen: &Observed) -> Vec<Arc<CachedPod>> {
+    let nodes: HashSet<&str> = seen
+        .nodes
+        .iter()
+        .filter_map(|node| node.metadata.name.as_deref())
+        .collect();
+    let is_stranded = |pod: &&Arc<CachedPod>| {
+        pods::node_name(pod).is_empty()
+            && pod.identity.deletion_timestamp.is_none()
+            && pod
+                .spec
+                .pinned_node
+                .as_deref()
+                .is_some_and(|node| !nodes.contains(node))
+    };
+    seen.pods.iter().filter(is_stranded).cloned().collect()
 }
 
 /// A pod's revision hash.

@@ -295,3 +295,19 @@ fn duplicate_revision_replaces_no_pod() {
         assert_eq!(actions, [(verb, target)]);
     }
 }
+
+#[test]
+fn deletes_an_unscheduled_pod_whose_node_is_gone() {
+    let set = set(0);
+    let revisions = [revision(&set)];
+    let mut waiting = placement::pod_for(
+        &set,
+        set.spec.as_ref().unwrap(),
+        "n1",
+        history::hash(&revisions[0]),
+    );
+    waiting.metadata.name = Some("a".into());
+    let pods = [cached(waiting)];
+    assert!(writes(&decide(&set, &[node("n1", &[])], &pods, &revisions)).is_empty());
+    assert_eq!(writes(&decide(&set, &[], &pods, &revisions)), ["-a"]);
+}
