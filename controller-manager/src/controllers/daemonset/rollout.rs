@@ -106,10 +106,11 @@ fn plan_surge(
     available: &dyn Fn(&CachedPod) -> bool,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut surging, mut create, mut candidates, mut delete) = (0, Vec::new(), Vec::new(), Vec::new());
-    let (mut available_pods, mut misscheduled) = (0, Vec::new());
+    let (mut available_pods, mut misscheduled) = (0_usize, Vec::new());
     for state in node_states {
         let (new, old) = new_and_old_pod(state, hash);
-        available_pods += new.into_iter().chain(old).filter(|pod| available(pod)).count();
+        // A node counts once, because its old pod goes when the new one is available.
+        available_pods += usize::from(old.or(new).is_some_and(|pod| available(pod)));
         match (new, old) {
             (None, Some(old)) => match (state.should_run, available(old)) {
                 (true, true) => candidates.push(state.node.clone()),

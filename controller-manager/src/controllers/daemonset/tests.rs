@@ -311,3 +311,22 @@ fn deletes_an_unscheduled_pod_whose_node_is_gone() {
     assert!(writes(&decide(&set, &[node("n1", &[])], &pods, &revisions)).is_empty());
     assert_eq!(writes(&decide(&set, &[], &pods, &revisions)), ["-a"]);
 }
+
+#[test]
+fn surge_pod_does_not_make_up_for_an_unavailable_node() {
+    let set = set(1);
+    let revisions = [revision(&set)];
+    let hash = history::hash(&revisions[0]);
+    let nodes = [
+        node("n1", &[]),
+        node("n2", &[]),
+        node("n3", &[("own", NO_SCHEDULE)]),
+    ];
+    let pods = [
+        pod("a", "n1", "old", "Running", true),
+        pod("b", "n1", hash, "Running", true),
+        pod("c", "n2", hash, "Running", false),
+        pod("d", "n3", "old", "Running", true),
+    ];
+    assert_eq!(writes(&decide(&set, &nodes, &pods, &revisions)), ["-a"]);
+}
