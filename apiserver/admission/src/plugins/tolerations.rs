@@ -3,7 +3,7 @@
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use keelson_rules::resources::{PodResources, Qos};
-use keelson_rules::taints::{self, TaintRef, TolerationRef};
+use keelson_rules::taints::{self, TolerationRef};
 use keelson_schema::{decode, types};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -55,14 +55,16 @@ fn no_schedule(key: &str) -> Value {
 
 /// Whether `own` tolerates everything that `other` does.
 fn covers(own: &Value, other: &Value) -> bool {
-    let TolerationRef {
-        key,
-        operator,
-        value,
-        effect,
-    } = other.into();
-    TolerationRef::from(own).tolerates(TaintRef { key, value, effect })
-        && (own["operator"] == "Exists" || operator != "Exists")
+    let (wide, narrow) = (TolerationRef::from(own), TolerationRef::from(other));
+    let covers_taints = match (wide.operator, narrow.operator) {
+        ("Exists", _) => wide.key.is_empty() || wide.key == narrow.key,
+        ("" | "Equal", "" | "Equal") | ("Gt", "Gt") | ("Lt", "Lt") => {
+            wide.key == narrow.key && wide.value == narrow.value
+        }
+        _ => false,
+    };
+    covers_taints
+        && (wide.effect.is_empty() || wide.effect == narrow.effect)
         && match (
             own["tolerationSeconds"].as_i64(),
             other["tolerationSeconds"].as_i64(),
@@ -248,5 +250,15 @@ mod tests {
             done["spec"]["tolerations"],
             json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}])
         );
+    }
+
+    #[test]
+    fn only_exists_covers_other_keys_and_operators() {
+        let equal = json!({"key": "a", "operator": "Equal", "effect": "NoSchedule"});
+        assert!(!covers(&json!({"effect": "NoSchedule"}), &equal));
+        assert!(covers(&json!({"operator": "Exists"}), &equal));
+        let five = |operator: &str| json!({"key": "a", "operator": operator, "value": "5"});
+        assert!(!covers(&five("Equal"), &five("Gt")));
+        assert!(covers(&five("Gt"), &five("Gt")));
     }
 }
