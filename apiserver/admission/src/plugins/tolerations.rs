@@ -135,11 +135,16 @@ impl Admission for PodTolerationRestriction {
         if a.operation != Operation::Create {
             return Ok(());
         }
-        for toleration in annotated(a, reader, DEFAULTS)?.unwrap_or_else(|| self.default.clone()) {
-            tolerate(pod, toleration);
-        }
+        let mut added = annotated(a, reader, DEFAULTS)?.unwrap_or_else(|| self.default.clone());
         if PodResources::from_json_spec(&pod["spec"]).qos() != Qos::BestEffort {
-            tolerate(pod, no_schedule(taints::MEMORY_PRESSURE));
+            added.push(no_schedule(taints::MEMORY_PRESSURE));
+        }
+        if added.is_empty() {
+            return Ok(());
+        }
+        let own = pod["spec"]["tolerations"].take();
+        for toleration in items(&own).chain(&added) {
+            merge(pod, toleration);
         }
         Ok(())
     }
@@ -260,5 +265,18 @@ mod tests {
         let five = |operator: &str| json!({"key": "a", "operator": operator, "value": "5"});
         assert!(!covers(&five("Equal"), &five("Gt")));
         assert!(covers(&five("Gt"), &five("Gt")));
+    }
+
+    #[test]
+    fn defaults_replace_the_tolerations_that_they_cover() {
+        let any = json!({"key": "a", "operator": "Exists"});
+        let plugin = PodTolerationRestriction {
+            default: vec![any.clone()],
+            whitelist: Vec::new(),
+        };
+        let own = json!([{"key": "a", "value": "1"}, {"key": "b"}, {"key": "b"}]);
+        let case = Case::pod(Operation::Create, json!({"spec": {"tolerations": own}}));
+        let pod = case.run(&plugin, &[]).object().unwrap();
+        assert_eq!(pod["spec"]["tolerations"], json!([{"key": "b"}, any]));
     }
 }
