@@ -159,8 +159,13 @@ impl Admission for PodTolerationRestriction {
         let (scope, whitelist) = own
             .as_ref()
             .map_or(("cluster", &self.whitelist), |own| ("namespace", own));
+        // Earlier releases added this toleration whatever the whitelist said, and their pods must stay writable.
+        let pressure = no_schedule(taints::MEMORY_PRESSURE);
+        let had_pressure = a
+            .old
+            .is_some_and(|old| items(&old["spec"]["tolerations"]).any(|had| *had == pressure));
         let allowed = |toleration: &Value| {
-            *toleration == no_schedule(taints::MEMORY_PRESSURE)
+            (had_pressure && *toleration == pressure)
                 || whitelist.iter().any(|listed| covers(listed, toleration))
         };
         if whitelist.is_empty() || items(&pod["spec"]["tolerations"]).all(allowed) {
@@ -278,5 +283,19 @@ mod tests {
         let case = Case::pod(Operation::Create, json!({"spec": {"tolerations": own}}));
         let pod = case.run(&plugin, &[]).object().unwrap();
         assert_eq!(pod["spec"]["tolerations"], json!([{"key": "b"}, any]));
+    }
+
+    #[test]
+    fn a_new_pod_needs_memory_pressure_on_the_whitelist() {
+        let plugin = PodTolerationRestriction {
+            default: Vec::new(),
+            whitelist: vec![no_schedule("a")],
+        };
+        let pod = json!({"spec": {"tolerations": [no_schedule(taints::MEMORY_PRESSURE)]}});
+        let created = Case::pod(Operation::Create, pod.clone()).run(&plugin, &[]);
+        assert!(created.message().ends_with("conflict with its cluster whitelist"));
+        let mut update = Case::pod(Operation::Update, pod.clone());
+        update.old = Some(pod);
+        assert_eq!(update.run(&plugin, &[]).message(), "");
     }
 }
