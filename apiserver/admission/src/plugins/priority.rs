@@ -46,7 +46,7 @@ impl Admission for Priority {
             return Ok(());
         }
         match default_class(reader) {
-            Some(other) if meta::name(&other) != meta::name(class) => {
+            Some(other) if a.operation == Operation::Create || meta::name(&other) != meta::name(class) => {
                 let other = meta::name(&other);
                 let why =
                     format!("PriorityClass {other} is already marked as default. Only one default can exist");
@@ -172,5 +172,15 @@ mod tests {
             "priorityclasses.scheduling.k8s.io \"b\" is forbidden: PriorityClass a is already marked as \
              default. Only one default can exist"
         );
+    }
+
+    #[test]
+    fn the_default_class_can_be_updated_but_not_created_again() {
+        let resource = ("scheduling.k8s.io", "PriorityClass", "priorityclasses");
+        for (operation, is_allowed) in [(Operation::Create, false), (Operation::Update, true)] {
+            let done =
+                Case::new(operation, resource, class("a", 1, true)).run(&Priority, &[class("a", 1, true)]);
+            assert_eq!(done.object().is_some(), is_allowed);
+        }
     }
 }
