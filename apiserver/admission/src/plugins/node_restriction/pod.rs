@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Refusal, Request, Verdict, ensure, on_node};
 use crate::Operation;
-use crate::value::str_of;
+use crate::value::{items, str_of};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
@@ -149,15 +149,12 @@ fn status(request: &Request<'_>) -> Verdict {
     ensure(meta::labels(old) == meta::labels(request.object), || {
         format!("node {own:?} cannot update labels through pod status")
     })?;
-    // The server keeps these fields if an update omits them.
-    let keeps = |field: &str| {
-        let sent = &request.object["status"][field];
-        sent.is_null() || *sent == old["status"][field]
-    };
-    ensure(keeps("extendedResourceClaimStatus"), || {
-        format!("node {own:?} cannot update extended resource claim status")
-    })?;
-    ensure(keeps("resourceClaimStatuses"), || {
+    let (sent, before) = (&request.object["status"], &old["status"]);
+    let (claims, extended) = ("resourceClaimStatuses", "extendedResourceClaimStatus");
+    ensure(items(&sent[claims]).eq(items(&before[claims])), || {
         format!("node {own:?} cannot update resource claim statuses")
+    })?;
+    ensure(sent[extended] == before[extended], || {
+        format!("node {own:?} cannot update extended resource claim status")
     })
 }

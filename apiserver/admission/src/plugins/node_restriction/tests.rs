@@ -313,3 +313,18 @@ fn a_node_cannot_set_its_config_source() {
         );
     }
 }
+
+#[test]
+fn pod_status_must_repeat_the_claim_statuses() {
+    for status in [
+        json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "a"}]}),
+        json!({"extendedResourceClaimStatus": {"resourceClaimName": "a"}}),
+    ] {
+        let pod = |status: &Value| json!({"spec": {"nodeName": "n1"}, "status": status});
+        for (sent, is_allowed) in [(&status, true), (&Value::Null, false)] {
+            let mut update = case(Operation::Update, ("", "Pod", "pods"), pod(sent));
+            (update.subresource, update.old) = ("status", Some(pod(&status)));
+            assert_eq!(run(update).object().is_some(), is_allowed, "{status}");
+        }
+    }
+}
