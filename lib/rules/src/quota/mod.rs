@@ -101,11 +101,9 @@ fn add_usage(
         requested.entry(name).and_modify(|now| *now = now.sub(&before));
     }
     requested.retain(|name, quantity| quantity.sign() > 0 && hard.contains_key(name));
-    if old.is_some() && requested.is_empty() {
-        return Ok(None);
-    }
     let quota_name = || meta::name(quota).to_owned();
-    if counted.is_none() && resource.group.is_empty() && resource.resource == "pods" {
+    let is_pod = resource.group.is_empty() && resource.resource == "pods";
+    if is_pod && counted.is_none_or(|old| is_resized(&object["spec"], &old["spec"])) {
         let missing = missing_resources(&object["spec"], &hard).join("; ");
         if !missing.is_empty() {
             return Err(QuotaError::MissingResources {
@@ -113,6 +111,9 @@ fn add_usage(
                 missing,
             });
         }
+    }
+    if old.is_some() && requested.is_empty() {
+        return Ok(None);
     }
     let used = list_from_json(&quota["status"]["used"]);
     let unknown: Vec<&str> = hard
@@ -152,6 +153,15 @@ fn render(list: &ResourceList, names: &[&str]) -> String {
         .map(|name| format!("{name}={}", list[*name]))
         .collect();
     pairs.join(",")
+}
+
+fn is_resized(spec: &Value, old: &Value) -> bool {
+    let amounts =
+        |container: &Value| ["requests", "limits"].map(|kind| list_from_json(&container["resources"][kind]));
+    ["containers", "initContainers"].into_iter().any(|field| {
+        let mut pairs = items(&spec[field]).zip(items(&old[field]));
+        pairs.any(|(now, before)| amounts(now) != amounts(before))
+    })
 }
 
 /// Under a quota on cpu or memory every container must state its amount, or it would go uncounted.

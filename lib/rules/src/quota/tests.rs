@@ -72,3 +72,18 @@ fn limits_of_extended_resources_are_not_counted() {
     assert_eq!(charge(&PODS, &quota, &pod, None), Ok(None));
     assert!(!usage(&PODS, &pod).contains_key(name));
 }
+
+#[test]
+fn resize_must_specify_what_the_quota_limits() {
+    let quota =
+        json!({"metadata": {"name": "q"}, "status": {"hard": {"memory": "1Gi"}, "used": {"memory": "0"}}});
+    let pod =
+        |cpu: &str| json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}});
+    assert_eq!(
+        charge(&PODS, &quota, &pod("2"), Some(&pod("1")))
+            .unwrap_err()
+            .to_string(),
+        "failed quota: q: must specify memory for: c"
+    );
+    assert_eq!(charge(&PODS, &quota, &pod("1"), Some(&pod("1"))), Ok(None));
+}
