@@ -410,6 +410,10 @@ fn policies_need_not_refuse() {
 }
 
 fn mutated(mutations: Value, replicas: i64) -> Result<Value, Status> {
+    mutated_by(json!({"mutations": mutations}), replicas)
+}
+
+fn mutated_by(spec: Value, replicas: i64) -> Result<Value, Status> {
     let (case, versions) = (deployment("web", replicas), Deployments::new());
     let attributes = case.attributes();
     let seen = Seen {
@@ -417,7 +421,7 @@ fn mutated(mutations: Value, replicas: i64) -> Result<Value, Status> {
         versions: &versions,
     };
     let authorizer: Arc<dyn Authorize> = Arc::new(Nobody);
-    let policies = policy::policies(&[policy(json!({"mutations": mutations}))], &[binding(json!({}))]);
+    let policies = policy::policies(&[policy(spec)], &[binding(json!({}))]);
     let mut rounds = Reinvocation::default();
     let object = case.object.clone();
     policy::mutate(
@@ -490,5 +494,25 @@ fn wrong_changes_are_refused() {
             "{}",
             error.message
         );
+    }
+}
+
+#[test]
+fn an_ignored_failure_skips_only_its_own_mutation() {
+    let mutations = [
+        patched("[JSONPatch{op: 'add', path: '/spec/paused', value: true}]"),
+        patched("[JSONPatch{op: 'remove', path: '/nope'}]"),
+        patched("[JSONPatch{op: 'replace', path: '/spec/replicas', value: 2}]"),
+    ];
+    let object = mutated_by(json!({"failurePolicy": "Ignore", "mutations": mutations}), 1).unwrap();
+    assert_eq!(object["spec"], json!({"paused": true, "replicas": 2}));
+}
+
+#[test]
+fn a_patch_that_breaks_the_schema_fails_whatever_the_failure_policy() {
+    for path in ["/spec/pasued", "/spec/replicas"] {
+        let mutation = patched(&format!("[JSONPatch{{op: 'add', path: '{path}', value: true}}]"));
+        let spec = json!({"failurePolicy": "Ignore", "mutations": [mutation]});
+        assert_eq!(mutated_by(spec, 1).unwrap_err().code, 500, "{path}");
     }
 }

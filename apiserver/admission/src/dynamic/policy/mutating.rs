@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keelson_cel::{Authorize, Budget, Value as Cel};
 use keelson_machinery::{ObjectReader, Status, meta};
 use keelson_schema::types::TypeDef;
-use keelson_schema::{managed, patch};
+use keelson_schema::{decode, managed, patch};
 use serde_json::Value;
 
 use super::{BUDGET_UNITS, Invocation, Mutation, Policy, Refusal, denied, invocations};
@@ -64,7 +64,8 @@ pub fn mutate(
                 all.object = made;
                 rounds.asked(key, changed, policy.reinvoked);
             }
-            Err(message) => refusals.push(Refusal {
+            Err(Failure::Undecodable(status)) => return Err(status),
+            Err(Failure::Policy(message)) => refusals.push(Refusal {
                 policy,
                 binding: Some(binding),
                 message,
@@ -95,6 +96,14 @@ fn refused(seen: &Seen<'_>, object: &Value, refusal: &Refusal<'_>) -> Status {
     status
 }
 
+/// Why an invocation failed.
+enum Failure {
+    /// The policy's `failurePolicy` decides.
+    Policy(String),
+    /// A patch left an invalid object, which always fails the request.
+    Undecodable(Status),
+}
+
 /// `None`: the policy's conditions do not hold.
 fn invoke(
     invocation: &Invocation<'_>,
@@ -102,7 +111,7 @@ fn invoke(
     object: &Value,
     reader: &dyn ObjectReader,
     authorizer: &Arc<dyn Authorize>,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, Failure> {
     let (policy, form) = (invocation.policy, invocation.form);
     let old = seen
         .attributes
@@ -113,15 +122,44 @@ fn invoke(
         let shown = seen.versions.shown(&object, form);
         let inputs = Inputs::new(seen, form, &shown, &old, reader, authorizer);
         let variables = Composed::new(&inputs, invocation.parameter.as_deref(), &policy.variables);
-        if index == 0 && !policy.conditions.hold(&variables)? {
+        if index == 0 && !policy.conditions.hold(&variables).map_err(Failure::Policy)? {
             return Ok(None);
         }
         let (program, text) = (&mutation.expression.program, &mutation.expression.text);
-        let value = run(program, text, &variables, &mut Budget::new(BUDGET_UNITS))?;
-        let made = apply(mutation, &shown, &value, seen.versions.definition(form))?;
-        object = seen.versions.taken(made, form).map_err(|error| error.message)?;
+        let def = seen.versions.definition(form);
+        let made = run(program, text, &variables, &mut Budget::new(BUDGET_UNITS))
+            .and_then(|value| apply(mutation, &shown, &value, def));
+        if let (true, Ok(made), Some(def)) = (mutation.patches, &made, def) {
+            decode_strictly(made, &shown, def).map_err(Failure::Undecodable)?;
+        }
+        match made.and_then(|made| seen.versions.taken(made, form).map_err(|error| error.message)) {
+            Ok(made) => object = made,
+            // The policy's other mutations still apply.
+            Err(_) if policy.ignores_failure => {}
+            Err(why) => return Err(Failure::Policy(why)),
+        }
     }
     Ok(Some(object))
+}
+
+/// Refuses a patch that gives a built-in kind an unknown field or a value of the wrong type.
+fn decode_strictly(patched: &Value, before: &Value, def: &TypeDef) -> Result<(), Status> {
+    if def.custom.is_some() || patched == before {
+        return Ok(());
+    }
+    let unknown = |object: &Value| decode::fit_noting_unknown(&mut object.clone(), def);
+    let mut added = unknown(patched).map_err(Status::internal)?;
+    if !added.is_empty() {
+        let earlier = unknown(before).unwrap_or_default();
+        added.retain(|field| !earlier.contains(field));
+    }
+    match added.is_empty() {
+        true => Ok(()),
+        false => Err(Status::internal(format!(
+            "strict decoding error: {}",
+            added.join(", ")
+        ))),
+    }
 }
 
 fn apply(mutation: &Mutation, shown: &Value, value: &Cel, def: Option<&TypeDef>) -> Result<Value, String> {
