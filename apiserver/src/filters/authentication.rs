@@ -53,7 +53,7 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
 }
 
 /// Rejected credentials never fall back to the anonymous user.
-async fn authenticate(filters: &Filters, context: &Context) -> Result<Option<Arc<UserInfo>>, AuthError> {
+async fn authenticate(filters: &Filters, context: &mut Context) -> Result<Option<Arc<UserInfo>>, AuthError> {
     let (api, headers) = (&filters.api, &context.parts.headers);
     let credentials = Credentials {
         client_certificates: &context.peer.certificates,
@@ -76,7 +76,7 @@ async fn authenticate(filters: &Filters, context: &Context) -> Result<Option<Arc
     )
     .await;
     if reviewed.is_err() {
-        Box::pin(api.legacy_tokens.record_refused(&token, context.now)).await;
+        Box::pin(api.legacy_tokens.record_refused(&token, context)).await;
     }
     reviewed?
         .map(|(user, _)| Some(union::with_group(user)))

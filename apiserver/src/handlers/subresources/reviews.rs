@@ -64,7 +64,7 @@ async fn token_review(api: &Api, context: &mut Context, posted: &Value) -> Resul
         api.legacy_tokens.record(token, user, context);
     }
     if outcome.is_err() {
-        Box::pin(api.legacy_tokens.record_refused(token, context.now)).await;
+        Box::pin(api.legacy_tokens.record_refused(token, context)).await;
     }
     Ok(review::reviewed_token(posted, outcome))
 }

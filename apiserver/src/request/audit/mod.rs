@@ -147,6 +147,10 @@ impl Audit {
     }
 }
 
+/// A request extension with the key and value of an annotation for the event of a 401, whose record is made last.
+#[derive(Clone)]
+pub(crate) struct UnauthenticatedAnnotation(pub &'static str, pub String);
+
 /// A request was answered: gives the events that are left. Of a long-running one the last comes when it has ended.
 pub async fn answered(
     audit: Option<&Audit>,
@@ -160,6 +164,9 @@ pub async fn answered(
     if is_unauthenticated && let Some(audit) = audit {
         context.user = Arc::default();
         context.audit = audit.record(context, metrics);
+        if let Some(UnauthenticatedAnnotation(key, value)) = context.parts.extensions.remove() {
+            context.annotate(key, value);
+        }
     }
     let Some(mut record) = context.audit.take() else {
         return;
