@@ -1,6 +1,7 @@
 //! Validates a custom resource against its OpenAPI schema, with upstream's messages.
 //!
 //! Values that an update leaves unchanged are not validated again, so a schema can become stricter than stored objects.
+//! The type and metadata of an embedded resource are an exception.
 
 pub(super) mod embedded;
 mod junctors;
@@ -48,6 +49,8 @@ pub(super) struct Rules {
     list_type: Option<ListType>,
     map_keys: Vec<String>,
     embedded: bool,
+    /// This schema or one below it declares an embedded resource.
+    leads_to_embedded: bool,
     /// `additionalProperties: false`.
     closed: bool,
     junctors: Option<Box<Junctors>>,
@@ -111,7 +114,7 @@ impl Rules {
             other => other.and_then(Kind::parse).map(Kind::as_str),
         };
         let properties = schema["properties"].as_object().into_iter().flatten();
-        Self {
+        let mut rules = Self {
             kind,
             int_or_string: flag("x-kubernetes-int-or-string"),
             nullable: flag("nullable"),
@@ -139,8 +142,21 @@ impl Rules {
             map_keys: texts("x-kubernetes-list-map-keys"),
             closed: schema["additionalProperties"] == false,
             embedded: flag("x-kubernetes-embedded-resource"),
+            leads_to_embedded: false,
             junctors: Junctors::of(schema).map(Box::new),
-        }
+        };
+        let elements = rules
+            .additional
+            .as_deref()
+            .into_iter()
+            .chain(rules.items.as_deref());
+        let is_below = rules
+            .properties
+            .values()
+            .chain(elements)
+            .any(|child| child.leads_to_embedded);
+        rules.leads_to_embedded = rules.embedded || is_below;
+        rules
     }
 
     /// The rules for a write through the status subresource, which does not validate embedded resources.
@@ -171,7 +187,18 @@ impl Rules {
 
     /// Adds every error of a value at `path`; `old` is what an update found there.
     pub(super) fn check(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
-        if old.is_some_and(|old| self.is_unchanged(value, old)) || e.0.len() >= ERRORS_MAX {
+        if e.0.len() >= ERRORS_MAX {
+            return;
+        }
+        if old.is_some_and(|old| self.is_unchanged(value, old)) {
+            if self.leads_to_embedded {
+                let path = if path.is_empty() {
+                    Path::default()
+                } else {
+                    Path::new(path)
+                };
+                self.check_embedded(&path, value, e);
+            }
             return;
         }
         self.check_kind(path, value, e);
@@ -224,6 +251,26 @@ impl Rules {
         for name in TYPE_FIELDS.into_iter().filter(|name| value[*name] == old[*name]) {
             if let Some((rules, field)) = self.properties.get(name).zip(value.get(name)) {
                 rules.check(name, field, None, e);
+            }
+        }
+    }
+
+    /// Validates only the embedded resources within a value.
+    fn check_embedded(&self, path: &Path, value: &Value, e: &mut FieldErrors) {
+        if !self.leads_to_embedded || e.0.len() >= ERRORS_MAX {
+            return;
+        }
+        if self.embedded && value.is_object() {
+            embedded::validate(e, &Cursor::at(value, path.clone()));
+        }
+        for (name, value) in value.as_object().into_iter().flatten() {
+            if let Some(rules) = self.properties.get(name).or(self.additional.as_deref()) {
+                rules.check_embedded(&path.child(name), value, e);
+            }
+        }
+        if let Some(rules) = &self.items {
+            for (index, item) in list(value).iter().enumerate() {
+                rules.check_embedded(&path.index(index), item, e);
             }
         }
     }

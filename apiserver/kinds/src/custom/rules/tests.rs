@@ -178,3 +178,16 @@ fn an_update_may_keep_what_was_wrong() {
     let worse = json!({"a": "z", "l": [{"name": "p", "n": 6}], "r": 1});
     assert_eq!(errors(schema, worse, Some(old)).len(), 2);
 }
+
+#[test]
+fn validates_unchanged_embedded_resources() {
+    let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+    let schema = of_field(json!({"type": "array", "maxItems": 0, "items": embedded}));
+    let old = json!({"f": [{"kind": "Pod"}]});
+    for new in [old.clone(), json!({"f": old["f"], "other": 1})] {
+        assert_eq!(
+            errors(schema.clone(), new, Some(old.clone())),
+            ["f[0].apiVersion: Required value"]
+        );
+    }
+}
