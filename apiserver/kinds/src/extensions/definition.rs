@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use jiff::Timestamp;
 use keelson_machinery::field::FieldError;
-use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 use serde_json::json;
 
 use super::approval::Approval;
@@ -170,10 +170,14 @@ fn storage_versions(obj: &Value) -> impl Iterator<Item = Value> {
 }
 
 fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
-    let versions = cells::list(&definition["spec"]["versions"]).iter();
-    versions
-        .flat_map(|version| schema::unrecognized_formats(&version["schema"]["openAPIV3Schema"]))
+    schemas(definition)
+        .flat_map(schema::unrecognized_formats)
         .collect()
+}
+
+fn schemas(definition: &Value) -> impl Iterator<Item = &Value> {
+    let versions = cells::list(&definition["spec"]["versions"]).iter();
+    versions.map(|version| &version["schema"]["openAPIV3Schema"])
 }
 
 /// Validates the stored form, because upstream's error paths refer to it.
@@ -200,7 +204,16 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
     };
     let mut e = spec_errors(new);
     if !e.is_empty() {
-        let existing: HashSet<String> = spec_errors(old).0.iter().map(identity).collect();
+        let mut existing: HashSet<String> = spec_errors(old).0.iter().map(identity).collect();
+        // Extensions work only in a structural schema, so the first one ends the exemption from its rules.
+        if schemas(new).any(schema::uses_extensions) && !schemas(old).any(schema::uses_extensions) {
+            for root in schemas(old) {
+                let root = Cursor::at(root, Path::new("openAPIV3Schema"));
+                for error in &schema::structural_errors(&root).0 {
+                    existing.remove(&identity(error));
+                }
+            }
+        }
         e.0.retain(|error| !existing.contains(&identity(error)));
     }
     e
@@ -455,5 +468,21 @@ mod tests {
         );
         let idle = errors(json!({"strategy": "None", "webhook": webhook(json!(["v1"]))}));
         assert_eq!(idle.len(), 2, "{idle:?}");
+    }
+
+    #[test]
+    fn first_extension_requires_a_structural_schema() {
+        let with = |keywords: Value| {
+            let mut crd = crontabs();
+            CustomResourceDefinition.set_defaults(&mut crd);
+            crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
+                json!({"untyped": {}, "a": keywords});
+            crd
+        };
+        let plain = with(json!({"type": "string"}));
+        let extended = with(json!({"x-kubernetes-int-or-string": true}));
+        assert!(introduced_errors(&plain, &plain).is_empty());
+        assert_eq!(introduced_errors(&extended, &plain).0.len(), 1);
+        assert!(introduced_errors(&extended, &extended).is_empty());
     }
 }

@@ -84,6 +84,22 @@ pub(super) fn structural_errors(root: &Cursor) -> FieldErrors {
     all_nodes(root).map_or_else(FieldErrors::default, |_| structure::validate(root))
 }
 
+/// Whether a schema uses an extension that requires it to be structural.
+pub(super) fn uses_extensions(root: &Value) -> bool {
+    const EXTENSIONS: &[&str] = &[
+        EMBEDDED,
+        INT_OR_STRING,
+        LIST_KEYS,
+        LIST_TYPE,
+        PRESERVE,
+        VALIDATIONS,
+    ];
+    let nodes = all_nodes(&Cursor::root(root)).unwrap_or_default();
+    nodes
+        .iter()
+        .any(|node| EXTENSIONS.iter().any(|keyword| is_set(node, keyword)))
+}
+
 fn unsupported(node: &Value) -> Option<String> {
     match UNSUPPORTED
         .iter()
