@@ -26,6 +26,8 @@ pub(super) struct Expressions {
     /// The type as errors name it.
     kind: String,
     declared: Arc<Declaration>,
+    /// These are the `items` of a schema of type `object`, which gives them no CEL type.
+    is_misplaced: bool,
     properties: BTreeMap<String, Expressions>,
     additional: Option<Box<Expressions>>,
     items: Option<Box<Expressions>>,
@@ -90,6 +92,10 @@ impl Expressions {
             ))
         });
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
+        let mut items = below("items");
+        if let Some(items) = &mut items {
+            items.is_misplaced = spine["type"] == "object" && of.element().is_none();
+        }
         let found = Self {
             rules: list(&schema["x-kubernetes-validations"])
                 .iter()
@@ -97,9 +103,10 @@ impl Expressions {
                 .collect(),
             kind: text(&spine["type"]),
             declared: of.clone(),
+            is_misplaced: false,
             properties: properties.collect(),
             additional: below("additionalProperties"),
-            items: below("items"),
+            items,
             all: list(&schema["allOf"])
                 .iter()
                 .filter_map(|one| Self::below(one, spine, of))
@@ -266,6 +273,12 @@ impl Judge<'_> {
         old: Option<&Value>,
         unchanged: bool,
     ) -> Result<(), Ended> {
+        if of.is_misplaced && !of.rules.is_empty() {
+            let why =
+                "rule compiler initialization error: failed to convert to declType for CEL validation rules";
+            self.refuse(of, path, why.to_owned());
+            return Ok(());
+        }
         let mut values: Option<(Cel, Option<Cel>)> = None;
         for rule in &of.rules {
             let compiled = rule.compiled(&of.declared);

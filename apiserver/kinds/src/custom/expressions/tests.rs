@@ -94,3 +94,16 @@ fn a_rule_that_costs_too_much_ends_them_all() {
         "{found:?}"
     );
 }
+
+#[test]
+fn refuses_a_stored_list_whose_schema_became_an_object() {
+    let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
+    let schema = json!({"type": "object", "properties": {"f": {"type": "object", "items": items}}});
+    let stored = json!({"f": [1]});
+    let found = errors(&schema, stored.clone(), Some(stored));
+    assert!(
+        found.concat().contains("rule compiler initialization error"),
+        "{found:?}"
+    );
+    assert!(errors(&schema, json!({"f": {}}), None).is_empty());
+}
