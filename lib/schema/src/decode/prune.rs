@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use super::STRICT_ERRORS_MAX;
 use super::walk::{Walk, Wrong};
 use crate::structural::Structural;
 use crate::types::{self, Shape};
@@ -32,7 +33,7 @@ impl Walk<'_> {
     }
 
     fn prune_map(&mut self, map: &mut Map<String, Value>, schema: &Structural) -> Result<(), Wrong> {
-        let length = self.path.len();
+        let (length, first) = (self.path.len(), self.strict.len());
         let mut outcome = Ok(());
         map.retain(|name, value| {
             if outcome.is_err() {
@@ -55,13 +56,32 @@ impl Walk<'_> {
             }
             self.push(name);
             outcome = match (own, below) {
-                (Some(shape), _) => self.shape(value, &shape),
+                (Some(shape), _) if length == 0 => self.root_field(value, &shape, first),
+                (Some(shape), _) => self.embedded_field(value, &shape),
                 (None, Some(below)) => self.prune(value, below),
                 (None, None) => Ok(()),
             };
             self.path.truncate(length);
             true
         });
+        outcome
+    }
+
+    /// Fits the root's type or metadata. Its unknown fields move to the position `first`, before the other unknown ones.
+    fn root_field(&mut self, value: &mut Value, shape: &Shape, first: usize) -> Result<(), Wrong> {
+        let before = self.strict.len();
+        self.shape(value, shape)?;
+        let added = self.strict.len() - before;
+        self.strict[first..].rotate_right(added);
+        Ok(())
+    }
+
+    /// Fits the type or metadata of an embedded resource.
+    fn embedded_field(&mut self, value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
+        let before = self.strict.len();
+        let outcome = self.shape(value, shape);
+        self.embedded.extend(self.strict.drain(before..));
+        self.embedded.truncate(STRICT_ERRORS_MAX);
         outcome
     }
 }

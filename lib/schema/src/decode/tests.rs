@@ -119,3 +119,22 @@ fn yaml_reads_as_json() {
     assert_eq!(decoded.value["spec"]["activeDeadlineSeconds"], 8);
     assert_eq!(decoded.warnings, ["unknown field \"spec.bogus\""]);
 }
+
+/// A custom resource with an embedded resource in the field `e`.
+fn refusal_of_embedding(body: &Value) -> String {
+    let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+    let schema = json!({"type": "object", "properties": {"e": embedded}});
+    let schema = std::sync::Arc::new(crate::structural::Structural::of_resource(&schema, false));
+    refusal(
+        &crate::structural::definition("com.example.v1.T".into(), schema),
+        &body.to_string(),
+    )
+}
+
+#[test]
+fn reports_root_metadata_first_and_embedded_metadata_last() {
+    let body = json!({"a": 1, "e": {"metadata": {"u": 1}}, "metadata": {"u": 1}, "z": 1});
+    let message = refusal_of_embedding(&body);
+    let expected = ["metadata.u", "a", "z", "e.metadata.u"].map(|path| format!("unknown field {path:?}"));
+    assert!(message.ends_with(&expected.join(", ")), "{message}");
+}

@@ -16,6 +16,7 @@ pub(super) fn fit(value: &mut Value, def: &TypeDef, strict: &mut Vec<String>) ->
     let mut walk = Walk {
         path: String::new(),
         strict,
+        embedded: Vec::new(),
         depth: 0,
     };
     if !value.is_object() {
@@ -29,6 +30,8 @@ pub(super) fn fit(value: &mut Value, def: &TypeDef, strict: &mut Vec<String>) ->
         Some(schema) => walk.prune(value, schema),
         None => walk.object(value, def),
     };
+    let room = STRICT_ERRORS_MAX.saturating_sub(walk.strict.len());
+    walk.strict.extend(walk.embedded.into_iter().take(room));
     outcome.map_err(Wrong::into_text)
 }
 
@@ -38,6 +41,7 @@ pub fn prune(value: &mut Value, schema: &crate::structural::Structural) {
     let mut walk = Walk {
         path: String::new(),
         strict: &mut Vec::new(),
+        embedded: Vec::new(),
         depth: 0,
     };
     _ = walk.prune(value, schema);
@@ -108,7 +112,9 @@ pub(crate) fn go_kind(value: &Value) -> String {
 
 pub(super) struct Walk<'a> {
     pub(super) path: String,
-    strict: &'a mut Vec<String>,
+    pub(super) strict: &'a mut Vec<String>,
+    /// Unknown fields in the metadata of embedded resources, which are reported last.
+    pub(super) embedded: Vec<String>,
     depth: usize,
 }
 
