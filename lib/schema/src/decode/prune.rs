@@ -1,5 +1,6 @@
 //! Custom resources: what their schema does not know is dropped; only type and metadata are Go's.
 
+use keelson_machinery::field::{ErrorType, FieldError};
 use serde_json::{Map, Value};
 
 use super::STRICT_ERRORS_MAX;
@@ -82,6 +83,17 @@ impl Walk<'_> {
         let outcome = self.shape(value, shape);
         self.embedded.extend(self.strict.drain(before..));
         self.embedded.truncate(STRICT_ERRORS_MAX);
-        outcome
+        outcome.map_err(|wrong| {
+            let error = FieldError {
+                kind: ErrorType::Invalid,
+                field: self.path.clone(),
+                value: Some(value.clone()),
+                detail: match shape {
+                    Shape::String => "must be a string".to_owned(),
+                    _ => wrong.into_text(),
+                },
+            };
+            Wrong::Own(error.to_string())
+        })
     }
 }

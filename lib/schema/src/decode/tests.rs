@@ -138,3 +138,21 @@ fn reports_root_metadata_first_and_embedded_metadata_last() {
     let expected = ["metadata.u", "a", "z", "e.metadata.u"].map(|path| format!("unknown field {path:?}"));
     assert!(message.ends_with(&expected.join(", ")), "{message}");
 }
+
+#[test]
+fn names_the_malformed_field_of_an_embedded_resource() {
+    for (embedded, expected) in [
+        (json!({"kind": 1}), "e.kind: Invalid value: 1: must be a string"),
+        (
+            json!({"metadata": {"name": 1}}),
+            r#"e.metadata: Invalid value: {"name":1}: json: cannot unmarshal"#,
+        ),
+        (
+            json!({"metadata": "a"}),
+            "cannot unmarshal string into Go value of type v1.ObjectMeta",
+        ),
+    ] {
+        let message = refusal_of_embedding(&json!({"e": embedded}));
+        assert!(message.contains(expected), "{message}");
+    }
+}

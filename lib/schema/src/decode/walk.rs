@@ -80,9 +80,17 @@ impl Wrong {
         self
     }
 
-    fn into_text(self) -> String {
+    pub(super) fn into_text(self) -> String {
         match self {
             Self::Own(text) => text,
+            Self::Type {
+                found,
+                wanted,
+                fields,
+                ..
+            } if fields.is_empty() => {
+                format!("json: cannot unmarshal {found} into Go value of type {wanted}")
+            }
             Self::Type {
                 found,
                 wanted,
