@@ -41,6 +41,7 @@ mod protobuf_client;
 mod protobuf_kinds;
 mod protobuf_subresources;
 mod raw;
+mod refusals;
 mod relay;
 mod replicas;
 mod rights;

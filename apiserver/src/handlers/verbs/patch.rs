@@ -153,6 +153,7 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
         }
         Form::Json => {
             duplicates.extend(unknown_keys(&body));
+            duplicates.sort_by_key(|error| operation_index(error));
             duplicates
                 .iter_mut()
                 .for_each(|one| one.insert_str(0, "json patch "));
@@ -183,6 +184,11 @@ fn unknown_keys(operations: &Value) -> impl Iterator<Item = String> {
     unknown
         .take(ERRORS_MAX)
         .map(|(index, key)| format!("unknown field {:?}", format!("[{index}].{key}")))
+}
+
+/// The index of the operation that a strict error of a JSON patch names.
+fn operation_index(error: &str) -> Option<usize> {
+    error.split(['[', ']']).nth(1)?.parse().ok()
 }
 
 /// Validates an apply configuration before it is merged.

@@ -1,0 +1,31 @@
+//! Which answer a faulty or unusual request gets.
+
+use http::{Method, StatusCode};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+
+use crate::cluster::{Server, Store};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+fn assert_refused((code, status): (StatusCode, Value), expected: u16, text: &str) {
+    assert_eq!(code.as_u16(), expected, "{status}");
+    assert!(status["message"].as_str().unwrap().contains(text), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_json_patch_errors_by_operation() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    client.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
+    let patch =
+        r#"[{"op":"add","path":"/data","value":{},"x":1},{"op":"remove","op":"remove","path":"/data"}]"#;
+    let path = format!("{MAPS}/a?fieldValidation=Strict");
+    let headers = [("content-type", "application/json-patch+json")];
+    let response = client.send(Method::PATCH, &path, &headers, patch).await;
+    let code = response.status();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    let text = r#"json patch unknown field "[0].x", json patch duplicate field "[1].op""#;
+    assert_refused((code, serde_json::from_slice(&body).unwrap()), 422, text);
+}
