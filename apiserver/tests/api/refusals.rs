@@ -29,3 +29,21 @@ async fn reports_json_patch_errors_by_operation() {
     let text = r#"json patch unknown field "[0].x", json patch duplicate field "[1].op""#;
     assert_refused((code, serde_json::from_slice(&body).unwrap()), 422, text);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_list_options_before_the_resource_version() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let token = "eyJ2IjoibWV0YS5rOHMuaW8vdjEiLCJydiI6MSwic3RhcnQiOiJhXHUwMDAwIn0";
+    for (option, value, code, text) in [
+        ("resourceVersionMatch", "Near", 422, "Unsupported value"),
+        ("continue", "x", 400, "continue key is not valid"),
+        ("continue", token, 400, "not allowed when using continue"),
+    ] {
+        let answer = client
+            .get(&format!("{MAPS}?resourceVersion=x&{option}={value}"))
+            .await;
+        assert_refused(answer, code, text);
+    }
+}

@@ -34,11 +34,6 @@ impl ListOptions {
     /// # Errors
     /// 400 or 422 with upstream's texts.
     pub fn parse(query: &Query, target: &Target, watch: bool) -> Result<Self, Status> {
-        let revision = match query.get("resourceVersion") {
-            None | Some("") => None,
-            Some(text) if watch => Some(parse_revision(text)?),
-            Some(text) => Some(parse_revision(text).map_err(bad_request("invalid resource version"))?),
-        };
         let number = |name: &str| -> Result<Option<i64>, Status> {
             match query.get(name) {
                 None | Some("") => Ok(None),
@@ -50,12 +45,17 @@ impl ListOptions {
         let revision_match = check(query, watch)?;
         let next = match query.get("continue") {
             None | Some("") => None,
-            Some(_) if revision.is_some_and(|revision| revision != 0) => {
-                return Err(Status::bad_request(
-                    "specifying resource version is not allowed when using continue",
-                ));
-            }
             Some(token) => Some(Continue::decode(token).map_err(bad_request("invalid continue token"))?),
+        };
+        if next.is_some() && !matches!(query.get("resourceVersion"), None | Some("" | "0")) {
+            return Err(Status::bad_request(
+                "specifying resource version is not allowed when using continue",
+            ));
+        }
+        let revision = match query.get("resourceVersion") {
+            None | Some("") => None,
+            Some(text) if watch => Some(parse_revision(text)?),
+            Some(text) => Some(parse_revision(text).map_err(bad_request("invalid resource version"))?),
         };
         Ok(Self {
             selection: selection(query, target)?,
