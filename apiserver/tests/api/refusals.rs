@@ -47,3 +47,24 @@ async fn checks_list_options_before_the_resource_version() {
         assert_refused(answer, code, text);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ignores_the_limit_at_resource_version_zero() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    for name in ["a", "b"] {
+        client
+            .post(MAPS, &json!({"metadata": {"name": name, "labels": {"a": "b"}}}))
+            .await;
+    }
+    // The first list also waits until the cache holds both.
+    for (version, count) in [("", 1), ("0", 2)] {
+        let (_, list) = client
+            .get(&format!(
+                "{MAPS}?labelSelector=a&limit=1&resourceVersion={version}"
+            ))
+            .await;
+        assert_eq!(list["items"].as_array().unwrap().len(), count, "{list}");
+    }
+}

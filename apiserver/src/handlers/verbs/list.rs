@@ -33,7 +33,11 @@ objects that were created, modified, or deleted between the time the first chunk
 show up in the list.";
 
 pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
-    let options = ListOptions::parse(&context.query, target, false)?;
+    let mut options = ListOptions::parse(&context.query, target, false)?;
+    // As upstream, a list at "any" version is complete, so its client need not expect a continue token.
+    if options.revision == Some(0) && options.next.is_none() {
+        options.limit = 0;
+    }
     target.served.hub.cache.require_loaded()?;
     let listing = match shown(api, target, &options).await {
         Ok(listing) => listing,
