@@ -5,6 +5,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use crate::cluster::{Server, Store};
+use crate::custom_resources::{define, open, version};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -67,4 +68,16 @@ async fn ignores_the_limit_at_resource_version_zero() {
             .await;
         assert_eq!(list["items"].as_array().unwrap().len(), count, "{list}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finds_no_custom_collection_to_write_without_a_namespace() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    define(&client, &json!([version("v1", true, &open())])).await;
+    let path = "/apis/stable.example.com/v1/crontabs";
+    assert_eq!(client.get(path).await.0, StatusCode::OK);
+    assert_eq!(client.post(path, &json!({})).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(client.delete(path, &json!({})).await.0, StatusCode::NOT_FOUND);
 }

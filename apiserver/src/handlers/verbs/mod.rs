@@ -109,7 +109,7 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
 /// Refuses paths that do not fit the resource's scope or the verb.
 fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
     if served.info.namespaced && info.namespace.is_empty() && !matches!(&*info.verb, "list" | "watch") {
-        return Err(if info.name.is_empty() {
+        return Err(if info.name.is_empty() && served.def.custom.is_none() {
             method_not_allowed()
         } else {
             Status::no_such_path()
