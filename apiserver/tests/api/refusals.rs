@@ -81,3 +81,15 @@ async fn finds_no_custom_collection_to_write_without_a_namespace() {
     assert_eq!(client.post(path, &json!({})).await.0, StatusCode::NOT_FOUND);
     assert_eq!(client.delete(path, &json!({})).await.0, StatusCode::NOT_FOUND);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_include_object_only_for_tables() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let path = format!("{MAPS}?includeObject=All");
+    assert_eq!(client.get(&path).await.0, StatusCode::OK);
+    let headers = [("accept", "application/json;as=Table;g=meta.k8s.io;v=v1")];
+    let response = client.send(Method::GET, &path, &headers, "").await;
+    assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+}

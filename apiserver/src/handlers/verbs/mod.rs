@@ -35,7 +35,7 @@ use crate::registry::crd;
 pub use crate::registry::transaction;
 use crate::request::context::Context;
 use crate::storage::keys;
-use crate::wire::negotiate::Form;
+use crate::wire::negotiate::{Form, Shape};
 use crate::wire::{RequestInfo, Response};
 
 /// The resource and object that a request addresses.
@@ -171,9 +171,11 @@ pub fn target(context: &Context, served: Arc<Served>) -> Result<Target, Status> 
         None | Some("" | "Metadata") => IncludeObject::Metadata,
         Some("None") => IncludeObject::None,
         Some("Object") => IncludeObject::Object,
+        Some(_) if form.shape != Shape::Table => IncludeObject::Metadata,
         Some(other) => {
             return Err(Status::bad_request(format!(
-                "unrecognized includeObject value: {other:?}"
+                "Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: \
+                 must be 'Metadata', 'Object', 'None', or empty"
             )));
         }
     };
