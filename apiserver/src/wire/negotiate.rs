@@ -9,7 +9,7 @@ use super::query::Query;
 
 /// Media types in upstream's order, as its refusals list them.
 pub const ACCEPTED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
-/// The same for watches.
+/// The media types of watch streams.
 pub const ACCEPTED_WATCH: &str = "application/json;stream=watch, application/yaml;stream=watch, \
     application/vnd.kubernetes.protobuf;stream=watch";
 
@@ -124,7 +124,7 @@ impl Form {
                 .into_iter()
                 .filter_map(|clause| accepted(clause, watch))
                 .find(|(encoding, shape)| has(*encoding, *shape))
-                .ok_or_else(|| Status::not_acceptable(if watch { ACCEPTED_WATCH } else { ACCEPTED }))?
+                .ok_or_else(|| Status::not_acceptable(ACCEPTED))?
         };
         Ok(Self {
             encoding,
@@ -336,5 +336,13 @@ mod tests {
             let ours = ["application/json", "application/spec@v1"];
             assert_eq!(media_type(&headers, &ours), want, "{accept}");
         }
+    }
+
+    #[test]
+    fn refused_watch_lists_the_plain_media_types() {
+        let mut headers = HeaderMap::new();
+        headers.insert(ACCEPT, "text/html".parse().unwrap());
+        let refused = Form::negotiate(&headers, &Query::default(), true).unwrap_err();
+        assert!(refused.message.ends_with(ACCEPTED), "{refused}");
     }
 }
