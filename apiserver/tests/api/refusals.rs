@@ -5,7 +5,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use crate::cluster::{Server, Store};
-use crate::custom_resources::{define, open, version};
+use crate::custom_resources::{CRONTABS, define, open, version};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -92,4 +92,22 @@ async fn checks_include_object_only_for_tables() {
     let headers = [("accept", "application/json;as=Table;g=meta.k8s.io;v=v1")];
     let response = client.send(Method::GET, &path, &headers, "").await;
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_custom_resource_of_another_type() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    define(&client, &json!([version("v1", true, &open())])).await;
+    let object = |version: &str, kind: &str| json!({"apiVersion": format!("stable.example.com/{version}"), "kind": kind, "metadata": {"name": "a"}});
+    let answer = client.post(CRONTABS, &object("v2", "CronTab")).await;
+    assert_refused(answer, 400, "does not match the expected API version");
+    let answer = client.post(CRONTABS, &object("v1", "Other")).await;
+    assert_refused(answer, 422, r#"Other.stable.example.com "a" is invalid: kind: "#);
+    client.post(CRONTABS, &object("v1", "CronTab")).await;
+    let answer = client
+        .patch(&format!("{CRONTABS}/a"), "merge-patch", &object("v2", "CronTab"))
+        .await;
+    assert_refused(answer, 422, "must be stable.example.com/v1");
 }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use keelson_machinery::{FieldErrors, GroupKind, GroupVersion, GroupVersionKind, Path, Status, Value};
+use keelson_machinery::{FieldErrors, GroupKind, GroupVersion, GroupVersionKind, Path, Status, Value, meta};
 use keelson_schema::decode::{self, Strictness};
 use keelson_schema::types::TypeDef;
 use keelson_schema::{protobuf, types};
@@ -129,8 +129,41 @@ pub(crate) async fn object_of_versions(
     if older.is_some_and(|version| value["apiVersion"] == version) {
         value["apiVersion"] = gvk.api_version().into();
     }
+    if def.custom.is_some() {
+        check_version(meta::api_version(&value), &gvk.api_version())?;
+        check_custom_type(&value, gvk)?;
+    }
     check_kind(&mut value, gvk)?;
     Ok(value)
+}
+
+fn check_version(found: &str, expected: &str) -> Result<(), Status> {
+    if found.is_empty() || found == expected {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "the API version in the data ({found}) does not match the expected API version ({expected})"
+    )))
+}
+
+/// In a custom resource, another kind or API version is a validation error.
+pub(super) fn check_custom_type(value: &Value, expected: &GroupVersionKind) -> Result<(), Status> {
+    let mut errors = FieldErrors::default();
+    let api_version = expected.api_version();
+    for (field, wanted) in [("kind", &*expected.kind), ("apiVersion", &*api_version)] {
+        let found = value[field].as_str().unwrap_or_default();
+        if !found.is_empty() && found != wanted {
+            errors.invalid(&Path::new(field), found, format!("must be {wanted}"));
+        }
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let kind = GroupKind {
+        group: expected.group.clone(),
+        kind: meta::kind(value).to_owned().into(),
+    };
+    Err(Status::invalid(&kind, meta::name(value), &errors))
 }
 
 /// An absent kind is the expected one; another is refused.
@@ -176,11 +209,7 @@ pub fn check_kind(value: &mut Value, expected: &GroupVersionKind) -> Result<(), 
                 }
             )));
         }
-        if !api_version.is_empty() && api_version != want {
-            return Err(Status::bad_request(format!(
-                "the API version in the data ({api_version}) does not match the expected API version ({want})"
-            )));
-        }
+        check_version(&api_version, &want)?;
         return Err(Status::bad_request(format!(
             "{kind} in version {:?} cannot be handled as a {}: converting ({}.{kind}) to ({}.{}): unknown conversion",
             expected.version,

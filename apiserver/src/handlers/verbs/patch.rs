@@ -7,7 +7,7 @@ use keelson_schema::managed::packed;
 use keelson_schema::{json, patch, yaml};
 use serde_json::json;
 
-use super::decode::{check_kind, read_body, strictness};
+use super::decode::{check_custom_type, check_kind, read_body, strictness};
 use super::unchanged_spec::{self, Stop};
 use super::update::{Change, Managed, respond};
 use super::{Target, applied_nulls, create, owners, rules};
@@ -244,6 +244,9 @@ async fn patched(
     };
     let mut new = merge()?;
     fit(context, target, &mut new, patch, &merge)?;
+    if served.def.custom.is_some() {
+        check_custom_type(&new, &served.gvk)?;
+    }
     check_kind(&mut new, &served.gvk)?;
     rules::check_identity(&mut new, target)?;
     if let Some(conversion) = &served.conversion {
