@@ -100,7 +100,10 @@ async fn refuses_a_custom_resource_of_another_type() {
     let server = Server::start(&store).await;
     let client = server.client().await;
     define(&client, &json!([version("v1", true, &open())])).await;
-    let object = |version: &str, kind: &str| json!({"apiVersion": format!("stable.example.com/{version}"), "kind": kind, "metadata": {"name": "a"}});
+    let object = |version: &str, kind: &str| {
+        let api_version = format!("stable.example.com/{version}");
+        json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}})
+    };
     let answer = client.post(CRONTABS, &object("v2", "CronTab")).await;
     assert_refused(answer, 400, "does not match the expected API version");
     let answer = client.post(CRONTABS, &object("v1", "Other")).await;

@@ -68,7 +68,7 @@ impl Walk<'_> {
         outcome
     }
 
-    /// Fits the root's type or metadata. Its unknown fields move to the position `first`, before the other unknown ones.
+    /// Fits the root's type or metadata. Its unknown fields move to the position `first`, before the others.
     fn root_field(&mut self, value: &mut Value, shape: &Shape, first: usize) -> Result<(), Wrong> {
         let before = self.strict.len();
         self.shape(value, shape)?;
