@@ -5,7 +5,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use crate::cluster::{Server, Store};
-use crate::custom_resources::{CRONTABS, define, open, version};
+use crate::custom_resources::{CRONTABS, DEFINITIONS, crontab, define, open, version};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -113,4 +113,28 @@ async fn refuses_a_custom_resource_of_another_type() {
         .patch(&format!("{CRONTABS}/a"), "merge-patch", &object("v2", "CronTab"))
         .await;
     assert_refused(answer, 422, "must be stable.example.com/v1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keeps_a_field_written_right_after_its_crd_gained_it() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let versions = |field: &str| {
+        let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
+        let schema = json!({"type": "object", "properties": {"spec": spec}});
+        json!([version("v1", true, &schema)])
+    };
+    define(&client, &versions("first")).await;
+    let definition = format!("{DEFINITIONS}/crontabs.stable.example.com");
+    for round in 0..20 {
+        let field = format!("f{round}");
+        let patch = json!({"spec": {"versions": versions(&field)}});
+        client.patch(&definition, "merge-patch", &patch).await;
+        // This read waits until the server's cache has the change.
+        client.get(&definition).await;
+        let spec = json!({field.as_str(): 1});
+        let (_, created) = client.post(CRONTABS, &crontab(&field, spec.clone())).await;
+        assert_eq!(created["spec"], spec, "{created}");
+    }
 }

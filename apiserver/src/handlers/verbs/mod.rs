@@ -150,6 +150,10 @@ async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Stat
             }
             Ok(found)
         }
+        Some(served) if served.def.custom.is_some() => {
+            Box::pin(crd::wait_for_change(api, &served.info)).await;
+            Ok(find())
+        }
         found => Ok(found),
     }
 }

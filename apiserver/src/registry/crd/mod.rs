@@ -14,7 +14,7 @@ use std::time::Duration;
 use keelson_kinds::Kind;
 use keelson_kinds::custom::CustomResource;
 use keelson_kinds::extensions::lifecycle;
-use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value, meta};
+use keelson_machinery::{GroupResource, GroupVersionKind, ObjectReader, Status, Value, meta};
 use keelson_openapi::Custom;
 use keelson_schema::resources::ResourceInfo;
 use keelson_schema::structural;
@@ -403,6 +403,25 @@ pub async fn settle(backend: &Backend) -> Result<(), Status> {
     };
     let wanted = definitions.hub.cache.generation();
     backend.followed.wait_reached(wanted, CACHE_WAIT).await
+}
+
+/// Waits up to [`CACHE_WAIT`] while a change of this resource's CRD is known but not served yet. A change takes effect
+/// only once all objects are loaded again, and until then the old schema would prune the fields that it adds.
+pub(crate) async fn wait_for_change(backend: &Backend, info: &ResourceInfo) {
+    let wanted = backend.reader.generation(&DEFINITIONS);
+    if *backend.followed.0.borrow() >= wanted {
+        return;
+    }
+    let is_outdated = |defined: &Arc<Defined>| {
+        let old = &defined.definition;
+        let new = backend.reader.get(&DEFINITIONS, None, meta::name(old));
+        new.is_some_and(|new| meta::generation(&new) != meta::generation(old))
+    };
+    let served = backend.registry.custom_resources();
+    if served.get(&info.group, &info.resource).is_some_and(is_outdated) {
+        // After a timeout the old definition keeps the resource available.
+        _ = backend.followed.wait_reached(wanted, CACHE_WAIT).await;
+    }
 }
 
 #[cfg(test)]
