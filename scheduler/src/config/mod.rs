@@ -113,10 +113,14 @@ struct PluginsFile {
     pre_bind: PluginSetFile,
     bind: PluginSetFile,
     post_bind: PluginSetFile,
+    // Pod groups are not scheduled here, but every file that upstream's tools write has their points.
+    placement_generate: PluginSetFile,
+    placement_score: PluginSetFile,
+    pod_group_post_filter: PluginSetFile,
 }
 
 impl PluginsFile {
-    fn sets(&self) -> [&PluginSetFile; 13] {
+    fn sets(&self) -> [&PluginSetFile; 16] {
         [
             &self.multi_point,
             &self.pre_enqueue,
@@ -131,6 +135,9 @@ impl PluginsFile {
             &self.pre_bind,
             &self.bind,
             &self.post_bind,
+            &self.placement_generate,
+            &self.placement_score,
+            &self.pod_group_post_filter,
         ]
     }
 }

@@ -125,3 +125,13 @@ fn storage_shape_is_checked_and_causes_no_warning() {
         "{refused}"
     );
 }
+
+#[test]
+fn accepts_the_extension_points_of_pod_groups_without_their_plugins() {
+    for point in ["placementGenerate", "placementScore", "podGroupPostFilter"] {
+        let with = |set: &str| profiles(&format!("profiles:\n- plugins:\n    {point}: {set}\n"));
+        assert_eq!(with("{}").err(), None);
+        let refused = with("{enabled: [{name: PodGroupPodsCount}]}").err().unwrap();
+        assert!(refused.contains("does not exist"), "{refused}");
+    }
+}
