@@ -24,15 +24,19 @@ impl Nominations {
 
     /// Forgets a pod.
     pub fn remove(&mut self, uid: &Uid) {
-        let Some(node) = self.node_of.remove(uid) else {
-            return;
-        };
-        if let Some(pods) = self.by_node.get_mut(&node) {
-            pods.retain(|p| p.uid != *uid);
-            if pods.is_empty() {
-                self.by_node.remove(&node);
-            }
+        self.take(uid);
+    }
+
+    /// Forgets a pod, and returns it if it was nominated.
+    pub(crate) fn take(&mut self, uid: &Uid) -> Option<Arc<Pod>> {
+        let node = self.node_of.remove(uid)?;
+        let pods = self.by_node.get_mut(&node)?;
+        let position = pods.iter().position(|p| p.uid == *uid)?;
+        let pod = pods.remove(position);
+        if pods.is_empty() {
+            self.by_node.remove(&node);
         }
+        Some(pod)
     }
 
     /// Where a pod is nominated to.

@@ -195,7 +195,7 @@ impl Scheduler {
 
     fn pod_placed(&mut self, pod: Arc<Pod>, node: &str, now: Millis) {
         self.queue.remove(&pod.uid);
-        self.nominations.remove(&pod.uid);
+        self.end_nomination(&pod.uid, Some(node), now);
         self.assumed.remove(&pod.uid);
         let before = self.node_of.insert(pod.uid.clone(), node.into());
         let before = before.and_then(|old| self.cluster.remove_pod(&old, &pod.uid));
@@ -223,7 +223,7 @@ impl Scheduler {
         }
         if pod.deleting || pod.finished {
             self.queue.remove(&pod.uid);
-            self.nominations.remove(&pod.uid);
+            self.end_nomination(&pod.uid, None, now);
             return;
         }
         // A nomination of our own that the API does not show yet stays.
@@ -238,7 +238,7 @@ impl Scheduler {
 
     fn pod_gone(&mut self, uid: &Uid, now: Millis) {
         self.queue.remove(uid);
-        self.nominations.remove(uid);
+        self.end_nomination(uid, None, now);
         self.assumed.remove(uid);
         if self.cluster.objects.devices.release_planned(&uid.0) {
             self.queue.notice(Change::Devices, now);
@@ -248,6 +248,14 @@ impl Scheduler {
             .remove(uid)
             .and_then(|node| self.cluster.remove_pod(&node, uid));
         if let Some(pod) = removed {
+            self.queue.notice(Change::PodRemoved { class: &pod.class }, now);
+        }
+    }
+
+    /// Ends the nomination of a pod that goes to `destination`. Room that it leaves wakes the pods that were refused.
+    fn end_nomination(&mut self, uid: &Uid, destination: Option<&str>, now: Millis) {
+        let leaves = self.nominations.node_of(uid) != destination;
+        if let Some(pod) = self.nominations.take(uid).filter(|_| leaves) {
             self.queue.notice(Change::PodRemoved { class: &pod.class }, now);
         }
     }
@@ -363,7 +371,7 @@ impl Scheduler {
 
     fn assume(&mut self, popped: Popped, node: &str, now: Millis) {
         let placed = evaluate::placed(&popped.pod, node);
-        self.nominations.remove(&placed.uid);
+        self.end_nomination(&placed.uid, Some(node), now);
         self.node_of.insert(placed.uid.clone(), node.into());
         self.assumed.insert(
             placed.uid.clone(),
@@ -399,6 +407,7 @@ impl Scheduler {
                     self.nominations.remove(&other.uid);
                     self.queue.activate(&other.uid, now);
                 }
+                self.end_nomination(&pod.uid, Some(&node), now);
                 self.nominations.set(&pod, Some(&node));
                 victims = candidate.victims;
                 let message = format!(
@@ -413,7 +422,7 @@ impl Scheduler {
                 let after = format!("no new claims to deallocate, preemption: {why}");
                 let keeps = why.starts_with("not eligible");
                 if !keeps {
-                    self.nominations.remove(&pod.uid);
+                    self.end_nomination(&pod.uid, None, now);
                 }
                 let nomination = if keeps {
                     Nomination::Keep

@@ -318,6 +318,26 @@ fn preemption_takes_the_least_and_spares_budgets() {
 }
 
 #[test]
+fn room_of_an_abandoned_nomination_goes_to_a_waiting_pod() {
+    let urgent = || with(cpu("3"), "priority", json!(100));
+    for is_deleted in [true, false] {
+        let mut world = World::new(&[node("n1", "{}")]);
+        world.pod("victim", json!({}), with(cpu("2"), "nodeName", json!("n1")));
+        world.pod("urgent", json!({}), urgent());
+        assert!(world.decide().unwrap().ends_with("from n1"));
+        world.pod("waiting", json!({}), cpu("2"));
+        assert!(world.decide().unwrap().contains("Insufficient cpu"));
+        assert_eq!(world.decide(), None);
+        if is_deleted {
+            world.see(Observed::PodGone(Uid("urgent".into())));
+        } else {
+            world.pod("urgent", json!({}), with(urgent(), "nodeName", json!("n2")));
+        }
+        assert_eq!(world.decide().as_deref(), Some("n1"));
+    }
+}
+
+#[test]
 fn gated_deleted_and_foreign_pods_are_left_alone() {
     let mut world = World::new(&[node("n1", "{}")]);
     let gated = with(
