@@ -1,9 +1,9 @@
 //! Mirrors the user-managed Endpoints of Services without a selector into EndpointSlices.
 //!
-//! Each port set and address family gets one slice of at most 1000 addresses, ready ones first. Leader election locks
-//! and Endpoints with the skip-mirror label are not mirrored.
+//! Each port set and address family gets one slice of at most 1000 addresses, ready ones first. Port sets with the same
+//! addresses share a slice. Leader election locks and Endpoints with the skip-mirror label are not mirrored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -149,7 +149,30 @@ fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
             list.push(endpoint(address, ready));
         }
     }
-    groups
+    merge_ports(groups)
+}
+
+/// Joins slices that have the same endpoints. Port names must stay unique within a slice.
+fn merge_ports(slices: Vec<EndpointSlice>) -> Vec<EndpointSlice> {
+    let mut merged: Vec<EndpointSlice> = Vec::new();
+    for slice in slices {
+        let names: BTreeSet<_> = slice.ports.iter().flatten().map(|port| &port.name).collect();
+        let found = merged.iter().position(|other| {
+            other.endpoints == slice.endpoints
+                && !other
+                    .ports
+                    .iter()
+                    .flatten()
+                    .any(|port| names.contains(&port.name))
+        });
+        if let Some(at) = found {
+            let ports = merged[at].ports.get_or_insert_default();
+            ports.extend(slice.ports.into_iter().flatten());
+        } else {
+            merged.push(slice);
+        }
+    }
+    merged
 }
 
 fn ports_of(subset: &EndpointSubset) -> Option<Vec<EndpointPort>> {
@@ -268,6 +291,24 @@ mod tests {
             ..slices_of(&endpoints).remove(0)
         };
         assert!(actions(Some(&endpoints), vec![Arc::new(stored)]).is_empty());
+    }
+
+    #[test]
+    fn subsets_with_the_same_addresses_share_a_slice() {
+        let port_counts = |ip: &str, name: &str| -> Vec<usize> {
+            let subsets = json!([
+                {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "sql", "port": 5432}]},
+                {"addresses": [{"ip": ip}], "ports": [{"name": name, "port": 9187}]},
+            ]);
+            let slices = slices_of(&endpoints(subsets));
+            slices
+                .iter()
+                .map(|slice| slice.ports.iter().flatten().count())
+                .collect()
+        };
+        assert_eq!(port_counts("10.0.0.1", "metrics"), [2]);
+        assert_eq!(port_counts("10.0.0.2", "metrics"), [1, 1]);
+        assert_eq!(port_counts("10.0.0.1", "sql"), [1, 1]);
     }
 
     #[test]
