@@ -5,12 +5,13 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{self, Poll};
 use std::time::Instant;
 
 use http_body::{Frame, SizeHint};
 use keelson_flowcontrol::Seat;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::limits::LIST_SEATS_TIME;
@@ -29,11 +30,17 @@ pub struct Sending {
     abort: Option<Abort>,
     _asked: Asked,
     _running: Option<Arc<Running>>,
-    _permit: Option<PermitGuard>,
+    place: Option<Place>,
 }
 
 /// A list's place among the requests in flight: given back when this is dropped, or at the deadline.
-type PermitGuard = oneshot::Sender<Infallible>;
+struct Place {
+    _held: Arc<Held>,
+    /// Ends the task that waits for the deadline.
+    _sent: oneshot::Sender<Infallible>,
+}
+
+type Held = Mutex<(Option<OwnedSemaphorePermit>, Option<Seat>)>;
 
 /// The answer to a request.
 pub fn send(
@@ -74,24 +81,41 @@ impl Sending {
             abort: None,
             _asked: asked,
             _running: running,
-            _permit: place,
+            place,
         }
     }
 }
 
-fn lend(permit: Option<OwnedSemaphorePermit>, mut seat: Option<Seat>, deadline: Instant) -> PermitGuard {
-    let (place, mut sent) = oneshot::channel::<Infallible>();
-    let hold = async move {
-        if tokio::time::timeout(LIST_SEATS_TIME, &mut sent).await.is_err() {
-            if let Some(seat) = &mut seat {
-                seat.shrink();
-            }
-            let _ = sent.await;
-        }
-        drop((permit, seat));
-    };
-    tokio::spawn(tokio::time::timeout_at(deadline.into(), hold));
-    place
+fn lend(permit: Option<OwnedSemaphorePermit>, seat: Option<Seat>, deadline: Instant) -> Place {
+    let held = Arc::new(Mutex::new((permit, seat)));
+    let (sender, sent) = oneshot::channel();
+    tokio::spawn(reclaim(Arc::downgrade(&held), sent, deadline));
+    Place {
+        _held: held,
+        _sent: sender,
+    }
+}
+
+/// Takes all seats but one from a slow reader, and everything at the deadline.
+async fn reclaim(held: Weak<Held>, mut sent: oneshot::Receiver<Infallible>, deadline: Instant) {
+    let slow = deadline.min(Instant::now() + LIST_SEATS_TIME);
+    if tokio::time::timeout_at(slow.into(), &mut sent).await.is_ok() {
+        return;
+    }
+    shrink(&held);
+    if tokio::time::timeout_at(deadline.into(), sent).await.is_err()
+        && let Some(held) = held.upgrade()
+    {
+        *held.lock() = (None, None);
+    }
+}
+
+fn shrink(held: &Weak<Held>) {
+    let Some(held) = held.upgrade() else { return };
+    let mut guard = held.lock();
+    if let Some(seat) = &mut guard.1 {
+        seat.shrink();
+    }
 }
 
 impl http_body::Body for Sending {
@@ -110,7 +134,12 @@ impl http_body::Body for Sending {
                 "the response was not read within the allotted timeout".into()
             )));
         }
-        Pin::new(&mut self.body).poll_frame(cx)
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        // The client's next request must not find its own list still in flight.
+        if self.place.is_some() && (matches!(frame, Poll::Ready(None)) || self.body.is_end_stream()) {
+            drop(self.place.take());
+        }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
@@ -162,6 +191,18 @@ mod tests {
         assert_eq!(places.available_permits(), 0);
         drop(list);
         assert!(places.acquire().await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_list_frees_its_place_before_the_client_sees_its_end() {
+        let places = Arc::new(Semaphore::new(1));
+        let short = Body::pieces(|out: &mut Rope| {
+            out.put(b"[]");
+            false
+        });
+        let mut list = sending(short, &places, Duration::from_secs(600));
+        while list.frame().await.is_some() {}
+        assert_eq!(places.available_permits(), 1);
     }
 
     #[tokio::test]
