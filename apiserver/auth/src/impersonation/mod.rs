@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::HeaderMap;
-use keelson_machinery::Status;
+use keelson_machinery::{Status, go};
 
 use self::constrained::Mode;
 use crate::authn::request_header::percent_decoded;
@@ -143,12 +143,31 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     };
     match user.name.is_empty() {
         true if user == UserInfo::default() => Ok(None),
-        true => Err(Status::bad_request(
-            "requested impersonation of groups, uid or extra without impersonating a user: set \
-             Impersonate-User as well",
-        )),
+        true => Err(Status::bad_request(format!(
+            "requested {} without impersonating a user name",
+            go_syntax(&user)
+        ))),
         false => Ok(Some(user)),
     }
+}
+
+/// A user without a name, as Go's `%#v` shows it.
+fn go_syntax(user: &UserInfo) -> String {
+    let literal = |items: Vec<String>| match items.is_empty() {
+        true => "(nil)".to_owned(),
+        false => format!("{{{}}}", items.join(", ")),
+    };
+    let strings = |values: &[String]| literal(values.iter().map(|value| go::quote(value)).collect());
+    let extra = user
+        .extra
+        .iter()
+        .map(|(key, values)| format!("{}:[]string{}", go::quote(key), strings(values)));
+    format!(
+        r#"&user.DefaultInfo{{Name:"", UID:{}, Groups:[]string{}, Extra:map[string][]string{}}}"#,
+        go::quote(&user.uid),
+        strings(&user.groups),
+        literal(extra.collect())
+    )
 }
 
 /// One request per part of the wanted identity.
@@ -206,6 +225,16 @@ mod tests {
             headers.append(*name, value.parse().unwrap());
         }
         headers
+    }
+
+    #[test]
+    fn refusal_without_a_user_name_quotes_the_other_parts() {
+        let refused = wanted(&headers(&[(GROUP, "dev"), (GROUP, "ops")])).unwrap_err();
+        let parts = r#"Name:"", UID:"", Groups:[]string{"dev", "ops"}, Extra:map[string][]string(nil)"#;
+        assert_eq!(
+            refused.message,
+            format!("requested &user.DefaultInfo{{{parts}}} without impersonating a user name")
+        );
     }
 
     #[test]
