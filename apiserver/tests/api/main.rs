@@ -30,6 +30,7 @@ mod hostile;
 mod kms_plugin;
 mod long_names;
 mod lost_history;
+mod methods;
 mod metrics;
 mod mixed_versions;
 mod operations;

@@ -20,6 +20,11 @@ use crate::wire::Response;
 pub async fn virtual_resource(api: &Api, context: &mut Context) -> Option<Result<Response, Status>> {
     let info = &context.info;
     match (info.group.as_str(), info.version.as_str(), info.resource.as_str()) {
+        ("authentication.k8s.io" | "authorization.k8s.io", "v1", _) | ("", "v1", "bindings")
+            if !info.name.is_empty() =>
+        {
+            Some(Err(Status::no_such_path()))
+        }
         ("authentication.k8s.io" | "authorization.k8s.io", "v1", _) => {
             Some(Box::pin(reviews::create(api, context)).await)
         }

@@ -25,6 +25,7 @@ mod write_options;
 
 use std::sync::Arc;
 
+use http::Method;
 use keelson_machinery::{Status, names};
 
 use crate::handlers::Api;
@@ -78,6 +79,10 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         return Err(Status::no_such_path());
     };
     check_path(&served, info)?;
+    // Upstream routes built-in resources by method, and custom ones by verb.
+    if context.parts.method == Method::HEAD && served.def.custom.is_none() && info.subresource != "proxy" {
+        return Err(method_not_allowed());
+    }
     api.wait_synced(&served.hub).await?;
     let target = target(context, served)?;
     write_options::check(&info_verb, &context.query, &context.parts.headers)?;
