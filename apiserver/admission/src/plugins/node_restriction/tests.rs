@@ -227,6 +227,29 @@ fn tokens_are_for_pods_of_the_node() {
 }
 
 #[test]
+fn token_refusal_names_the_missing_storage_object() {
+    for (absent, why) in [
+        ("data", r#"persistentvolumeclaim "data" not found"#),
+        ("v", r#"persistentvolume "v" not found"#),
+        ("disk", r#"csidriver.storage.k8s.io "disk" not found"#),
+    ] {
+        let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "own", "uid": "own-uid"});
+        let request = json!({"spec": {"boundObjectRef": bound, "audiences": ["disk"]}});
+        let mut case = case(
+            Operation::Create,
+            ("", "ServiceAccount", "serviceaccounts"),
+            request,
+        );
+        case.subresource = "token";
+        let mut objects = objects();
+        objects.retain(|object| object["metadata"]["name"] != absent);
+        let done = case.run(&NodeRestriction, &objects);
+        let expected = format!("error validating audience \"disk\": {why}");
+        assert!(done.message().ends_with(&expected), "{}", done.message());
+    }
+}
+
+#[test]
 fn certificates_are_for_its_own_name() {
     use base64::Engine;
     for (name, allowed) in [

@@ -1,5 +1,7 @@
 //! Tokens a kubelet may ask for: bound to a pod on its node, for an audience that pod names.
 
+use std::sync::Arc;
+
 use keelson_auth::{Attributes, Decision};
 use keelson_machinery::{GroupResource, Status, meta};
 use serde_json::Value;
@@ -47,7 +49,7 @@ fn audience(request: &Request<'_>, pod: &Value) -> Verdict {
         _ => return Err("node may only request 0 or 1 audiences".to_owned().into()),
     };
     let known =
-        in_volumes(pod, audience) || in_drivers(request, pod, audience) || authorized(request, audience);
+        in_volumes(pod, audience) || in_drivers(request, pod, audience)? || authorized(request, audience);
     ensure(known, || {
         format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for \
@@ -67,31 +69,55 @@ fn in_volumes(pod: &Value, audience: &str) -> bool {
 }
 
 /// CSI drivers name the audiences of the tokens they want; the pod must use one through a volume or a claim.
-fn in_drivers(request: &Request<'_>, pod: &Value, audience: &str) -> bool {
-    items(&pod["spec"]["volumes"])
-        .filter_map(|volume| {
-            request
-                .reader
-                .get(&DRIVERS, None, &driver_of(request, pod, volume)?)
-        })
-        .any(|driver| {
-            items(&driver["spec"]["tokenRequests"]).any(|wanted| str_of(&wanted["audience"]) == audience)
-        })
+/// If none does, a missing claim, volume or driver is a refusal.
+fn in_drivers(request: &Request<'_>, pod: &Value, audience: &str) -> Result<bool, Refusal> {
+    let is_wanted = |token: &Value| str_of(&token["audience"]) == audience;
+    let mut missing: Vec<String> = Vec::new();
+    for volume in items(&pod["spec"]["volumes"]) {
+        match driver_of(request, pod, volume) {
+            Ok(Some(driver)) if items(&driver["spec"]["tokenRequests"]).any(is_wanted) => return Ok(true),
+            Err(status) if !missing.contains(&status.message) => missing.push(status.message),
+            _ => {}
+        }
+    }
+    let why = match missing.as_slice() {
+        [] => return Ok(false),
+        [one] => one.clone(),
+        several => format!("[{}]", several.join(", ")),
+    };
+    Err(format!("error validating audience {audience:?}: {why}").into())
 }
 
-fn driver_of(request: &Request<'_>, pod: &Value, volume: &Value) -> Option<String> {
-    if let Some(driver) = volume["csi"]["driver"].as_str() {
-        return Some(driver.to_owned());
-    }
-    let claim = match volume["ephemeral"].is_object() {
-        true => format!("{}-{}", meta::name(pod), str_of(&volume["name"])),
-        false => volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(),
+/// The CSIDriver of a volume; `None` for other kinds of volume.
+fn driver_of(request: &Request<'_>, pod: &Value, volume: &Value) -> Result<Option<Arc<Value>>, Status> {
+    let driver = |source: &Value| {
+        let name = source["csi"]["driver"].as_str();
+        name.map(|name| find(request, &DRIVERS, None, name)).transpose()
     };
-    let claim = request.reader.get(&CLAIMS, Some(request.a.namespace), &claim)?;
-    let bound = request
-        .reader
-        .get(&VOLUMES, None, claim["spec"]["volumeName"].as_str()?)?;
-    bound["spec"]["csi"]["driver"].as_str().map(str::to_owned)
+    let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(name) => name.to_owned(),
+        None if volume["ephemeral"].is_object() => format!("{}-{}", meta::name(pod), str_of(&volume["name"])),
+        None => return driver(volume),
+    };
+    let claim = find(request, &CLAIMS, Some(request.a.namespace), &claim)?;
+    let bound = find(request, &VOLUMES, None, str_of(&claim["spec"]["volumeName"]))?;
+    driver(&bound["spec"])
+}
+
+/// The error names the resource in the singular, as upstream's caches do.
+fn find(
+    request: &Request<'_>,
+    resource: &GroupResource,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Arc<Value>, Status> {
+    request.reader.get(resource, namespace, name).ok_or_else(|| {
+        let singular = GroupResource {
+            group: resource.group.clone(),
+            resource: resource.resource.trim_end_matches('s').to_owned().into(),
+        };
+        Status::not_found(&singular, name)
+    })
 }
 
 fn authorized(request: &Request<'_>, audience: &str) -> bool {
