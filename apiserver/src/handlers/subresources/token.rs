@@ -37,7 +37,6 @@ const TOKEN_REQUEST: GroupVersionKind = GroupVersionKind::new("authentication.k8
 pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let def = types::of_kind(&TOKEN_REQUEST).ok_or_else(Status::no_such_path)?;
     let mut request = decode::object(context, &TOKEN_REQUEST, def).await?;
-    let account = get::fetch(api, context, target).await?.value();
     if meta::name(&request).is_empty() {
         meta::set_str(&mut request, "name", &target.name);
     }
@@ -45,6 +44,7 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     let mut write = Write::new(target, Operation::Create, None, context.dry_run()?);
     write.kind = TOKEN_REQUEST;
     write.mutate(api, context, &mut request).await?;
+    let account = get::fetch(api, context, target).await?.value();
     write.validate(api, context, &request).await?;
     let Some(issuer) = &api.auth.issuer else {
         return Err(Status::internal(

@@ -172,3 +172,12 @@ async fn mirror_pods_need_their_node_as_owner_and_reference_nothing() {
         );
     }
 }
+
+#[tokio::test]
+async fn unbound_token_request_is_refused_before_the_account_is_read() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "--enable-admission-plugins=NodeRestriction").await;
+    let path = "/api/v1/namespaces/default/serviceaccounts/absent/token";
+    let reply = server.post("node", path, json!({"spec": {}})).await;
+    assert!(reply.text.contains("token not bound to a pod"), "{}", reply.text);
+}
