@@ -20,6 +20,12 @@ impl Subresource for PodStatus {
                 set::copy(set::object(new, "status"), &old["status"], key);
             }
         }
+        if new["status"]["resourceClaimStatuses"]
+            .as_array()
+            .is_some_and(Vec::is_empty)
+        {
+            set::remove(set::object(new, "status"), "resourceClaimStatuses");
+        }
         let class = old["status"]["qosClass"].clone();
         if !class.is_null() {
             set::zero(set::object(new, "status"), "qosClass", class);

@@ -134,6 +134,17 @@ fn pod_status_keeps_omitted_claim_statuses() {
 }
 
 #[test]
+fn empty_list_clears_claim_statuses() {
+    let pods = find("", "pods").unwrap();
+    let cleared = created(pods, json!({}));
+    let (mut new, mut old) = (cleared.clone(), cleared.clone());
+    old["status"]["resourceClaimStatuses"] = json!([{"name": "a"}]);
+    new["status"]["resourceClaimStatuses"] = json!([]);
+    pods.status().unwrap().prepare_update(&mut new, &old);
+    assert_eq!(new, cleared);
+}
+
+#[test]
 fn stored_templates_keep_what_new_ones_may_not_have() {
     let deployments = find("apps", "deployments").unwrap();
     let valid = created(deployments, json!({}));

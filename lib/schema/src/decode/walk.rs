@@ -165,8 +165,8 @@ impl Walk<'_> {
                 wrong = Some(why.within(def, name));
                 return true;
             }
-            // An empty `managedFields` asks to forget all owners: no other list tells empty from absent.
-            let asked = field.name == "managedFields";
+            // An update keeps these lists if they are absent, and clears them if they are empty.
+            let asked = field.name == "managedFields" || field.name == "resourceClaimStatuses";
             field.pointer || keeps_empty(def, field) || asked || !is_empty(value, &field.shape)
         });
         self.depth -= 1;
