@@ -46,10 +46,12 @@ impl Attributes {
         matches!(self.verb.as_ref(), "get" | "list" | "watch")
     }
 
-    /// A parsed field selector as requirements.
+    /// A parsed field selector as requirements, in an order that does not depend on the client's.
     pub fn field_requirements(selector: &fields::Selector) -> Vec<SelectorRequirement> {
-        let requirements = selector.requirements().iter();
+        let mut requirements: Vec<_> = selector.requirements().iter().collect();
+        requirements.sort_by_key(|&one| (&one.field, !one.negated, &one.value));
         requirements
+            .into_iter()
             .map(|requirement| SelectorRequirement {
                 key: requirement.field.clone(),
                 operator: if requirement.negated { "NotIn" } else { "In" },
@@ -165,6 +167,14 @@ mod tests {
             is_resource: true,
             ..Attributes::default()
         }
+    }
+
+    #[test]
+    fn requirements_on_one_field_are_sorted() {
+        let selector = fields::Selector::parse("type=x,type!=z,type!=y").unwrap();
+        let requirements = Attributes::field_requirements(&selector);
+        let values: Vec<_> = requirements.iter().map(|one| one.values[0].as_str()).collect();
+        assert_eq!(values, ["y", "z", "x"]);
     }
 
     #[test]
