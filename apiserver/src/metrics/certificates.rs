@@ -63,14 +63,14 @@ impl Certificates {
     pub fn new(registry: &Registry) -> Self {
         let metrics = Self::default();
         registry.register(
-            "apiserver_certificates_registry_csr_requested_duration",
-            "Issued certificates whose request asked for a duration, by signer",
-            metrics.requested.clone(),
-        );
-        registry.register(
             "apiserver_certificates_registry_csr_honored_duration",
             "Issued certificates that have the requested duration, by signer",
             metrics.honored.clone(),
+        );
+        registry.register(
+            "apiserver_certificates_registry_csr_requested_duration",
+            "Issued certificates whose request asked for a duration, by signer",
+            metrics.requested.clone(),
         );
         metrics
     }
@@ -91,6 +91,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn families_are_listed_by_name() {
+        let registry = Registry::default();
+        Certificates::new(&registry).record(Issuance {
+            signer: "other".to_owned(),
+            is_honored: true,
+        });
+        let text = registry.render_registered();
+        assert!(text.find("csr_honored").unwrap() < text.find("csr_requested").unwrap());
+    }
 
     #[test]
     fn only_the_first_certificate_counts_and_backdating_is_tolerated() {
