@@ -34,6 +34,24 @@ pub struct Issued {
     pub warnings: Vec<String>,
 }
 
+/// Sets the default that mutating admission sees.
+pub fn set_defaults(request: &mut Value) {
+    if request["spec"]["expirationSeconds"].is_null() {
+        request["spec"]["expirationSeconds"] = DEFAULT_EXPIRATION_S.into();
+    }
+}
+
+/// Also fills in the server's audiences and the account's UID, which validating admission sees.
+pub fn complete(request: &mut Value, account: &Value, audiences: &[String]) {
+    set_defaults(request);
+    if request["spec"]["audiences"].as_array().is_none_or(Vec::is_empty) {
+        request["spec"]["audiences"] = audiences.into();
+    }
+    if meta::uid(request).is_empty() {
+        request["metadata"]["uid"] = meta::uid(account).into();
+    }
+}
+
 /// Issues a token for the service account. `id` is a fresh uuid.
 ///
 /// # Errors
@@ -54,10 +72,8 @@ pub fn create(
     check_metadata(&request["metadata"], &name, &namespace)?;
     check_uid(request, account)?;
     let mut response = request.clone();
+    complete(&mut response, account, config.audiences);
     let spec = &mut response["spec"];
-    if spec["audiences"].as_array().is_none_or(Vec::is_empty) {
-        spec["audiences"] = config.audiences.into();
-    }
     let mut expiration_s = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_EXPIRATION_S);
     validate(expiration_s)?;
     let binding = binding(&request["spec"]["boundObjectRef"], &name, &namespace, reader)?;
@@ -110,7 +126,6 @@ pub fn create(
         .checked_add(SignedDuration::from_secs(expiration_s))
         .map_err(|error| Status::internal(error.to_string()))?;
     response["metadata"]["name"] = name.into();
-    response["metadata"]["uid"] = meta::uid(account).into();
     response["metadata"]["namespace"] = namespace.into();
     response["metadata"]["creationTimestamp"] = time::format_rfc3339(now).into();
     response["status"] = json!({"token": token, "expirationTimestamp": time::format_rfc3339(expires)});

@@ -41,10 +41,12 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
         meta::set_str(&mut request, "name", &target.name);
     }
     rules::place(&mut request, target)?;
+    token_request::set_defaults(&mut request);
     let mut write = Write::new(target, Operation::Create, None, context.dry_run()?);
     write.kind = TOKEN_REQUEST;
     write.mutate(api, context, &mut request).await?;
     let account = get::fetch(api, context, target).await?.value();
+    token_request::complete(&mut request, &account, &api.auth.bearer.audiences);
     write.validate(api, context, &request).await?;
     let Some(issuer) = &api.auth.issuer else {
         return Err(Status::internal(

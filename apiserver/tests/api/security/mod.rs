@@ -19,6 +19,7 @@ pub mod server;
 mod signers;
 mod starting;
 mod stores;
+mod token_policies;
 mod tokens;
 mod unsafe_deletion;
 mod workers;
