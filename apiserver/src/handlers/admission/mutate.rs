@@ -155,11 +155,8 @@ async fn ask(
             _ => return Ok(false),
         };
         let mut patched = webhook.patched(&question.object, &operations)?;
-        if restore_damaged_owners(&mut patched, &question.object) {
-            context.warn(format!(
-                ".metadata.managedFields was in an invalid state after the admission webhook {:?}, and was restored",
-                webhook.name
-            ));
+        if let Some(warning) = restore_damaged_owners(&mut patched, &question.object) {
+            context.warn(warning);
         }
         let before = std::mem::replace(object, versions.taken_back(api, patched, question.form).await?);
         invocation.patched(context, &operations);
@@ -172,18 +169,56 @@ async fn ask(
     Ok(changed)
 }
 
-/// A webhook that was built with old API types may spoil managedFields. Returns whether it had.
-fn restore_damaged_owners(patched: &mut Value, before: &Value) -> bool {
-    let is_damaged = |entry: &Value| {
-        !matches!(entry["operation"].as_str(), Some("Apply" | "Update"))
-            || entry["fieldsType"] != "FieldsV1"
-            || entry["apiVersion"].as_str().is_none_or(str::is_empty)
-    };
+/// A webhook that was built with old API types may spoil managedFields. Returns the warning if it had.
+fn restore_damaged_owners(patched: &mut Value, before: &Value) -> Option<String> {
     let [after, before] = [&*patched, before].map(|object| &object["metadata"]["managedFields"]);
-    let has_damage = after != before && after.as_array().into_iter().flatten().any(is_damaged);
-    if has_damage {
-        let before = before.clone();
-        keelson_machinery::meta::set(patched, "managedFields", before);
+    let entries = after.as_array().filter(|_| after != before)?;
+    let why = entries
+        .iter()
+        .enumerate()
+        .find_map(|(index, entry)| damage(index, entry))?;
+    let before = before.clone();
+    keelson_machinery::meta::set(patched, "managedFields", before);
+    Some(format!(
+        ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+         mutating admission controller; please fix your requests: {why}"
+    ))
+}
+
+fn damage(index: usize, entry: &Value) -> Option<String> {
+    let text = |field: &str| entry[field].as_str().unwrap_or_default();
+    if !matches!(text("operation"), "Apply" | "Update") {
+        return Some("operation must be `Apply` or `Update`".to_owned());
     }
-    has_damage
+    if text("apiVersion").is_empty() {
+        return Some("apiVersion must not be empty".to_owned());
+    }
+    match text("fieldsType") {
+        "FieldsV1" => None,
+        "" => Some(format!("missing fieldsType in managed fields entry {index}")),
+        other => Some(format!(
+            "invalid fieldsType {other:?} in managed fields entry {index}"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn warning_names_the_damage_to_managed_fields() {
+        let entry = json!({"operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1"});
+        let before = json!({"metadata": {"managedFields": [entry]}});
+        let mut patched = before.clone();
+        patched["metadata"]["managedFields"][0]["apiVersion"] = "".into();
+        let warning = restore_damaged_owners(&mut patched, &before).unwrap();
+        assert!(
+            warning.ends_with("requests: apiVersion must not be empty"),
+            "{warning}"
+        );
+        assert_eq!(patched, before);
+    }
 }
