@@ -24,6 +24,20 @@ pub fn authorize(
     object: &Value,
     reader: &dyn ObjectReader,
 ) -> Result<(), Status> {
+    let e = refusals(a, request, object, reader);
+    match e.is_empty() {
+        true => Ok(()),
+        false => Err(Status::invalid(&a.kind.group_kind(), meta::name(object), &e)),
+    }
+}
+
+/// The errors of [`authorize`], for a response that also lists validation errors.
+pub fn refusals(
+    a: &AdmissionAttributes<'_>,
+    request: &Attributes,
+    object: &Value,
+    reader: &dyn ObjectReader,
+) -> FieldErrors {
     let mut e = FieldErrors::default();
     if let Some(path) = new_admin_access(a, object) {
         let namespace = reader.get(&NAMESPACES, None, a.namespace).unwrap_or_default();
@@ -41,10 +55,7 @@ pub fn authorize(
         check_binding(&mut e, a, request, &object["status"], &old["status"]);
         check_drivers(&mut e, a, request, &object["status"], &old["status"]);
     }
-    match e.is_empty() {
-        true => Ok(()),
-        false => Err(Status::invalid(&a.kind.group_kind(), meta::name(object), &e)),
-    }
+    e
 }
 
 /// The first device request or allocation result with which this write gains admin access.

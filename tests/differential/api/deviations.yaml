@@ -30,7 +30,7 @@ differences:
     why: 'Both drop the field. Keelson says so.'
     at: ^warning$
     keelson: '"(strategy|preferredHolder|dataSourceRef) was dropped: the \w+ feature is disabled"$'
-  - {reason: wording, why: 'Both refuse the request. Keelson checks admin access only in an otherwise valid claim.',
+  - {reason: wording, why: 'Both refuse the request. Keelson checks a new claim for admin access only if it is otherwise valid.',
      case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
   - {reason: wording, why: 'Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.',
      case: '^Service.* Create.*/spec/ports=\[', at: ^error$, upstream: 'spec\.ports\[\d+\]\.nodePort: Duplicate value: \*$'}

@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resource_claims};
 use keelson_auth::authz::rbac::escalation;
-use keelson_machinery::{GroupResource, GroupVersionKind, GroupVersionResource, ObjectReader, Status, Value};
+use keelson_machinery::{
+    FieldErrors, GroupResource, GroupVersionKind, GroupVersionResource, ObjectReader, Status, Value,
+};
 
 use super::unchanged_spec::{self, Stop};
 use super::{Target, rules};
@@ -143,6 +145,15 @@ impl<'a> Write<'a> {
         let (metrics, rejected) = (&api.metrics.admission, outcome.is_err());
         metrics.stepped(self.operation, Step::Validate, rejected, start.elapsed());
         outcome
+    }
+
+    /// The permissions for device claims that the write lacks. They precede an invalid object's errors.
+    pub(super) fn claim_refusals(&self, api: &Api, context: &Context, object: &Value) -> FieldErrors {
+        if context.info.group != resource_claims::GROUP {
+            return FieldErrors::default();
+        }
+        let (attributes, request) = (self.attributes(api, context), request::attributes(context));
+        resource_claims::refusals(&attributes, &request, object, &*api.reader)
     }
 
     async fn judge(&self, api: &Api, context: &mut Context, object: &Value) -> Result<(), Status> {

@@ -248,10 +248,13 @@ impl Change<'_> {
             privileged::refuse(&mut errors, new, &served.hub.def);
         }
         if !errors.is_empty() {
+            let write = Write::new(self.target, Operation::Update, Some(old), self.dry_run);
+            let mut all = write.claim_refusals(api, context, new);
+            all.extend(errors);
             return Err(Status::invalid(
                 &served.hub.gvk.group_kind(),
                 &self.target.name,
-                &errors,
+                &all,
             ));
         }
         for warning in warnings {

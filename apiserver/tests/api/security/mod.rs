@@ -6,6 +6,7 @@ mod advisories;
 mod auditing;
 mod authorizers;
 pub mod backend;
+mod claim_status;
 mod connections;
 mod depth;
 mod fairness;
