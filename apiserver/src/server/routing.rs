@@ -50,6 +50,7 @@ pub async fn handle(
         Err(status) if status == Status::no_such_path() && !is_built_in(&server, &context.info.path) => {
             (page_not_found(), None)
         }
+        Err(status) if status == filters::timed_out() => (untyped(&status), Some(status)),
         Err(status) => (
             refuse(&context.parts.headers, &context.query, &status),
             Some(status),
@@ -238,6 +239,15 @@ fn page_not_found() -> Response {
         HeaderValue::from_static("nosniff"),
     );
     response
+}
+
+/// Upstream sends a missed deadline as plain text without a kind, for which Go clients have their own message.
+fn untyped(status: &Status) -> Response {
+    let mut value = status.to_value();
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
+    body::text(StatusCode::GATEWAY_TIMEOUT, format!("{value}\n"))
 }
 
 fn redirects_to_own_path(context: &Context, response: &Response) -> bool {

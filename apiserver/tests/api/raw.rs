@@ -57,8 +57,8 @@ async fn broken_requests_are_refused_and_cost_nobody_else_anything() {
         let (answered, body) = answer(&server, sent.as_bytes()).await;
         let status: Value = serde_json::from_str(&body).unwrap_or_default();
         assert_eq!(
-            (answered, &status["kind"]),
-            (code, &json!("Status")),
+            (answered, &status["status"], status["kind"] == "Status"),
+            (code, &json!("Failure"), code != 504),
             "{sent}\n{body}"
         );
     }
