@@ -136,6 +136,7 @@ async fn webhooks_get_their_credentials_and_admission_is_audited() {
             "\"mutated\":true",
         ),
         (failures, "\"expressionIndex\":1"),
+        (failures, "[{\"message\":"),
         (failures, "\"policy\":\"p\""),
         (failures, "\"policy\":\"q\""),
         ("p/image", "app"),

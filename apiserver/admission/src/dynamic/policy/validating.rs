@@ -47,14 +47,27 @@ impl Verdict {
     /// The annotations for the request's audit event.
     pub fn audit_annotations(&self) -> impl Iterator<Item = (String, String)> {
         let key = "validation.policy.admission.k8s.io/validation_failure";
-        let failures = (!self.audited_failures.is_empty())
-            .then(|| (key.to_owned(), json!(self.audited_failures).to_string()));
+        let failures: Vec<String> = self.audited_failures.iter().map(encode_failure).collect();
+        let failures = (!failures.is_empty()).then(|| (key.to_owned(), format!("[{}]", failures.join(","))));
         failures.into_iter().chain(
             self.annotation_values
                 .iter()
                 .map(|(key, values)| (key.clone(), values.join(", "))),
         )
     }
+}
+
+/// JSON with upstream's order of keys, since audit rules match the annotation as text.
+fn encode_failure(failure: &Value) -> String {
+    let keys = [
+        "message",
+        "policy",
+        "binding",
+        "expressionIndex",
+        "validationActions",
+    ];
+    let fields = keys.map(|key| format!("\"{key}\":{}", failure[key]));
+    format!("{{{}}}", fields.join(","))
 }
 
 /// A validation that did not hold, or could not be run.
