@@ -76,7 +76,7 @@ impl Peer {
     }
 }
 
-/// The latest server of each host. Upstream names its Lease differently, so an adopted host has two.
+/// The latest server of each host. Releases before 0.5.0 name their Lease differently, so a host can have two.
 pub(crate) fn peers(leases: &[Arc<Value>]) -> Vec<Peer> {
     let mut all: Vec<Peer> = leases.iter().filter_map(|lease| Peer::of(lease)).collect();
     all.sort_by_key(|peer| peer.renewed_s);

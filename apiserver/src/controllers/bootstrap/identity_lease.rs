@@ -37,14 +37,23 @@ pub async fn keep(backend: Arc<Backend>, hostname: String, id: String) {
     }
 }
 
-/// `apiserver-` and a hash of the host's name, so that a restart takes its own Lease over.
+/// `apiserver-` and upstream's hash of the host's name, so that either program takes the host's Lease over.
 pub fn name(hostname: &str) -> String {
-    let hash: String = Sha256::digest(hostname)
-        .iter()
-        .take(16)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    format!("apiserver-{}", &hash[..26])
+    const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+    let mut hash = Sha256::new();
+    for part in [hostname, "kube-apiserver"] {
+        hash.update(u16::try_from(part.len()).unwrap_or(u16::MAX).to_be_bytes());
+        hash.update(part);
+    }
+    let digest = hash.finalize();
+    let first = digest.iter().take(16);
+    let mut bits = first.fold(0_u128, |bits, byte| (bits << 8) | u128::from(*byte));
+    let mut name = "apiserver-".to_owned();
+    for _ in 0..u128::BITS.div_ceil(5) {
+        name.push(char::from(BASE32[usize::from(bits.to_be_bytes()[0] >> 3)]));
+        bits <<= 5;
+    }
+    name
 }
 
 /// The Lease also tells the other servers this one's version, and the minor version that it serves.
@@ -95,4 +104,14 @@ async fn delete_expired(backend: &Backend) -> Result<(), Status> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_has_upstreams_name() {
+        assert_eq!(name("control-1"), "apiserver-wvpw2cthcaie2sntrmhunm23fa");
+    }
 }
