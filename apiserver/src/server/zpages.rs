@@ -1,21 +1,23 @@
 //! The API server's `/statusz` and `/flagz`.
 
-use http::StatusCode;
-use keelson_base::zpages::Pages;
-use keelson_machinery::Status;
+use http::{HeaderValue, StatusCode, header};
+use keelson_base::zpages::{Page, Pages};
+use keelson_machinery::{Status, yaml};
 
 use crate::options::{Features, Options};
 use crate::request::context::Context;
 use crate::wire::body::{self, Body, Response};
 
-const PATHS: &[&str] = &["/healthz", "/livez", "/metrics", "/readyz", "/version"];
+const PATHS: &[&str] = &[
+    "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version",
+];
 
 pub struct ZPages(Pages);
 
 impl ZPages {
     pub fn new(options: &Options, features: Features) -> Self {
         let version = crate::build_info::version();
-        let pages = Pages::new("kube-apiserver", options.given.values(), PATHS)
+        let pages = Pages::new("apiserver", options.given.values(), PATHS)
             .serving(features.flagz, features.statusz)
             .compiled_by(version["goVersion"].as_str().unwrap_or_default());
         Self(pages)
@@ -28,6 +30,18 @@ impl ZPages {
             return None;
         }
         let page = self.0.render(path, context.header("accept"), context.now)?;
-        Some(page.map(|page| body::response(StatusCode::OK, page.content_type, Body::whole(page.body))))
+        Some(page.map(|page| respond(path.trim_start_matches('/'), page)))
     }
+}
+
+fn respond(name: &str, page: Page) -> Response {
+    let object = yaml::document(page.body.as_bytes()).unwrap_or_default();
+    let mut response = body::response(StatusCode::OK, page.content_type, Body::whole(page.body));
+    let text = format!("This version of the {name} endpoint is deprecated. Please use a newer version.");
+    if object["apiVersion"] == "config.k8s.io/v1alpha1"
+        && let Ok(warning) = HeaderValue::try_from(format!("299 - {text:?}"))
+    {
+        response.headers_mut().append(header::WARNING, warning);
+    }
+    response
 }

@@ -190,7 +190,7 @@ async fn a_hardened_command_line_takes_effect() {
         )
         .await;
     assert!(
-        status.text.contains("kube-apiserver statusz") && status.text.contains("Binary version"),
+        status.text.starts_with("\napiserver statusz") && status.text.contains("Binary version"),
         "{}",
         status.text
     );
@@ -219,6 +219,12 @@ async fn flags_are_shown_and_those_without_effect_warn() {
         [".", "/registry"]
     );
     assert_eq!(flagz("application/json").await.code, 406);
+    for (version, warns) in [("v1alpha1", true), ("v1beta1", false)] {
+        let accept = format!("application/json;v={version};g=config.k8s.io;as=Flagz");
+        let page = flagz(&accept).await;
+        assert_eq!(page.json["metadata"]["name"], "apiserver");
+        assert_eq!(page.headers.contains_key("warning"), warns, "{version}");
+    }
     let log = files.read("log");
     assert!(
         log.contains("--audit-log-compress has no effect")
