@@ -156,10 +156,10 @@ impl Kms {
     pub async fn decrypt(&self, path: &[u8], stored: &[u8]) -> Result<(Vec<u8>, bool), Error> {
         let (header, data) = envelope::parse(stored)?;
         let plain = envelope::open(&header, &self.source(&header).await?, path, &data)?;
-        let is_current = header.source_type() == SourceType::Seed
-            && self
-                .write_seed()
-                .is_ok_and(|seed| seed.header.key_id == header.key_id);
+        // An expired seed still names the current key, so that an unchanged write needs no plugin.
+        let state = self.state.lock();
+        let current = state.writing.as_ref().map(|seed| &seed.header.key_id);
+        let is_current = header.source_type() == SourceType::Seed && current == Some(&header.key_id);
         Ok((plain, !is_current))
     }
 
@@ -214,5 +214,38 @@ impl Kms {
             name: self.name.clone(),
             problem: problem.into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn value_stays_current_after_the_seed_expires() {
+        let kms = Kms::new("p".to_owned(), String::new(), Duration::from_secs(1));
+        let seed = [7; SEED_BYTES];
+        let header = EncryptedObject {
+            key_id: "1".to_owned(),
+            source: vec![1],
+            source_type: SourceType::Seed.into(),
+            ..EncryptedObject::default()
+        };
+        let stored = envelope::seal(&header, &seed, b"/path", b"plain").unwrap();
+        let confirmed = Instant::now().checked_sub(WRITE_GRACE).unwrap();
+        *kms.state.lock() = State {
+            seeds: HashMap::from([(header.encode_to_vec(), Ok(seed.to_vec()))]),
+            writing: Some(WriteSeed {
+                header,
+                seed,
+                confirmed,
+            }),
+            failure: None,
+        };
+        assert!(kms.encrypt(b"/path", b"plain").is_err());
+        assert_eq!(
+            kms.decrypt(b"/path", &stored).await.unwrap(),
+            (b"plain".to_vec(), false)
+        );
     }
 }
