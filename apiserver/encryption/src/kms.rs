@@ -201,7 +201,10 @@ impl Kms {
     ) -> Result<T, Error> {
         match tokio::time::timeout(self.timeout, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.error(status.message())),
+            Ok(Err(status)) => {
+                let (code, message) = (status.code(), status.message());
+                Err(self.error(format!("rpc error: code = {code:?} desc = {message}")))
+            }
             Err(_) => Err(Error::KmsTimeout {
                 name: self.name.clone(),
                 timeout: self.timeout,

@@ -3,6 +3,7 @@
 pub mod cipher;
 pub mod config;
 pub mod envelope;
+mod health;
 mod kms;
 mod metrics;
 mod providers;
@@ -162,6 +163,12 @@ impl Encryption {
     /// The result of the KMS plugins' last status checks.
     pub fn health(&self) -> Result<(), Error> {
         self.providers().health()
+    }
+
+    /// Describes every unhealthy KMS plugin, in the form of upstream's `kms-providers` check.
+    pub fn health_failures(&self) -> Option<String> {
+        let providers = self.providers();
+        health::describe(providers.plugins().into_iter().map(kms::Kms::health))
     }
 
     /// Checks the KMS plugins and reloads the file until it is dropped. Returns at once if there is neither to do.

@@ -71,7 +71,7 @@ pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOption
         let store = backend.store.clone();
         // Not part of `/livez`: a restart would lose the cached keys.
         checks = checks.started("kms-providers", move || {
-            store.encryption().health().map_err(|error| error.to_string())
+            store.encryption().health_failures().map_or(Ok(()), Err)
         });
     }
     checks = checks.ready("informer-sync", cached.clone());
