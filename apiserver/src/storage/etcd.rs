@@ -75,7 +75,13 @@ impl From<StoreError> for Status {
             StoreError::Timeout => Status::timeout("etcdserver: request timed out", 0),
             StoreError::Rpc(status) if is_too_large(status) => {
                 let mut refusal = Status::request_entity_too_large(0);
-                refusal.message = "etcdserver: request is too large".to_owned();
+                refusal.message = match status.message().split_once("message larger than max") {
+                    // Upstream's client applies the gRPC limit itself.
+                    Some((_, sizes)) => format!(
+                        "rpc error: code = ResourceExhausted desc = trying to send message larger than max{sizes}"
+                    ),
+                    None => "etcdserver: request is too large".to_owned(),
+                };
                 refusal
             }
             StoreError::Rpc(status) if unavailable(status) => {
@@ -537,5 +543,13 @@ mod tests {
         ] {
             assert_eq!(progress_works(version), works, "{version}");
         }
+    }
+
+    #[test]
+    fn write_above_the_grpc_limit_names_the_sizes() {
+        let refused = tonic::Status::resource_exhausted("grpc: received message larger than max (9 vs. 8)");
+        let status = Status::from(StoreError::Rpc(refused));
+        assert_eq!(status.code, 413);
+        assert!(status.message.ends_with("send message larger than max (9 vs. 8)"));
     }
 }
