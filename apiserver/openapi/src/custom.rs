@@ -9,7 +9,7 @@ use keelson_schema::resources::ResourceInfo;
 use serde_json::{Map, Value, json};
 
 use crate::descriptions::Descriptions;
-use crate::schema::{Form, META};
+use crate::schema::{Form, META, is_built_in};
 
 /// One version of a custom resource.
 #[derive(Clone, Debug)]
@@ -56,9 +56,9 @@ impl<'a> Definitions<'a> {
         }
     }
 
-    /// The schema of a definition, where it is of a custom resource.
+    /// The schema of a definition, where it is of a custom resource. A CRD cannot replace a built-in definition.
     pub(crate) fn get(&self, name: &str, descriptions: &Descriptions, form: Form) -> Option<Value> {
-        let (custom, is_list) = self.0.get(name)?;
+        let (custom, is_list) = self.0.get(name).filter(|_| !is_built_in(name))?;
         Some(match is_list {
             true => list(custom, descriptions, form),
             false => whole(custom, descriptions, form),
@@ -370,5 +370,23 @@ mod tests {
         let (second, third) = published(&schema, "com.example.stable.v1.CronTabList");
         assert_eq!(second[SELECTABLE], schema[SELECTABLE]);
         assert_eq!(third[SELECTABLE], schema[SELECTABLE]);
+    }
+
+    #[test]
+    fn crd_cannot_replace_a_built_in_definition() {
+        let info = ResourceInfo {
+            group: "core.api.k8s.io".into(),
+            kind: "Pod".into(),
+            ..info()
+        };
+        let customs = [Custom {
+            info: &info,
+            list_kind: "PodList",
+            schema: &json!({"type": "object", "properties": {"forged": {"type": "string"}}}),
+            stamp: "1".to_owned(),
+        }];
+        for document in [v2("v1", &customs, &[]), v3("api/v1", "v1", &customs).unwrap()] {
+            assert!(!String::from_utf8(document).unwrap().contains(r#""forged""#));
+        }
     }
 }

@@ -54,6 +54,11 @@ pub(crate) fn is_custom(group: &str) -> bool {
     resources::all().iter().all(|one| one.group != group)
 }
 
+/// Whether a built-in type has this definition name.
+pub(crate) fn is_built_in(name: &str) -> bool {
+    types::by_name(name).is_some() || name.starts_with("io.k8s.api") && special(name, Form::V2).is_some()
+}
+
 /// The definitions and all they refer to.
 pub(crate) fn closure(roots: &BTreeSet<String>) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
