@@ -412,3 +412,20 @@ async fn prefers_the_aggregated_discovery_of_an_extension_server() {
         json!(["fischers", "Cluster", ["patch"]])
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aggregated_discovery_is_read_from_an_unavailable_server() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let (client, extension) = (server.client().await, Extension::start().await);
+    extension.serve_aggregated_discovery();
+    extension.fail_version_discovery();
+    client.post(SERVICES, &service()).await;
+    let made = api_service(extension.port, &json!({"caBundle": extension.ca_bundle}));
+    client.post(API_SERVICES, &made).await;
+    condition(&client, NAME, "FailedDiscoveryCheck").await;
+    let version = &discovered(&client).await["versions"][0];
+    assert_eq!(version["freshness"], "Current");
+    assert_eq!(version["resources"][0]["resource"], "fischers");
+    server.stop().await;
+}

@@ -36,6 +36,7 @@ pub struct Extension {
 struct State {
     is_ill: AtomicBool,
     is_aggregated: AtomicBool,
+    lacks_version: AtomicBool,
     /// Has every watch send another event.
     events: watch::Sender<usize>,
     /// A watch was given up by its client.
@@ -76,6 +77,7 @@ impl Extension {
         let state = Arc::new(State {
             is_ill: AtomicBool::new(false),
             is_aggregated: AtomicBool::new(false),
+            lacks_version: AtomicBool::new(false),
             events: watch::Sender::new(1),
             gone: Notify::new(),
         });
@@ -114,6 +116,11 @@ impl Extension {
     /// Serves aggregated discovery, with another resource than the version's own document has.
     pub fn serve_aggregated_discovery(&self) {
         self.state.is_aggregated.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on the version's own discovery document fails.
+    pub fn fail_version_discovery(&self) {
+        self.state.lacks_version.store(true, Ordering::Relaxed);
     }
 
     pub fn send_event(&self) {
@@ -174,6 +181,7 @@ async fn answer(
         (&Method::GET, ["wardle.example.com", "v1alpha1"]) if path.starts_with("/openapi") => {
             (200, json!({"openapi": "3.0.0", "info": {"title": "wardle"}}))
         }
+        (&Method::GET, []) if state.lacks_version.load(Ordering::Relaxed) => (500, json!("broken")),
         (&Method::GET, []) => (
             200,
             json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": GROUP_VERSION, "resources": [

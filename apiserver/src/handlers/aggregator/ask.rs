@@ -35,9 +35,39 @@ pub struct Document {
     pub other: Arc<Other>,
 }
 
-/// Asks a server for its resources, which it must be able to tell.
+/// Checks that a server answers for its version, and learns its resources.
+///
+/// As upstream, its aggregated discovery counts even if the check fails.
 pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
-    // Most answer at once. Of one that does not, another endpoint may.
+    let (checked, all) = tokio::join!(ask_version(api, remote), ask(api, remote, ALL_GROUPS));
+    let all = all.unwrap_or_default();
+    let listed = discovery::aggregated_resources(remote, &all);
+    let (verdict, resources, index) = match checked {
+        Ok(list) => {
+            let resources = listed.unwrap_or_else(|| discovery::resources(remote, &list));
+            // Only newer ones have it, and nobody has to.
+            let index = ask(api, remote, "/openapi/v3").await.unwrap_or_default();
+            (Verdict::passed(), Some(resources), Some(index))
+        }
+        Err(verdict) => (verdict, listed, None),
+    };
+    api.aggregator.learn(&remote.name, |old| {
+        let mut told = old.cloned().unwrap_or_default();
+        told.is_current = resources.is_some();
+        if let Some(resources) = resources {
+            told.resources = resources;
+        }
+        if let Some(index) = &index {
+            let url = index["paths"][remote.schemas()]["serverRelativeURL"].as_str();
+            told.schemas = url.map(str::to_owned);
+        }
+        Some(told)
+    });
+    verdict
+}
+
+/// The version's own discovery document. Most servers answer at once. Of one that does not, another endpoint may.
+async fn ask_version(api: &Api, remote: &Remote) -> Result<Value, Verdict> {
     let path = remote.discovery_path();
     let mut outcome = ask(api, remote, &path).await;
     if outcome.is_err() {
@@ -49,25 +79,16 @@ pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
             outcome = next;
         }
     }
-    match outcome {
-        Err(why) => Verdict::failed("FailedDiscoveryCheck", why),
-        Ok(list) => {
-            // Only newer ones have it, and nobody has to.
-            let index = ask(api, remote, "/openapi/v3").await.unwrap_or_default();
-            let schemas = index["paths"][remote.schemas()]["serverRelativeURL"].as_str();
-            let all = ask(api, remote, ALL_GROUPS).await.unwrap_or_default();
-            let resources = discovery::aggregated_resources(remote, &all);
-            api.aggregator.learn(&remote.name, |old| {
-                Some(Told {
-                    resources: resources.unwrap_or_else(|| discovery::resources(remote, &list)),
-                    schemas: schemas.map(str::to_owned),
-                    document: old.and_then(|old| old.document.clone()),
-                    is_current: true,
-                })
-            });
-            Verdict::passed()
-        }
-    }
+    outcome.map_err(|why| Verdict::failed("FailedDiscoveryCheck", why))
+}
+
+/// Keeps the resources of a server that cannot be asked, and marks them as stale.
+pub(super) fn mark_stale(api: &Api, name: &str) {
+    api.aggregator.learn(name, |old| {
+        let mut told = old.cloned().unwrap_or_default();
+        told.is_current = false;
+        Some(told)
+    });
 }
 
 /// Asks a server what it says in OpenAPI v2, unless it is what we know. Nobody has to have it, and nobody waits for it.

@@ -129,7 +129,10 @@ async fn check(api: Arc<Api>, remote: Arc<Remote>, free: Arc<Semaphore>) {
             let place = free.acquire().await;
             let (verdict, was_asked) = match availability::look(service, found.as_deref(), &slices) {
                 Ok(()) => (ask::ask_and_learn(&api, &remote).await, true),
-                Err(verdict) => (verdict, false),
+                Err(verdict) => {
+                    ask::mark_stale(&api, name);
+                    (verdict, false)
+                }
             };
             drop(place);
             let is_available = verdict.is_available;
@@ -159,21 +162,13 @@ async fn check(api: Arc<Api>, remote: Arc<Remote>, free: Arc<Semaphore>) {
     }
 }
 
-/// Has metrics and discovery say what was found.
+/// Records the verdict in the metrics.
 fn note(api: &Api, name: &str, verdict: &Verdict, was_available: bool) {
     let metrics = &api.metrics.aggregated;
     metrics.judged(name, verdict.is_available);
-    if verdict.is_available {
-        return;
-    }
-    if was_available {
+    if was_available && !verdict.is_available {
         metrics.turned(name, verdict.reason);
     }
-    api.aggregator.learn(name, |discovered| {
-        let mut discovered = discovered.cloned().unwrap_or_default();
-        discovered.is_current = false;
-        Some(discovered)
-    });
 }
 
 /// Writes the condition where it says something else, and the APIService is still the one it is about.
