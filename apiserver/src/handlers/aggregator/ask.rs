@@ -56,6 +56,7 @@ pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
         told.is_current = resources.is_some();
         if let Some(resources) = resources {
             told.resources = resources;
+            told.unscoped = discovery::unscoped(remote, &all);
         }
         if let Some(index) = &index {
             let url = index["paths"][remote.schemas()]["serverRelativeURL"].as_str();

@@ -51,14 +51,7 @@ pub fn resources(remote: &Remote, list: &Value) -> Vec<ResourceInfo> {
 /// The resources that an `APIGroupDiscoveryList` has for the server's group and version. `None` if it lacks them.
 pub(super) fn aggregated_resources(remote: &Remote, document: &Value) -> Option<Vec<ResourceInfo>> {
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
-    let groups = document["items"].as_array()?;
-    let group = groups
-        .iter()
-        .find(|group| group["metadata"]["name"] == *remote.group)?;
-    let version = group["versions"]
-        .as_array()?
-        .iter()
-        .find(|one| one["version"] == *remote.version)?;
+    let version = aggregated_version(remote, document)?;
     let read = |entry: &Value, name: &str| {
         let part = |key: &str| Name::from(entry["responseKind"][key].as_str().unwrap_or_default().to_owned());
         let listed = json!({"name": entry[name], "singularName": entry["singularResource"], "verbs": entry["verbs"],
@@ -91,6 +84,28 @@ pub(super) fn aggregated_resources(remote: &Remote, document: &Value) -> Option<
             .map(with_subresources)
             .collect(),
     )
+}
+
+/// The names of those that have no scope there.
+pub(super) fn unscoped(remote: &Remote, document: &Value) -> Vec<String> {
+    let entries = aggregated_version(remote, document).and_then(|version| version["resources"].as_array());
+    entries
+        .into_iter()
+        .flatten()
+        .filter(|entry| entry["scope"].as_str().is_none_or(str::is_empty))
+        .filter_map(|entry| entry["resource"].as_str().map(str::to_owned))
+        .collect()
+}
+
+fn aggregated_version<'a>(remote: &Remote, document: &'a Value) -> Option<&'a Value> {
+    let groups = document["items"].as_array()?;
+    let group = groups
+        .iter()
+        .find(|group| group["metadata"]["name"] == *remote.group)?;
+    group["versions"]
+        .as_array()?
+        .iter()
+        .find(|one| one["version"] == *remote.version)
 }
 
 fn resource(remote: &Remote, entry: &Value) -> ResourceInfo {

@@ -34,6 +34,8 @@ pub const API_SERVICES: GroupResource = crate::registry::peers::API_SERVICES;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Told {
     pub resources: Vec<ResourceInfo>,
+    /// The resources whose scope it did not state.
+    pub(crate) unscoped: Vec<String>,
     /// Where its schemas are, with their hash; `None`: it has no OpenAPI v3.
     pub schemas: Option<String>,
     /// What it says in OpenAPI v2.

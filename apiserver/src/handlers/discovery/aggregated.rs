@@ -5,30 +5,36 @@ use keelson_schema::resources::ResourceInfo;
 use serde_json::json;
 
 use super::{Group, kind_group};
+use crate::handlers::aggregator::AllTold;
 
 /// The document of the core group, or of all others.
-pub fn document(groups: &[Group], core: bool) -> Value {
+pub fn document(groups: &[Group], discovered: &AllTold, core: bool) -> Value {
     let items: Vec<Value> = groups
         .iter()
         .filter(|group| group.name.is_empty() == core)
-        .map(item)
+        .map(|group| item(group, discovered))
         .collect();
     json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items,
     })
 }
 
-fn item(group: &Group) -> Value {
+fn item(group: &Group, discovered: &AllTold) -> Value {
     let versions: Vec<Value> = group
         .versions
         .iter()
         .map(|(version, resources)| {
-            let resources: Vec<Value> = resources.iter().map(resource).collect();
+            let told = discovered.get(&format!("{version}.{}", group.name));
+            let unscoped = told.map(|told| told.unscoped.as_slice()).unwrap_or_default();
             let freshness = match group.stale.contains(version) {
                 true => "Stale",
                 false => "Current",
             };
-            json!({"version": version, "resources": resources, "freshness": freshness})
+            let mut entry = json!({"version": version, "freshness": freshness});
+            if !resources.is_empty() {
+                entry["resources"] = resources.iter().map(|info| resource(info, unscoped)).collect();
+            }
+            entry
         })
         .collect();
     let metadata = match group.name.as_str() {
@@ -38,7 +44,7 @@ fn item(group: &Group) -> Value {
     json!({"metadata": metadata, "versions": versions})
 }
 
-fn resource(info: &ResourceInfo) -> Value {
+fn resource(info: &ResourceInfo, unscoped: &[String]) -> Value {
     let mut value = json!({
         "resource": info.resource,
         "responseKind": {"group": info.group, "version": info.version, "kind": info.kind},
@@ -46,6 +52,9 @@ fn resource(info: &ResourceInfo) -> Value {
         "singularResource": info.singular,
         "verbs": info.verbs,
     });
+    if unscoped.iter().any(|name| name.as_str() == &*info.resource) {
+        value["scope"] = "".into();
+    }
     if !info.short_names.is_empty() {
         value["shortNames"] = json!(info.short_names);
     }
@@ -67,4 +76,30 @@ fn resource(info: &ResourceInfo) -> Value {
         value["subresources"] = subresources.into();
     }
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::handlers::aggregator::Told;
+
+    #[test]
+    fn adds_nothing_that_a_server_left_out() {
+        let jobs = keelson_schema::resources::find("batch", "v1", "jobs").unwrap();
+        let mut group = Group::new("a.example");
+        group.versions.push(("v1".to_owned(), vec![jobs.clone()]));
+        group.versions.push(("v2".to_owned(), Vec::new()));
+        let told = Told {
+            unscoped: vec!["jobs".to_owned()],
+            ..Told::default()
+        };
+        let entry = item(
+            &group,
+            &AllTold::from([("v1.a.example".to_owned(), Arc::new(told))]),
+        );
+        assert_eq!(entry["versions"][0]["resources"][0]["scope"], "");
+        assert_eq!(entry["versions"][1].get("resources"), None);
+    }
 }

@@ -125,7 +125,7 @@ impl Discovery {
         let mut groups = groups(&api.registry);
         add_custom_resources(&mut groups, &custom_resources);
         aggregator::discovery::add(&mut groups, &remotes, &discovered);
-        let documents = Arc::new(Documents::new(groups, &self.address));
+        let documents = Arc::new(Documents::new(groups, discovered.clone(), &self.address));
         *made = Some(Made {
             minor,
             custom_resources,
@@ -140,15 +140,17 @@ impl Discovery {
 /// The documents about one set of resources.
 struct Documents {
     groups: Vec<Group>,
+    discovered: Arc<AllTold>,
     by_path: BTreeMap<String, Value>,
     aggregated: [OnceLock<(Bytes, String)>; 2],
 }
 
 impl Documents {
-    fn new(groups: Vec<Group>, address: &str) -> Self {
+    fn new(groups: Vec<Group>, discovered: Arc<AllTold>, address: &str) -> Self {
         Self {
             by_path: legacy::documents(&groups, address),
             groups,
+            discovered,
             aggregated: Default::default(),
         }
     }
@@ -324,7 +326,7 @@ fn aggregated_document(
     let core = path == "/api";
     let slot = &documents.aggregated[usize::from(core)];
     let (bytes, etag) = slot.get_or_init(|| {
-        let document = aggregated::document(&documents.groups, core).to_string();
+        let document = aggregated::document(&documents.groups, &documents.discovered, core).to_string();
         let etag = format!("\"{}\"", hex_upper(&Sha512::digest(&document)));
         (document.into(), etag)
     });
