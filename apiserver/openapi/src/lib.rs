@@ -167,19 +167,16 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, published: Publish
     }
     out.close();
     out.section("components");
-    out.section("schemas");
-    let roots = if known {
-        paths::roots(&served, &made)
-    } else {
-        BTreeSet::new()
-    };
-    let descriptions = known.then(Descriptions::load).unwrap_or_default();
-    for name in schema::closure(&roots) {
-        let schema = made.get(&name, &descriptions, Form::V3);
-        let schema = schema.unwrap_or_else(|| schema::definition(&name, &descriptions, Form::V3));
-        out.entry(&name, &schema);
+    if known {
+        out.section("schemas");
+        let descriptions = Descriptions::load();
+        for name in schema::closure(&paths::roots(&served, &made)) {
+            let schema = made.get(&name, &descriptions, Form::V3);
+            let schema = schema.unwrap_or_else(|| schema::definition(&name, &descriptions, Form::V3));
+            out.entry(&name, &schema);
+        }
+        out.close();
     }
-    out.close();
     let token = json!({"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization",
         "in": "header"});
     out.entry("securitySchemes", &json!({"BearerToken": token}));

@@ -33,6 +33,7 @@ fn every_document_of_the_index_is_whole() {
     for (path, entry) in index["paths"].as_object().unwrap() {
         let document = parsed(&v3(path, VERSION, &[]).unwrap());
         check_references(&document, &document);
+        assert_ne!(document["components"]["schemas"], json!({}), "{path}");
         let url = entry["serverRelativeURL"].as_str().unwrap();
         assert_eq!(
             url,
