@@ -85,6 +85,8 @@ pub(crate) const OBJECT_DEPTH_MAX: usize = 120;
 pub(crate) const STORED_JSON_BYTES_MAX: usize = 1400 << 10;
 /// How long a pod waits for the service account `default` of a new namespace.
 pub(crate) const DEFAULT_ACCOUNT_WAIT: Duration = Duration::from_secs(2);
+/// Unreadable objects that a failed list names, as upstream.
+pub(crate) const UNREADABLE_NAMED_MAX: usize = 100;
 /// Names generated for one create before it is refused, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// How long `/metrics` waits for the store to tell its size.

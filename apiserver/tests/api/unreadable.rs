@@ -82,3 +82,18 @@ async fn defaults_reach_objects_stored_without_them() {
         "the immutable type did not change"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_list_names_every_unreadable_object() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let keys = ["/registry/secrets/default/a", "/registry/secrets/default/b"];
+    for key in keys {
+        store.put(key, "{".into()).await.unwrap();
+    }
+    let (_, status) = client.get(SECRETS).await;
+    assert_eq!(status["reason"], "StorageReadError");
+    let causes = &status["details"]["causes"];
+    assert_eq!([&causes[0]["field"], &causes[1]["field"]], keys);
+}

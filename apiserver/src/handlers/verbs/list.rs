@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use keelson_machinery::Status;
+use keelson_machinery::{Status, Value};
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_proto::etcd::mvccpb::KeyValue;
+use serde_json::json;
 
 use super::Target;
 use super::continue_token::Continue;
@@ -18,7 +19,7 @@ use crate::handlers::Api;
 use crate::handlers::encoding::list;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::encoding::protobuf::ListMeta;
-use crate::limits::{CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, STORE_PAGE};
+use crate::limits::{CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, STORE_PAGE, UNREADABLE_NAMED_MAX};
 use crate::registry::Hub;
 use crate::request::context::Context;
 use crate::storage::StoreError;
@@ -143,8 +144,34 @@ pub async fn converted(
 /// The objects as they are cached. Fails if one of them is unreadable.
 async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
     let listing = select(api, target, options).await?;
-    listing.entries.iter().try_for_each(|entry| entry.check())?;
+    check_readable(api, target, &listing)?;
     Ok(listing)
+}
+
+/// Names the unreadable objects, so that an administrator can find them all with one request.
+fn check_readable(api: &Api, target: &Target, listing: &Listing) -> Result<(), Status> {
+    let entries = listing.entries.iter();
+    let mut unreadable = entries
+        .filter_map(|entry| Some((&entry.key, &entry.unreadable()?.message)))
+        .peekable();
+    let Some(&(_, first)) = unreadable.peek() else {
+        return Ok(());
+    };
+    let prefix = api.keys.resource(target.served.hub.kind.info());
+    let named = unreadable.by_ref().take(UNREADABLE_NAMED_MAX).map(|(key, why)| {
+        json!({"reason": "UnexpectedServerResponse", "field": format!("{prefix}{key}"), "message": why})
+    });
+    let mut causes: Vec<Value> = named.collect();
+    if unreadable.next().is_some() {
+        causes.push(
+            json!({"reason": "FieldValueTooMany", "message": "too many errors, the list is truncated"}),
+        );
+    }
+    let resource = target.served.group_resource();
+    let message = format!("failed to read one or more {resource} from the storage: {first}");
+    let details =
+        json!({"group": resource.group, "kind": resource.resource, "name": "list", "causes": causes});
+    Err(Status::new(500, "StorageReadError", message, details))
 }
 
 async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
