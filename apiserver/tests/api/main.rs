@@ -57,6 +57,7 @@ mod stale_series;
 mod takeover;
 mod unchanged_spec;
 mod unreadable;
+mod unsupported_verbs;
 mod upstream;
 mod wait;
 mod walk;

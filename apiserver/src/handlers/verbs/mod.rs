@@ -62,6 +62,16 @@ impl Target {
         keys::local(namespace, &self.name)
     }
 
+    /// Whether the resource or subresource supports the verb. If not, the request's options do not matter.
+    fn has_verb(&self, verb: &str) -> bool {
+        let info = &self.served.info;
+        if self.subresource.is_empty() {
+            return info.has_verb(verb);
+        }
+        info.subresource(&self.subresource)
+            .is_some_and(|subresource| subresource.verbs.iter().any(|one| *one == verb))
+    }
+
     pub fn not_found(&self) -> Status {
         Status::not_found(&self.served.group_resource(), &self.name)
     }
@@ -85,7 +95,9 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
     }
     api.wait_synced(&served.hub).await?;
     let target = target(context, served)?;
-    write_options::check(&info_verb, &context.query, &context.parts.headers)?;
+    if target.has_verb(&info_verb) {
+        write_options::check(&info_verb, &context.query, &context.parts.headers)?;
+    }
     if let Some(text) = target.served.kind.deprecation() {
         if context.info.names(&target.served.info) {
             api.metrics.requests.deprecated(&context.info);
