@@ -143,3 +143,23 @@ async fn refuses_node_ports_that_are_not_port_numbers() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reserves_the_address_of_a_service_stored_while_running() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let service = json!({"kind": "Service", "apiVersion": "v1",
+        "metadata": {"name": "old", "namespace": "default", "uid": "old"},
+        "spec": {"clusterIP": "10.96.0.8", "clusterIPs": ["10.96.0.8"], "ports": [{"port": 80}]}});
+    let address = "/apis/networking.k8s.io/v1/ipaddresses/10.96.0.8";
+    // Before the first periodic pass.
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while client.get(address).await.0 != StatusCode::OK {
+        assert!(Instant::now() < deadline, "the address is not reserved");
+        let key = "/registry/services/specs/default/old";
+        store.put(key, service.to_string().into()).await.unwrap();
+        tokio::time::sleep(POLL).await;
+    }
+    server.stop().await;
+}

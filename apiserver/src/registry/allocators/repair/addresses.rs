@@ -47,6 +47,11 @@ pub(super) async fn pass(backend: &Backend, unused: &mut Unused<String>) -> Resu
     Ok(plan.findings)
 }
 
+/// Whether the Service has a cluster IP without an IPAddress.
+pub(super) fn is_missing(backend: &Backend, service: &Value) -> bool {
+    ips(service).any(|ip| backend.reader.get(&ADDRESSES, None, &ip.to_string()).is_none())
+}
+
 fn plan(
     ranges: &[IpNet],
     addresses: &[Arc<Value>],

@@ -1,4 +1,4 @@
-//! Reconciles allocations with Services at start and every three minutes.
+//! Reconciles allocations with Services at start, every three minutes, and when a Service appears without its address.
 //!
 //! A missing allocation is added at once. An unused one may belong to a Service that is about to be written, so it is
 //! released only after several passes.
@@ -16,6 +16,7 @@ use keelson_machinery::{GroupResource, Status, Value, meta, time};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use crate::cache::Selection;
 use crate::metrics::Repaired;
 use crate::registry::Backend;
 
@@ -26,6 +27,8 @@ const EVENTS: GroupResource = GroupResource::new("", "events");
 const INTERVAL: Duration = Duration::from_secs(180);
 /// Passes in a row that find something unused before it is given back, as upstream.
 const PASSES: u8 = 3;
+/// Before a pass for a Service without its address, so that one pass covers many.
+const DELAY: Duration = Duration::from_secs(1);
 /// Attempts of one pass while node ports are being given out.
 const ATTEMPTS: usize = 10;
 
@@ -56,14 +59,49 @@ impl Repair {
 
     /// Passes until shutdown, after the first.
     pub async fn keep(mut self, backend: Arc<Backend>) {
-        loop {
-            tokio::select! {
-                () = backend.shutdown.wait() => return,
-                () = tokio::time::sleep(INTERVAL) => {}
+        let periodic = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                if let Err(error) = self.pass(&backend).await {
+                    tracing::warn!(%error, "cannot repair cluster IP and node port allocations; retrying");
+                }
             }
-            if let Err(error) = self.pass(&backend).await {
-                tracing::warn!(%error, "cannot repair cluster IP and node port allocations; retrying");
-            }
+        };
+        tokio::select! {
+            () = backend.shutdown.wait() => {}
+            () = periodic => {}
+            () = follow_services(&backend) => {}
+        }
+    }
+}
+
+/// Reserves the address of a Service that was stored without one, before another Service can take it. Never returns.
+async fn follow_services(backend: &Backend) {
+    loop {
+        wait_for_missing_address(backend).await;
+        tokio::time::sleep(DELAY).await;
+        if backend.reader.check(&SERVICES, None).is_err() {
+            continue;
+        }
+        // Only the periodic passes count towards releasing an address.
+        let findings = addresses::pass(backend, &mut Unused::default()).await;
+        if let Err(error) = report(backend, Repaired::Addresses, findings).await {
+            tracing::warn!(%error, "cannot repair cluster IP allocations; retrying");
+        }
+    }
+}
+
+/// Also returns if the watch falls behind. The periodic pass finds what is written between two calls.
+async fn wait_for_missing_address(backend: &Backend) {
+    let served = backend.registry.cached(&SERVICES);
+    let watch = served.and_then(|served| served.hub.cache.watch(None, &Selection::all(None)).ok());
+    let Some(mut watch) = watch else {
+        return tokio::time::sleep(INTERVAL).await;
+    };
+    while let Some(event) = watch.events.recv().await {
+        let service = event.new.as_ref().filter(|entry| entry.unreadable().is_none());
+        if service.is_some_and(|service| addresses::is_missing(backend, &service.value())) {
+            return;
         }
     }
 }
