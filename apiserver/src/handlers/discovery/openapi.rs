@@ -4,10 +4,12 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_base::version::FULL;
 use keelson_machinery::Status;
 use keelson_openapi::{Other, Published};
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::handlers::Api;
 use crate::handlers::aggregator::discovery;
-use crate::registry::additions;
+use crate::registry::{additions, aside};
 use crate::request::context::Context;
 use crate::wire::body::{self, Body, Response};
 use crate::wire::negotiate;
@@ -119,12 +121,22 @@ fn document(
         *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
         unchanged
     } else {
-        answer(media_type, make())
+        answer(media_type, build(make))
     };
     if let Ok(value) = HeaderValue::from_str(&etag) {
         response.headers_mut().insert(header::ETAG, value);
     }
     response
+}
+
+/// A large document takes long, so another thread takes over this one's requests. At most one thread is added for that.
+fn build(make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+    static EXTRA_THREAD: Mutex<()> = Mutex::new(());
+    let has_workers = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    match EXTRA_THREAD.try_lock() {
+        Some(_held) if has_workers => aside(make),
+        _ => make(),
+    }
 }
 
 fn answer(media_type: &'static str, bytes: Vec<u8>) -> Response {
@@ -134,4 +146,19 @@ fn answer(media_type: &'static str, bytes: Vec<u8>) -> Response {
         Body::whole(bytes)
     };
     body::response(StatusCode::OK, media_type, body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_requests_run_while_a_document_is_built() {
+        let building = tokio::spawn(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(vec![1]) });
+            build(|| receiver.recv_timeout(std::time::Duration::from_secs(60)).unwrap())
+        });
+        assert_eq!(building.await.unwrap(), [1]);
+    }
 }
