@@ -129,13 +129,14 @@ local_device() {
 
 # enlarge NAME SIZE: does the resizer's part.
 enlarge() {
-    kubectl patch pv "$1-pv" -p "{spec: {capacity: {storage: $2}}}" > /dev/null
-    kubectl patch pvc "$1" --subresource status -p '{status: {allocatedResourceStatuses: {storage: NodeResizePending}}}' > /dev/null
+    kubectl patch pv "$1-pv" --type merge -p "{\"spec\": {\"capacity\": {\"storage\": \"$2\"}}}" > /dev/null
+    kubectl patch pvc "$1" --subresource status --type merge \
+        -p '{"status": {"allocatedResourceStatuses": {"storage": "NodeResizePending"}}}' > /dev/null
 }
 
 growing_directory() {
-    mkdir "$out/larger"
-    volume larger "local: {path: $out/larger}"
+    mkdir "$out/larger.data"
+    volume larger "local: {path: $out/larger.data}"
     use larger larger
     reports larger
     enlarge larger 2Gi
@@ -207,8 +208,8 @@ mount_in_a_sub_path() {
 # A process of the host has the pod's mount open.
 busy_mount() {
     local uid point
-    mkdir "$out/busy"
-    volume busy "local: {path: $out/busy}"
+    mkdir "$out/busy.data"
+    volume busy "local: {path: $out/busy.data}"
     use busy busy
     reports busy
     uid=$(kubectl get pod busy -o 'jsonpath={.metadata.uid}')
