@@ -59,17 +59,19 @@ impl Grants {
                 Use::Read if inode.metadata().is_ok_and(|found| found.is_file()) => READ,
                 Use::Read | Use::Run => READ | EXECUTE,
             };
-            if before.allows(account, bits) {
+            let mut after = before.clone();
+            if inode.is_target && need.is_owned && !before.allows(account, bits) {
+                after.owner = account.user;
+            }
+            // An entry from before the user became the owner would show in the group's mode.
+            if after.owner == account.user {
+                after.dismiss(account);
+            }
+            if before.allows(account, bits) && after == before {
                 continue;
             }
             if !inode.link_owners.iter().copied().all(is_administrator) {
                 return Err(Error::ForeignLink(need.path.clone()));
-            }
-            let mut after = before.clone();
-            if inode.is_target && need.is_owned {
-                after.owner = account.user;
-                // An entry from an earlier need would show in the group's mode.
-                after.dismiss(account);
             }
             after.admit(account, bits);
             let outcome = match set_permissions(&inode, &after) {
