@@ -36,8 +36,8 @@ case $name in
         exit
         ;;
     programs)
-        pins=$root/tests/scenarios/programs/requirements.txt
-        if ! cmp -s "$pins" "$out/$name/requirements.txt"; then
+        pins=$root/tests/scenarios/programs/requirements.lock
+        if ! cmp -s "$pins" "$out/$name/requirements.lock"; then
             python3 -m venv --clear "$out/$name" >&2
             "$out/$name/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement "$pins" >&2
             cp "$pins" "$out/$name/"
