@@ -120,7 +120,7 @@ pub struct Options {
 /// The store.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StoreOptions {
-    /// etcd v3 servers: scheme://host:port, comma separated.
+    /// etcd v3 servers, comma separated: http(s)://host:port or unix(s)://path.
     #[arg(long, value_delimiter = ',', required = true)]
     pub etcd_servers: Vec<String>,
     /// CA bundle for the store's certificates.

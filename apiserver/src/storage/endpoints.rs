@@ -4,7 +4,7 @@
 //! the store's identity: no request can reach a store before that.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use keelson_base::tls::{self, TlsError};
 use keelson_proto::etcd::etcdserverpb as pb;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
@@ -33,7 +33,7 @@ pub struct EndpointOptions {
 pub enum EndpointError {
     #[error("--etcd-servers is empty")]
     None,
-    #[error("--etcd-servers: {0:?} is not a URL of the form https://host:port")]
+    #[error("--etcd-servers: {0:?} is not a URL of the form https://host:port or unix:///path")]
     Url(String),
     #[error("--etcd-servers: {0:?} needs --etcd-cafile")]
     NoCa(String),
@@ -152,16 +152,14 @@ fn channel(
     identity: &Arc<Identity>,
 ) -> Result<Channel, EndpointError> {
     let refuse = || EndpointError::Url(server.to_owned());
-    let uri: Uri = server.parse().map_err(|_| refuse())?;
-    let (host, port) = (uri.host().ok_or_else(refuse)?, uri.port_u16().unwrap_or(2379));
-    let host = host.trim_matches(['[', ']']).to_owned();
-    let secure = match uri.scheme_str() {
-        Some("http") => None,
-        Some("https") => Some(tls.ok_or_else(|| EndpointError::NoCa(server.to_owned()))?.clone()),
-        _ => return Err(refuse()),
+    let (address, security) = parse(server).ok_or_else(refuse)?;
+    let secure = match security {
+        Security::Plain => None,
+        Security::TlsIfConfigured => tls.cloned(),
+        Security::Tls => Some(tls.ok_or_else(|| EndpointError::NoCa(server.to_owned()))?.clone()),
     };
     // TLS is the connector's; to tonic the connection is plain.
-    let endpoint = Endpoint::from_shared(format!("http://{}:{port}", uri.host().unwrap_or_default()))
+    let endpoint = Endpoint::from_shared(format!("http://{}", address.authority()))
         .map_err(|_| refuse())?
         .connect_timeout(Duration::from_secs(5))
         .http2_keep_alive_interval(Duration::from_secs(30))
@@ -171,8 +169,7 @@ fn channel(
         .tcp_nodelay(true);
     let target = Arc::new(Target {
         url: server.to_owned(),
-        host,
-        port,
+        address,
         secure,
         endpoint: endpoint.clone(),
         identity: identity.clone(),
@@ -181,11 +178,70 @@ fn channel(
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
+/// Where a store listens.
+#[derive(Debug, PartialEq)]
+enum Address {
+    /// The host is an IPv6 address without brackets, an IPv4 address or a name.
+    Tcp(String, u16),
+    Unix(PathBuf),
+}
+
+/// What a URL's scheme asks for.
+#[derive(Debug, PartialEq)]
+enum Security {
+    Plain,
+    TlsIfConfigured,
+    Tls,
+}
+
+/// As in etcd's client, a socket's path follows `unix:` or `unix://`, and may be relative.
+fn parse(server: &str) -> Option<(Address, Security)> {
+    let (scheme, rest) = server.split_once(':')?;
+    let security = match scheme.to_ascii_lowercase().as_str() {
+        "http" => Security::Plain,
+        "unix" => Security::TlsIfConfigured,
+        "https" | "unixs" => Security::Tls,
+        _ => return None,
+    };
+    if scheme.starts_with("unix") {
+        let path = Path::new(rest.strip_prefix("//").unwrap_or(rest));
+        return path
+            .file_name()
+            .map(|_| (Address::Unix(path.to_owned()), security));
+    }
+    let uri: Uri = server.parse().ok()?;
+    let host = uri.host()?.trim_matches(['[', ']']).to_owned();
+    Some((Address::Tcp(host, uri.port_u16().unwrap_or(2379)), security))
+}
+
+impl Address {
+    fn authority(&self) -> String {
+        match self {
+            Self::Tcp(host, port) if host.contains(':') => format!("[{host}]:{port}"),
+            Self::Tcp(host, port) => format!("{host}:{port}"),
+            Self::Unix(_) => "localhost".to_owned(),
+        }
+    }
+
+    /// The name that the store's certificate must have. For a socket it is the file's name, without a `:port`.
+    fn server_name(&self) -> &str {
+        match self {
+            Self::Tcp(host, _) => host.as_str(),
+            Self::Unix(path) => {
+                let name = path
+                    .file_name()
+                    .and_then(|name| name.to_str())
+                    .unwrap_or_default();
+                name.rsplit_once(':').map_or(name, |(host, _)| host)
+            }
+        }
+    }
+}
+
 /// How one endpoint is reached.
 struct Target {
     url: String,
-    host: String,
-    port: u16,
+    address: Address,
     secure: Option<TlsConnector>,
     endpoint: Endpoint,
     identity: Arc<Identity>,
@@ -197,8 +253,8 @@ impl Target {
         if let Some(refusal) = self.identity.standing_refusal(&self.url) {
             return Err(refused(refusal));
         }
-        let stream = connect(&self.host, self.port, self.secure.clone()).await?;
-        let mut second = Some(connect(&self.host, self.port, self.secure.clone()).await?);
+        let stream = connect(&self.address, self.secure.clone()).await?;
+        let mut second = Some(connect(&self.address, self.secure.clone()).await?);
         let once = tower::service_fn(move |_: Uri| {
             std::future::ready(
                 second
@@ -256,16 +312,68 @@ fn refused(reason: impl ToString) -> io::Error {
 trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Io for T {}
 
-async fn connect(
-    host: &str,
-    port: u16,
-    secure: Option<TlsConnector>,
-) -> std::io::Result<TokioIo<Box<dyn Io>>> {
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.set_nodelay(true)?;
-    let Some(connector) = secure else {
-        return Ok(TokioIo::new(Box::new(stream)));
+async fn connect(address: &Address, secure: Option<TlsConnector>) -> io::Result<TokioIo<Box<dyn Io>>> {
+    let stream: Box<dyn Io> = match address {
+        Address::Tcp(host, port) => {
+            let stream = TcpStream::connect((host.as_str(), *port)).await?;
+            stream.set_nodelay(true)?;
+            Box::new(stream)
+        }
+        // A store that has stopped may have removed its socket.
+        Address::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(refused)?),
     };
-    let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
+    let Some(connector) = secure else {
+        return Ok(TokioIo::new(stream));
+    };
+    let name = ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
     Ok(TokioIo::new(Box::new(connector.connect(name, stream).await?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_hosts_and_sockets() {
+        let unix = |path: &str| Address::Unix(path.into());
+        for (url, address, security, name) in [
+            (
+                "http://a",
+                Address::Tcp("a".to_owned(), 2379),
+                Security::Plain,
+                "a",
+            ),
+            (
+                "https://[::1]:1",
+                Address::Tcp("::1".to_owned(), 1),
+                Security::Tls,
+                "::1",
+            ),
+            ("unix:///run/db", unix("/run/db"), Security::TlsIfConfigured, "db"),
+            ("unix:run/db", unix("run/db"), Security::TlsIfConfigured, "db"),
+            (
+                "unixs://localhost:2379",
+                unix("localhost:2379"),
+                Security::Tls,
+                "localhost",
+            ),
+        ] {
+            assert_eq!(address.server_name(), name);
+            assert_eq!(parse(url), Some((address, security)), "{url}");
+        }
+        for url in ["unix://", "unix:///", "ftp://a", "a:2379", "http://"] {
+            assert_eq!(parse(url), None, "{url}");
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_socket_counts_as_a_refused_connection() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let address = Address::Unix(path.clone());
+        let error = connect(&address, None).await.err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        let _listener = tokio::net::UnixListener::bind(path).unwrap();
+        assert!(connect(&address, None).await.is_ok());
+    }
 }
