@@ -25,7 +25,7 @@ use crate::server::Server;
 use crate::server::connection::Asked;
 use crate::server::health;
 use crate::server::sending::{self, Sending};
-use crate::wire::negotiate::{Form, Shape};
+use crate::wire::negotiate::Form;
 use crate::wire::{Body, Query, RequestInfo, Response, body};
 
 /// Answers one request; never fails, whatever happens inside.
@@ -259,13 +259,9 @@ fn redirects_to_own_path(context: &Context, response: &Response) -> bool {
         && context.info.path.starts_with("/openapi/")
 }
 
-/// A refusal in the encoding the client takes, where that can be told.
+/// A refusal in the encoding in which the client takes whole objects, or else in JSON.
 fn refuse(headers: &HeaderMap, query: &Query, status: &Status) -> Response {
-    let form = Form::negotiate(headers, query, false).unwrap_or(Form::PLAIN);
-    let form = Form {
-        shape: Shape::Whole,
-        ..form
-    };
+    let form = Form::negotiate_whole(headers, query).unwrap_or(Form::PLAIN);
     respond_status(status, form)
 }
 

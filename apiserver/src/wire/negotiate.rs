@@ -12,6 +12,9 @@ pub const ACCEPTED: &str = "application/json, application/yaml, application/vnd.
 /// The media types of watch streams.
 pub const ACCEPTED_WATCH: &str = "application/json;stream=watch, application/yaml;stream=watch, \
     application/vnd.kubernetes.protobuf;stream=watch";
+/// What upstream lists when it refuses a watch of tables in YAML.
+const ACCEPTED_TABLE_WATCH: &str =
+    "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// An encoding of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +129,9 @@ impl Form {
                 .find(|(encoding, shape)| has(*encoding, *shape))
                 .ok_or_else(|| Status::not_acceptable(ACCEPTED))?
         };
+        if watch && (encoding, shape) == (Encoding::Yaml, Shape::Table) {
+            return Err(Status::not_acceptable(ACCEPTED_TABLE_WATCH));
+        }
         Ok(Self {
             encoding,
             shape,
@@ -175,7 +181,7 @@ fn accepted(clause: &str, watch: bool) -> Option<(Encoding, Shape)> {
         return None;
     }
     let shape = match kind {
-        "" => Shape::Whole,
+        "" if group.is_empty() && version.is_empty() => Shape::Whole,
         _ if group != "meta.k8s.io" || !matches!(version, "v1" | "v1beta1") => return None,
         "Table" if encoding != Encoding::Protobuf => Shape::Table,
         "PartialObjectMetadata" => Shape::Metadata,
@@ -277,6 +283,8 @@ mod tests {
                 false,
                 Some((Json, Shape::Whole)),
             ),
+            ("application/json;g=meta.k8s.io;v=v1", false, None),
+            ("application/yaml;as=Table;g=meta.k8s.io;v=v1", true, None),
             ("application/cbor", false, None),
             ("text/html", false, None),
             ("application/json;as=Nothing;v=v1;g=meta.k8s.io", false, None),
