@@ -102,15 +102,22 @@ impl Form {
         if self.encoding != Encoding::Json || self.shape == Shape::Table {
             return false;
         }
+        self.has_parameter(headers, watch, "drop=metadata.managedFields")
+    }
+
+    /// Whether the `Accept` clause that chose this form asks for a table or metadata in `meta.k8s.io/v1beta1`.
+    pub(crate) fn is_beta(self, headers: &HeaderMap, watch: bool) -> bool {
+        self.shape != Shape::Whole && self.has_parameter(headers, watch, "v=v1beta1")
+    }
+
+    fn has_parameter(self, headers: &HeaderMap, watch: bool, wanted: &str) -> bool {
         let accept = accept(headers);
         let is_chosen = |clause: &&str| accepted(clause, watch) == Some((self.encoding, self.shape));
         let chosen = accept_clauses(&accept)
             .into_iter()
             .find(is_chosen)
             .unwrap_or_default();
-        chosen
-            .split(';')
-            .any(|parameter| parameter.trim() == "drop=metadata.managedFields")
+        chosen.split(';').any(|parameter| parameter.trim() == wanted)
     }
 
     fn negotiate_of(

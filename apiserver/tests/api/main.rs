@@ -9,6 +9,7 @@ mod audit;
 mod availability;
 mod basics;
 mod behaviours;
+mod beta_metadata;
 mod cluster;
 mod compaction;
 mod conversions;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use flate2::write::GzEncoder;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_machinery::{Status, Value};
 use keelson_schema::yaml;
 
 use super::protobuf::{List, ListMeta, Raw};
-use super::{View, metadata, object, table};
+use super::{View, beta, metadata, object, table};
 use crate::cache::Entry;
 use crate::limits::{FRAME_COPIED_BYTES, GZIP_BYTES_MIN, LIST_TURN};
 use crate::registry::Served;
@@ -24,6 +24,22 @@ use crate::wire::pretty::in_lines;
 /// The objects of a list, shared by all who read the same state.
 pub type Entries = Arc<Vec<Arc<Entry>>>;
 
+/// What the `Accept` header asks of a list beyond its [`Form`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Variant {
+    drops_managed_fields: bool,
+    is_beta: bool,
+}
+
+impl Variant {
+    pub(crate) fn of(form: Form, headers: &HeaderMap) -> Self {
+        Self {
+            drops_managed_fields: form.drops_managed_fields(headers, false),
+            is_beta: form.is_beta(headers, false),
+        }
+    }
+}
+
 /// The answer that carries a list.
 pub async fn respond(
     served: &Arc<Served>,
@@ -32,23 +48,23 @@ pub async fn respond(
     form: Form,
     view: View,
 ) -> Result<Response, Status> {
-    respond_dropping(served, entries, meta, form, view, false).await
+    respond_as(served, entries, meta, form, view, Variant::default()).await
 }
 
-/// As [`respond`]; a list in JSON can leave out `managedFields`.
-pub(crate) async fn respond_dropping(
+/// As [`respond`], in a variant of the form.
+pub(crate) async fn respond_as(
     served: &Arc<Served>,
     entries: Entries,
     meta: &ListMeta,
     form: Form,
     view: View,
-    drops_managed_fields: bool,
+    variant: Variant,
 ) -> Result<Response, Status> {
-    let json = |entries| in_json(served, entries, meta, form, view, drops_managed_fields);
+    let json = |entries| in_json(served, entries, meta, form, view, variant);
     let large = form.gzip && entries.iter().map(|entry| entry.text.len()).sum::<usize>() >= GZIP_BYTES_MIN;
     let pieces: Pieces = match form.encoding {
-        Encoding::Protobuf => Box::new(in_protobuf(served, entries, meta, form.shape).await?),
-        Encoding::Yaml => Box::new(in_yaml(served, entries, meta, form, view)?),
+        Encoding::Protobuf => Box::new(in_protobuf(served, entries, meta, form.shape, variant).await?),
+        Encoding::Yaml => Box::new(in_yaml(served, entries, meta, form, view, variant)?),
         Encoding::Json if form.pretty => Box::new(in_lines(json(entries))),
         Encoding::Json => Box::new(json(entries)),
     };
@@ -100,9 +116,9 @@ fn pieces(
 }
 
 /// The JSON before a list's items.
-fn head(served: &Served, meta: &ListMeta, form: Form) -> String {
+fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes {
     let meta = meta_json(meta);
-    match form.shape {
+    let head = match form.shape {
         Shape::Whole => format!(
             r#"{{"kind":"{}","apiVersion":"{}","metadata":{meta},"items":["#,
             served.list_kind, served.api_version
@@ -111,6 +127,11 @@ fn head(served: &Served, meta: &ListMeta, form: Form) -> String {
             r#"{{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{meta},"items":["#
         ),
         Shape::Table => table::head(served, &meta, true),
+    };
+    if variant.is_beta {
+        beta::relabel(head.into(), 0)
+    } else {
+        head.into()
     }
 }
 
@@ -122,13 +143,23 @@ fn item_writer(
     entries: &Entries,
     form: Form,
     view: View,
+    variant: Variant,
 ) -> impl Fn(&Entry, &mut Rope) + Send + use<> {
     let rows = (form.shape == Shape::Table).then(|| table::Rows::new(served, entries));
     let served = served.clone();
-    move |entry, out| match &rows {
+    let write = move |entry: &Entry, out: &mut Rope| match &rows {
         Some(rows) => rows.write(&served, entry, view, out),
         None if form.shape == Shape::Metadata => metadata::write_item(entry, out),
         None => write_item(&served, entry, out),
+    };
+    move |entry, out| {
+        if variant.is_beta {
+            let mut json = Rope::default();
+            write(entry, &mut json);
+            out.share(beta::item(json.join(), form.shape, view));
+        } else {
+            write(entry, out);
+        }
     }
 }
 
@@ -138,18 +169,19 @@ fn in_json(
     meta: &ListMeta,
     form: Form,
     view: View,
-    drops_managed_fields: bool,
+    variant: Variant,
 ) -> impl FnMut(&mut Rope) -> bool + Send + use<> {
-    let head = head(served, meta, form);
+    let head = head(served, meta, form, variant);
     let (write, foot) = (
-        item_writer(served, &entries, form, view),
+        item_writer(served, &entries, form, view, variant),
         Bytes::from_static(FOOT.as_bytes()),
     );
-    pieces(head.into(), entries, foot, move |entry, first, out| {
+    pieces(head, entries, foot, move |entry, first, out| {
         if !first {
             out.put(b",");
         }
-        let short = drops_managed_fields
+        let short = variant
+            .drops_managed_fields
             .then(|| entry.without_managed_fields())
             .flatten();
         write(short.as_ref().unwrap_or(entry), out);
@@ -164,9 +196,11 @@ fn in_yaml(
     meta: &ListMeta,
     form: Form,
     view: View,
+    variant: Variant,
 ) -> Result<impl FnMut(&mut Rope) -> bool + Send + use<>, Status> {
     let broken = |error: serde_json::Error| Status::internal(error.to_string());
-    let empty: Value = serde_json::from_str(&(head(served, meta, form) + FOOT)).map_err(broken)?;
+    let empty = [&head(served, meta, form, variant)[..], FOOT.as_bytes()].concat();
+    let empty: Value = serde_json::from_slice(&empty).map_err(broken)?;
     let empty = yaml::to_string(&empty);
     let name = if form.shape == Shape::Table {
         "rows"
@@ -178,7 +212,7 @@ fn in_yaml(
         Some((before, after)) if !entries.is_empty() => (format!("{before}\n{name}:\n"), after.to_owned()),
         _ => (empty, String::new()),
     };
-    let write = item_writer(served, &entries, form, view);
+    let write = item_writer(served, &entries, form, view, variant);
     Ok(pieces(head.into(), entries, foot.into(), move |entry, _, out| {
         let mut json = Rope::default();
         write(entry, &mut json);
@@ -213,8 +247,10 @@ async fn in_protobuf(
     entries: Entries,
     meta: &ListMeta,
     shape: Shape,
+    variant: Variant,
 ) -> Result<impl FnMut(&mut Rope) -> bool + Send + use<>, Status> {
     let mut list = match shape {
+        Shape::Metadata if variant.is_beta => List::beta(meta),
         Shape::Metadata => List::new("meta.k8s.io/v1", "PartialObjectMetadataList", meta),
         _ => List::new(&served.api_version, &served.list_kind, meta),
     };
@@ -232,7 +268,11 @@ async fn in_protobuf(
         List::foot(),
         move |entry, _, out| {
             let raw = Raw::of(&served, entry, shape).expect("its length was told, so it can be made");
-            List::item(&raw, out);
+            if variant.is_beta {
+                List::beta_item(&raw, out);
+            } else {
+                List::item(&raw, out);
+            }
         },
     ))
 }

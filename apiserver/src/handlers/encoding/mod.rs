@@ -3,6 +3,7 @@
 //! Cached JSON is sent unchanged. Protobuf messages and table rows are cached per object version; the rest is encoded per
 //! response, or once per watch event.
 
+pub(crate) mod beta;
 pub mod list;
 pub mod metadata;
 pub mod object;

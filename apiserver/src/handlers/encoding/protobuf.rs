@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keelson_machinery::{Status, Value};
 use keelson_schema::{protobuf, types};
 
-use super::metadata;
+use super::{beta, metadata};
 use crate::cache::Entry;
 use crate::cache::message::Message;
 use crate::cache::text::Text;
@@ -172,10 +172,12 @@ impl Frame {
     }
 }
 
-/// A list around items that are appended one by one: field 1 is the `ListMeta`, field 2 each item, in every list kind.
+/// A list around items that are appended one by one: field 1 is the `ListMeta`, field 2 each item. Only the
+/// `PartialObjectMetadataList` of `v1beta1` has them the other way round.
 pub struct List {
     frame: Frame,
     meta: Vec<u8>,
+    meta_number: u8,
     /// Bytes of all items with their tags and lengths.
     items: usize,
 }
@@ -185,8 +187,22 @@ impl List {
         Self {
             frame: Frame::new(api_version, kind),
             meta: meta.encode(),
+            meta_number: 1,
             items: 0,
         }
+    }
+
+    /// A `PartialObjectMetadataList` of `v1beta1`, for [`Self::beta_item`].
+    pub(super) fn beta(meta: &ListMeta) -> Self {
+        Self {
+            meta_number: 2,
+            ..Self::new(beta::API_VERSION, "PartialObjectMetadataList", meta)
+        }
+    }
+
+    pub(super) fn beta_item(raw: &Raw<'_>, out: &mut Rope) {
+        put_head(out, 1, raw.length());
+        raw.write(out);
     }
 
     /// Reckons with an item of this length.
@@ -198,7 +214,7 @@ impl List {
     pub fn head(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.meta.len() + 128);
         self.frame.open(field_len(self.meta.len()) + self.items, &mut out);
-        put_field(&mut out, 1, &self.meta);
+        put_field(&mut out, self.meta_number, &self.meta);
         out.into()
     }
 

@@ -5,7 +5,7 @@ use keelson_machinery::{Status, Value};
 use keelson_schema::{protobuf as schema_protobuf, yaml};
 
 use super::protobuf::{Frame, Raw};
-use super::{View, metadata, object, protobuf, table};
+use super::{View, beta, metadata, object, protobuf, table};
 use crate::cache::entry::{Entry, Event, EventType, FrameKind};
 use crate::registry::Served;
 use crate::wire::Rope;
@@ -19,6 +19,8 @@ pub struct Framer {
     /// Whether a table's columns were sent.
     columns_sent: bool,
     pub(crate) drops_managed_fields: bool,
+    /// Whether tables and metadata are sent as `v1beta1`.
+    pub(crate) is_beta: bool,
 }
 
 impl Framer {
@@ -28,6 +30,7 @@ impl Framer {
             view,
             columns_sent: false,
             drops_managed_fields: false,
+            is_beta: false,
         }
     }
 
@@ -52,7 +55,7 @@ impl Framer {
         };
         let frame_kind = match (self.form.encoding, self.form.shape) {
             // Only the cached version's form is the same for every watcher.
-            _ if served.conversion.is_some() => None,
+            _ if served.conversion.is_some() || self.is_beta => None,
             (Encoding::Json, Shape::Whole) => Some(FrameKind::Json),
             (Encoding::Json, Shape::Metadata) => Some(FrameKind::MetadataJson),
             (Encoding::Protobuf, Shape::Whole) => Some(FrameKind::Protobuf),
@@ -89,7 +92,7 @@ impl Framer {
             .flatten();
         let entry = short.as_ref().unwrap_or(entry);
         match (encoding, shape) {
-            (Encoding::Json, Shape::Whole | Shape::Metadata) => {
+            (Encoding::Json, Shape::Whole | Shape::Metadata) if !self.is_beta => {
                 open(kind, out);
                 match shape {
                     Shape::Metadata => metadata::write_partial(entry, out),
@@ -97,7 +100,7 @@ impl Framer {
                 }
                 out.put(CLOSE);
             }
-            (Encoding::Protobuf, Shape::Whole | Shape::Metadata) => {
+            (Encoding::Protobuf, Shape::Whole | Shape::Metadata) if !self.is_beta => {
                 let raw = Raw::of(served, entry, shape)?;
                 Frame::of(served, shape).event(kind, &raw, out);
             }
@@ -110,7 +113,7 @@ impl Framer {
                         table::of_event(served, entry, self.view, first)
                     }
                 };
-                out.share(self.wrap(kind, &json)?);
+                out.share(self.wrap(kind, &self.versioned(json))?);
             }
         }
         Ok(())
@@ -129,7 +132,16 @@ impl Framer {
             Shape::Metadata => metadata::partial(format!(r#"{{"metadata":{meta}}}"#).as_bytes()),
             Shape::Table => table::of_bookmark(served, &empty, self.view, !self.columns_sent),
         };
-        self.wrap("BOOKMARK", &json)
+        self.wrap("BOOKMARK", &self.versioned(json))
+    }
+
+    /// A table or metadata in the requested version of `meta.k8s.io`.
+    fn versioned(&self, json: Bytes) -> Bytes {
+        if self.is_beta {
+            beta::single(json, self.view)
+        } else {
+            json
+        }
     }
 
     /// The end of a stream that cannot go on.

@@ -43,7 +43,16 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         outcome?;
     }
     drop(running);
-    encoding::list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
+    let variant = encoding::list::Variant::of(target.form, &context.parts.headers);
+    encoding::list::respond_as(
+        &target.served,
+        listing.entries,
+        &meta,
+        target.form,
+        target.view,
+        variant,
+    )
+    .await
 }
 
 /// Deletes one object, ignoring NotFound.

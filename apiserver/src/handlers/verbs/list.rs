@@ -49,14 +49,14 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     if super::pod_summary::applies(context, target) {
         listing.entries = super::pod_summary::of_all(&listing.entries).await;
     }
-    let drops = target.form.drops_managed_fields(&context.parts.headers, false);
-    list::respond_dropping(
+    let variant = list::Variant::of(target.form, &context.parts.headers);
+    list::respond_as(
         &target.served,
         listing.entries,
         &meta,
         target.form,
         target.view,
-        drops,
+        variant,
     )
     .await
 }

@@ -29,7 +29,7 @@ use http::Method;
 use keelson_machinery::{Status, names};
 
 use crate::handlers::Api;
-use crate::handlers::encoding::{IncludeObject, View};
+use crate::handlers::encoding::{IncludeObject, View, beta};
 use crate::handlers::subresources;
 use crate::registry::Served;
 use crate::registry::crd;
@@ -94,7 +94,7 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         return Err(method_not_allowed());
     }
     api.wait_synced(&served.hub).await?;
-    let target = target(context, served)?;
+    let mut target = target(context, served)?;
     if target.has_verb(&info_verb) {
         write_options::check(&info_verb, &context.query, &context.parts.headers)?;
     }
@@ -104,23 +104,45 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         }
         context.warn(text);
     }
-    if !target.subresource.is_empty() {
-        return Box::pin(subresources::serve(api, context, &target)).await;
+    // Lists and watches relabel their items as they send them.
+    let form = target.form;
+    let relabels = !is_collection(&info_verb) && form.is_beta(&context.parts.headers, false);
+    if relabels {
+        target.form = Form {
+            shape: form.shape,
+            ..Form::PLAIN
+        };
     }
-    if !target.served.info.has_verb(&info_verb) {
+    let response = dispatch(api, context, &target, &info_verb).await?;
+    if relabels {
+        beta::respond(response, form, target.view)
+    } else {
+        Ok(response)
+    }
+}
+
+async fn dispatch(api: &Api, context: &mut Context, target: &Target, verb: &str) -> Result<Response, Status> {
+    if !target.subresource.is_empty() {
+        return Box::pin(subresources::serve(api, context, target)).await;
+    }
+    if !target.served.info.has_verb(verb) {
         return Err(method_not_allowed());
     }
-    match info_verb.as_str() {
-        "get" => get::serve(api, context, &target).await,
-        "list" => Box::pin(list::serve(api, context, &target)).await,
-        "watch" => Box::pin(watch::serve(api, context, &target)).await,
-        "create" if context.info.name.is_empty() => Box::pin(create::serve(api, context, &target)).await,
-        "update" => Box::pin(update::serve(api, context, &target)).await,
-        "patch" => Box::pin(patch::serve(api, context, &target)).await,
-        "delete" => Box::pin(delete::serve(api, context, &target)).await,
-        "deletecollection" => Box::pin(delete_collection::serve(api, context, &target)).await,
+    match verb {
+        "get" => get::serve(api, context, target).await,
+        "list" => Box::pin(list::serve(api, context, target)).await,
+        "watch" => Box::pin(watch::serve(api, context, target)).await,
+        "create" if context.info.name.is_empty() => Box::pin(create::serve(api, context, target)).await,
+        "update" => Box::pin(update::serve(api, context, target)).await,
+        "patch" => Box::pin(patch::serve(api, context, target)).await,
+        "delete" => Box::pin(delete::serve(api, context, target)).await,
+        "deletecollection" => Box::pin(delete_collection::serve(api, context, target)).await,
         _ => Err(method_not_allowed()),
     }
+}
+
+fn is_collection(verb: &str) -> bool {
+    matches!(verb, "list" | "watch" | "deletecollection")
 }
 
 /// Refuses paths that do not fit the resource's scope or the verb.
@@ -200,7 +222,7 @@ pub fn target(context: &Context, served: Arc<Served>) -> Result<Target, Status> 
             )));
         }
     };
-    let lists = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    let lists = is_collection(&info.verb);
     Ok(Target {
         served,
         namespace: info.namespace.clone(),

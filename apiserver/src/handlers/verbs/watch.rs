@@ -66,6 +66,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     };
     let mut framer = Framer::new(target.form, target.view);
     framer.drops_managed_fields = target.form.drops_managed_fields(&context.parts.headers, true);
+    framer.is_beta = target.form.is_beta(&context.parts.headers, true);
     let stream = match subscription {
         Ok(mut subscription) => {
             subscription.initial.iter().try_for_each(|entry| entry.check())?;
