@@ -147,6 +147,10 @@ pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub const AGGREGATED_DISCOVERY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Size of an aggregated API server's OpenAPI v2 document.
 pub const AGGREGATED_DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// OpenAPI documents that are built at a time.
+pub(crate) const OPENAPI_BUILDS_AT_ONCE: usize = 2;
+/// An OpenAPI document that nobody has asked for is dropped after once to twice this time.
+pub(crate) const OPENAPI_IDLE_TIME: Duration = Duration::from_secs(300);
 /// Times an aggregated API server is asked before it counts as not available, as upstream: one of its endpoints may be bad.
 pub const AVAILABILITY_ATTEMPTS: usize = 5;
 /// Between two looks at an aggregated API server when nothing changes that can be watched, as upstream.

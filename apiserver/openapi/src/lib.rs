@@ -1,6 +1,6 @@
 //! Builds `/openapi/v2` and `/openapi/v3/...` from the schema tables and the CRDs.
 //!
-//! Documents are built on request and not cached. Their hash is computed from their inputs, so the index is cheap.
+//! Documents are built on request; the caller caches them. Their hash comes from their inputs, so the index is cheap.
 //! Aggregated API servers are merged into v2 ([`Other`]) and have their own v3 documents. The deprecated `/watch/`
 //! paths are not published.
 

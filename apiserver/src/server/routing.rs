@@ -201,6 +201,9 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
     if discovery::tells_resources(&context.info.path) {
         server.api.followed.wait_started(START_WAIT).await?;
     }
+    if let Some(outcome) = Box::pin(discovery::openapi::serve_shared(&server.api, context)).await {
+        return outcome;
+    }
     if let Some(outcome) = discovery::serve(&server.api, context) {
         return outcome;
     }

@@ -3,6 +3,7 @@
 //! Documents are cached, and rebuilt on the first request after custom resources or aggregated API servers change.
 
 mod aggregated;
+mod built;
 mod legacy;
 pub mod oidc;
 pub mod openapi;
@@ -87,6 +88,7 @@ pub struct Discovery {
     address: String,
     pub oidc: Option<oidc::Documents>,
     made: Mutex<Option<Made>>,
+    openapi: Arc<built::Built>,
 }
 
 /// Documents, and the resources they tell of that come and go.
@@ -104,6 +106,7 @@ impl Discovery {
             address: address.to_owned(),
             oidc,
             made: Mutex::default(),
+            openapi: Arc::new(built::Built::new()),
         }
     }
 

@@ -1,15 +1,18 @@
-//! Serves `/openapi/v2` and `/openapi/v3` as JSON or protobuf. Clients cache the documents by hash; the server does not.
+//! Serves `/openapi/v2` and `/openapi/v3` as JSON or protobuf. Clients and the server cache the documents by hash.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_base::version::FULL;
 use keelson_machinery::Status;
 use keelson_openapi::{Other, Published};
-use parking_lot::Mutex;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::handlers::Api;
-use crate::handlers::aggregator::discovery;
-use crate::registry::{additions, aside};
+use crate::handlers::aggregator::remote::Remotes;
+use crate::handlers::aggregator::{AllTold, discovery};
+use crate::registry::additions;
+use crate::registry::crd::CustomResources;
 use crate::request::context::Context;
 use crate::wire::body::{self, Body, Response};
 use crate::wire::negotiate;
@@ -22,54 +25,192 @@ const PROTOBUF_DEPRECATED: &str = "application/com.github.proto-openapi.spec.v2@
 const PROTOBUF_V3: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 const PROTOBUF_V3_DEPRECATED: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
 
-/// The answer, where the path is one of these.
-pub fn serve(api: &Api, context: &Context, path: &str) -> Option<Result<Response, Status>> {
-    if !path.starts_with("/openapi/v") {
+/// The response if the request is for an OpenAPI path. Requests share the documents, which other threads build.
+pub(crate) async fn serve_shared(api: &Api, context: &Context) -> Option<Result<Response, Status>> {
+    if !matches!(context.info.verb.as_str(), "get" | "head") {
         return None;
     }
-    let custom_resources = api.registry.custom_resources();
-    let custom_resources = custom_resources.published();
-    let held_back = additions::resources_after(api.registry.minor.get());
-    let published = Published::new(&custom_resources, &held_back);
-    let discovered = api.aggregator.told();
-    match path {
-        "/openapi/v2" => {
-            let remotes = api.aggregator.remotes(&*api.reader);
-            Some(swagger(
-                context,
-                published,
-                &discovery::documents(&remotes, &discovered),
-            ))
+    let path = context.info.path.trim_end_matches('/');
+    let mut last: Option<(Document, Bytes)> = None;
+    // If the sources changed during the wait, the request waits once more, for the newer document.
+    for _ in 0..2 {
+        let (sources, document) = match plan(api, context, path)? {
+            Plan::Respond(outcome) => return Some(outcome),
+            Plan::Send(sources, document) => (sources, document),
+        };
+        if last.as_ref().is_some_and(|(sent, _)| sent.hash == document.hash) {
+            break;
         }
-        "/openapi/v3" => {
-            let own = published.v3_index(FULL);
-            let remotes = api.aggregator.remotes(&*api.reader);
-            Some(Ok(answer(
-                JSON,
-                discovery::add_schemas(own, &remotes, &discovered),
-            )))
+        let (name, wanted) = (
+            format!("{} {}", document.name, document.media_type),
+            document.clone(),
+        );
+        let build = move || wanted.build(&sources);
+        let built = api.discovery.openapi.get(name, &document.hash, build).await;
+        match built {
+            Ok(bytes) => last = Some((document, bytes)),
+            Err(status) => return Some(Err(status)),
         }
-        _ => {
-            let name = path.strip_prefix("/openapi/v3/")?;
-            let known = published.documents().contains(name);
-            known.then(|| versioned(context, name, published))
+    }
+    last.map(|(document, bytes)| Ok(document.respond(context, bytes)))
+}
+
+/// The response if the path is an OpenAPI path. The document is built on the caller's thread, and not kept.
+pub fn serve(api: &Api, context: &Context, path: &str) -> Option<Result<Response, Status>> {
+    Some(match plan(api, context, path)? {
+        Plan::Respond(outcome) => outcome,
+        Plan::Send(sources, document) => Ok(document.respond(context, document.build(&sources).into())),
+    })
+}
+
+/// A snapshot of what the documents describe.
+struct Sources {
+    minor: u32,
+    custom_resources: Arc<CustomResources>,
+    remotes: Arc<Remotes>,
+    discovered: Arc<AllTold>,
+}
+
+impl Sources {
+    fn of(api: &Api) -> Self {
+        Self {
+            minor: api.registry.minor.get(),
+            custom_resources: api.registry.custom_resources(),
+            remotes: api.aggregator.remotes(&*api.reader),
+            discovered: api.aggregator.told(),
         }
+    }
+
+    fn published<T>(&self, read: impl FnOnce(Published<'_>) -> T) -> T {
+        let custom_resources = self.custom_resources.published();
+        let held_back = additions::resources_after(self.minor);
+        read(Published::new(&custom_resources, &held_back))
+    }
+
+    fn others(&self) -> Vec<&Other> {
+        discovery::documents(&self.remotes, &self.discovered)
     }
 }
 
-/// The whole API in one document.
-fn swagger(context: &Context, published: Published<'_>, others: &[&Other]) -> Result<Response, Status> {
-    let media_type = accepted(&context.parts.headers, &[JSON, PROTOBUF_DEPRECATED, PROTOBUF])?;
-    let hash = |name: &str| published.hash(name, FULL, others);
-    let mut response = if media_type == JSON {
-        document(context, &hash("v2"), JSON, || published.v2(FULL, others))
-    } else {
-        let make = || published.v2_protobuf(FULL, others);
-        document(context, &hash("v2.protobuf"), PROTOBUF, make)
+enum Plan {
+    Respond(Result<Response, Status>),
+    Send(Sources, Document),
+}
+
+fn plan(api: &Api, context: &Context, path: &str) -> Option<Plan> {
+    if !path.starts_with("/openapi/v") {
+        return None;
+    }
+    let (sources, headers) = (Sources::of(api), &context.parts.headers);
+    let document = match path {
+        "/openapi/v2" => Document::v2(headers, &sources),
+        "/openapi/v3" => {
+            let own = sources.published(|all| all.v3_index(FULL));
+            let index = discovery::add_schemas(own, &sources.remotes, &sources.discovered);
+            return Some(Plan::Respond(Ok(answer(JSON, index.into()))));
+        }
+        _ => {
+            let name = path.strip_prefix("/openapi/v3/")?;
+            let hash =
+                sources.published(|all| all.documents().contains(name).then(|| all.hash(name, FULL, &[])))?;
+            Document::v3(headers, name, hash)
+        }
     };
-    let headers = response.headers_mut();
-    headers.insert(header::VARY, HeaderValue::from_static("Accept"));
-    Ok(response)
+    Some(match document {
+        Err(status) => Plan::Respond(Err(status)),
+        Ok(document) => match document.without_body(context) {
+            Some(response) => Plan::Respond(Ok(response)),
+            None => Plan::Send(sources, document),
+        },
+    })
+}
+
+/// One revision of a document in one encoding.
+#[derive(Clone)]
+struct Document {
+    /// [`V2`], or the path of a v3 document.
+    name: String,
+    media_type: &'static str,
+    hash: String,
+}
+
+const V2: &str = "v2";
+
+impl Document {
+    fn v2(headers: &HeaderMap, sources: &Sources) -> Result<Self, Status> {
+        let (media_type, hashed) = match accepted(headers, &[JSON, PROTOBUF_DEPRECATED, PROTOBUF])? {
+            JSON => (JSON, V2),
+            _ => (PROTOBUF, "v2.protobuf"),
+        };
+        Ok(Self {
+            name: V2.to_owned(),
+            media_type,
+            hash: sources.published(|all| all.hash(hashed, FULL, &sources.others())),
+        })
+    }
+
+    fn v3(headers: &HeaderMap, name: &str, hash: String) -> Result<Self, Status> {
+        let media_type = match accepted(headers, &[JSON, PROTOBUF_V3_DEPRECATED, PROTOBUF_V3])? {
+            JSON => JSON,
+            _ => PROTOBUF_V3,
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            media_type,
+            hash,
+        })
+    }
+
+    fn build(&self, sources: &Sources) -> Vec<u8> {
+        sources.published(|all| match (self.name.as_str(), self.media_type) {
+            (V2, JSON) => all.v2(FULL, &sources.others()),
+            (V2, _) => all.v2_protobuf(FULL, &sources.others()),
+            (name, JSON) => all.v3(name, FULL).unwrap_or_default(),
+            (name, _) => all.v3_protobuf(name, FULL).unwrap_or_default(),
+        })
+    }
+
+    /// The hash in the URL of a v3 document.
+    fn asked_hash<'a>(&self, context: &'a Context) -> Option<&'a str> {
+        context.query.get("hash").filter(|_| self.name != V2)
+    }
+
+    fn etag(&self) -> String {
+        format!("\"{}\"", self.hash)
+    }
+
+    /// A redirect from an outdated hash, or 304 if the client has the document.
+    fn without_body(&self, context: &Context) -> Option<Response> {
+        if self.asked_hash(context).is_some_and(|asked| asked != self.hash) {
+            let mut moved = body::text(StatusCode::MOVED_PERMANENTLY, "");
+            if let Ok(place) = HeaderValue::try_from(format!("/openapi/v3/{}?hash={}", self.name, self.hash))
+            {
+                moved.headers_mut().insert(header::LOCATION, place);
+            }
+            return Some(moved);
+        }
+        (context.header("if-none-match") == self.etag()).then(|| {
+            let mut unchanged = self.respond(context, Bytes::new());
+            *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
+            unchanged
+        })
+    }
+
+    fn respond(&self, context: &Context, bytes: Bytes) -> Response {
+        let mut response = answer(self.media_type, bytes);
+        let headers = response.headers_mut();
+        if let Ok(etag) = HeaderValue::try_from(self.etag()) {
+            headers.insert(header::ETAG, etag);
+        }
+        headers.insert(header::VARY, HeaderValue::from_static("Accept"));
+        if self.asked_hash(context).is_some() {
+            headers.insert(
+                header::CACHE_CONTROL,
+                HeaderValue::from_static("public, immutable"),
+            );
+        }
+        response
+    }
 }
 
 /// What of ours the client takes.
@@ -77,88 +218,11 @@ fn accepted<'a>(headers: &HeaderMap, ours: &[&'a str]) -> Result<&'a str, Status
     negotiate::media_type(headers, ours).ok_or_else(|| Status::not_acceptable(&ours.join(", ")))
 }
 
-/// A document of v3; one asked for by a hash that is no longer its own is sent to where it is.
-fn versioned(context: &Context, name: &str, published: Published<'_>) -> Result<Response, Status> {
-    let ours = [JSON, PROTOBUF_V3_DEPRECATED, PROTOBUF_V3];
-    let media_type = accepted(&context.parts.headers, &ours)?;
-    let hash = published.hash(name, FULL, &[]);
-    let asked = context.query.get("hash");
-    if asked.is_some_and(|asked| asked != hash) {
-        let mut moved = body::text(StatusCode::MOVED_PERMANENTLY, "");
-        if let Ok(place) = HeaderValue::try_from(format!("/openapi/v3/{name}?hash={hash}")) {
-            moved.headers_mut().insert(header::LOCATION, place);
-        }
-        return Ok(moved);
-    }
-    let mut response = if media_type == JSON {
-        document(context, &hash, JSON, || {
-            published.v3(name, FULL).unwrap_or_default()
-        })
-    } else {
-        let make = || published.v3_protobuf(name, FULL).unwrap_or_default();
-        document(context, &hash, PROTOBUF_V3, make)
-    };
-    let headers = response.headers_mut();
-    headers.insert(header::VARY, HeaderValue::from_static("Accept"));
-    if asked.is_some() {
-        let forever = HeaderValue::from_static("public, immutable");
-        response.headers_mut().insert(header::CACHE_CONTROL, forever);
-    }
-    Ok(response)
-}
-
-/// A document under its hash as ETag, or 304 where the client has it.
-fn document(
-    context: &Context,
-    hash: &str,
-    media_type: &'static str,
-    make: impl FnOnce() -> Vec<u8>,
-) -> Response {
-    let etag = format!("\"{hash}\"");
-    let held = context.parts.headers.get(header::IF_NONE_MATCH);
-    let mut response = if held.is_some_and(|value| value.as_bytes() == etag.as_bytes()) {
-        let mut unchanged = answer(media_type, Vec::new());
-        *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
-        unchanged
-    } else {
-        answer(media_type, build(make))
-    };
-    if let Ok(value) = HeaderValue::from_str(&etag) {
-        response.headers_mut().insert(header::ETAG, value);
-    }
-    response
-}
-
-/// A large document takes long, so another thread takes over this one's requests. At most one thread is added for that.
-fn build(make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
-    static EXTRA_THREAD: Mutex<()> = Mutex::new(());
-    let has_workers = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    match EXTRA_THREAD.try_lock() {
-        Some(_held) if has_workers => aside(make),
-        _ => make(),
-    }
-}
-
-fn answer(media_type: &'static str, bytes: Vec<u8>) -> Response {
+fn answer(media_type: &'static str, bytes: Bytes) -> Response {
     let body = if bytes.is_empty() {
         Body::Empty
     } else {
         Body::whole(bytes)
     };
     body::response(StatusCode::OK, media_type, body)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_requests_run_while_a_document_is_built() {
-        let building = tokio::spawn(async {
-            let (sender, receiver) = std::sync::mpsc::channel();
-            tokio::spawn(async move { sender.send(vec![1]) });
-            build(|| receiver.recv_timeout(std::time::Duration::from_secs(60)).unwrap())
-        });
-        assert_eq!(building.await.unwrap(), [1]);
-    }
 }

@@ -183,8 +183,8 @@ impl Defined {
                 list_kind: &served.list_kind,
                 schema: self.schemas.get(&*served.info.version).unwrap_or(schema),
                 stamp: format!(
-                    "{uid}/{generation}/{}/{}{mark}",
-                    served.info.version, served.info.kind
+                    "{uid}/{generation}/{}/{}/{}{mark}",
+                    served.info.version, served.info.kind, served.list_kind
                 ),
             }
         })
