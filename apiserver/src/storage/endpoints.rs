@@ -197,7 +197,8 @@ enum Security {
 /// As in etcd's client, a socket's path follows `unix:` or `unix://`, and may be relative.
 fn parse(server: &str) -> Option<(Address, Security)> {
     let (scheme, rest) = server.split_once(':')?;
-    let security = match scheme.to_ascii_lowercase().as_str() {
+    let scheme = scheme.to_ascii_lowercase();
+    let security = match scheme.as_str() {
         "http" => Security::Plain,
         "unix" => Security::TlsIfConfigured,
         "https" | "unixs" => Security::Tls,
