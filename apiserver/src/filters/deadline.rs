@@ -29,17 +29,30 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     Ok(())
 }
 
-/// Fails `work` at the deadline. Work that finishes at once, such as a read from the cache, needs no timer.
+/// Fails `work` at the deadline.
 pub async fn within<T>(
     deadline: Instant,
-    mut work: impl Future<Output = Result<T, Status>> + Unpin,
+    work: impl Future<Output = Result<T, Status>> + Unpin,
 ) -> Result<T, Status> {
+    until(deadline, work).await.unwrap_or_else(|| Err(timed_out()))
+}
+
+/// `None` at the deadline. Work that finishes at once, such as a read from the cache, needs no timer.
+pub(crate) async fn until<T>(deadline: Instant, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
     match (&mut work).now_or_never() {
-        Some(outcome) => outcome,
-        None => tokio::time::timeout_at(deadline.into(), work)
-            .await
-            .map_err(|_| timed_out())?,
+        Some(outcome) => Some(outcome),
+        None => tokio::time::timeout_at(deadline.into(), work).await.ok(),
     }
+}
+
+/// Marks a request that missed its deadline.
+#[derive(Clone, Copy)]
+pub(crate) struct MissedDeadline;
+
+/// Marks the request, and returns its status.
+pub(crate) fn missed(context: &mut Context) -> Status {
+    context.parts.extensions.insert(MissedDeadline);
+    timed_out()
 }
 
 /// The response to a request that missed its deadline.

@@ -29,6 +29,7 @@ use auth_files::AuthFiles;
 
 pub use crate::handlers::authorization::may_create;
 pub use crate::request::attributes;
+pub(crate) use deadline::{MissedDeadline, missed, until};
 pub use deadline::{timed_out, within};
 pub use in_flight::InFlight;
 
@@ -66,7 +67,8 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         let deadline = context
             .deadline
             .unwrap_or(context.received + filters.api.options.request_timeout);
-        within(deadline, filter(filters, context)).await?;
+        let outcome = until(deadline, filter(filters, context)).await;
+        outcome.ok_or_else(|| missed(context))??;
     }
     Ok(())
 }

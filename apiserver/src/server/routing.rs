@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use keelson_machinery::Status;
 
 use crate::cache::incomplete;
-use crate::filters;
+use crate::filters::{self, MissedDeadline};
 use crate::handlers::aggregator;
 use crate::handlers::discovery;
 use crate::handlers::encoding::object::respond_status;
@@ -50,7 +50,9 @@ pub async fn handle(
         Err(status) if status == Status::no_such_path() && !is_built_in(&server, &context.info.path) => {
             (page_not_found(), None)
         }
-        Err(status) if status == filters::timed_out() => (untyped(&status), Some(status)),
+        Err(status) if context.parts.extensions.get::<MissedDeadline>().is_some() => {
+            (untyped(&status), Some(status))
+        }
         Err(status) => (
             refuse(&context.parts.headers, &context.query, &status),
             Some(status),
@@ -127,12 +129,15 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
     {
         return Err(Status::internal("failed to store audit event"));
     }
-    let deadline = context.deadline;
-    let routed = pin!(route(server, context));
-    match deadline {
-        Some(deadline) => filters::within(deadline, routed).await,
-        None => routed.await,
-    }
+    let outcome = {
+        let deadline = context.deadline;
+        let routed = pin!(route(server, context));
+        match deadline {
+            Some(deadline) => filters::until(deadline, routed).await,
+            None => Some(routed.await),
+        }
+    };
+    outcome.unwrap_or_else(|| Err(filters::missed(context)))
 }
 
 /// Until its caches are filled, and in a new store the policy is written, a server knows no roles and no service
