@@ -46,6 +46,9 @@ pub enum Error {
     Value { field: String, why: String },
 }
 
+/// The names of the `RawExtension` fields of stored kinds.
+const RAW_EXTENSIONS: [&str; 2] = ["data", "parameters"];
+
 /// The bytes claim to be a framed object.
 pub fn is_framed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)

@@ -7,7 +7,7 @@ use keelson_machinery::time;
 use serde_json::{Map, Number, Value};
 
 use super::wire::{self, Payload};
-use super::{Error, is_framed};
+use super::{Error, RAW_EXTENSIONS, is_framed};
 use crate::decode::{self, DEPTH_MAX};
 use crate::types::{FieldDef, Shape, TypeDef, WireTarget};
 
@@ -201,13 +201,22 @@ fn read_int_or_string(message: &[u8], field: &str) -> Result<Value, Error> {
 
 /// Embedded JSON, or an object framed like this one.
 fn read_raw(message: &[u8], field: &str) -> Result<Value, Error> {
-    let mut raw: &[u8] = &[];
+    let mut raw: Option<&[u8]> = None;
     wire::each_field(message, |number, payload| {
         if number == 1 {
-            raw = payload.bytes(field)?;
+            raw = Some(payload.bytes(field)?);
         }
         Ok(())
     })?;
+    let Some(raw) = raw else {
+        return Ok(Value::Null);
+    };
+    if RAW_EXTENSIONS.contains(&field) && !is_framed(raw) {
+        serde_json::from_slice::<serde::de::IgnoredAny>(raw).map_err(|error| Error::Value {
+            field: field.to_owned(),
+            why: format!("invalid JSON: {error}"),
+        })?;
+    }
     if raw.is_empty() {
         return Ok(Value::Null);
     }

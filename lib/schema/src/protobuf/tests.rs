@@ -144,3 +144,13 @@ fn first_difference(ours: &[u8], theirs: &[u8]) -> String {
     };
     format!("ours: {:?}\ntheirs: {:?}", near(ours), near(theirs))
 }
+
+#[test]
+fn raw_extension_must_be_json() {
+    let revision = |data: &[u8]| decode(&frame("apps/v1", "ControllerRevision", data));
+    assert_eq!(revision(b"\x12\x04\x0a\x02{}").unwrap()["data"], json!({}));
+    assert!(revision(b"\x12\x00").is_ok(), "absent");
+    for data in [&b"\x12\x02\x0a\x00"[..], &b"\x12\x03\x0a\x01{"[..]] {
+        assert!(matches!(revision(data), Err(Error::Value { field, .. }) if field == "data"));
+    }
+}
