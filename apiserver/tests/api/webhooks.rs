@@ -33,6 +33,11 @@ fn config_map(name: &str, data: Value) -> Value {
     json!({"metadata": {"name": name}, "data": data})
 }
 
+fn with_data(version: &str, name: &str, data: Value) -> Value {
+    json!({"apiVersion": format!("stable.example.com/{version}"), "kind": "CronTab", "metadata": {"name": name},
+        "data": data})
+}
+
 fn pod(name: &str, image: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "a", "image": image}]}})
 }
@@ -441,7 +446,7 @@ async fn custom_resources_are_admitted_too() {
         register(&client, sort, &webhook).await;
     }
     let (code, made) = client
-        .post(CRONTABS, &config_map("a", json!({"start": "yes"})))
+        .post(CRONTABS, &with_data("v1", "a", json!({"start": "yes"})))
         .await;
     assert_eq!(code, StatusCode::CREATED, "{made}");
     assert_eq!(
@@ -453,7 +458,7 @@ async fn custom_resources_are_admitted_too() {
     let wrong = json!({"data": {"deny": "yes"}});
     assert_eq!(
         client
-            .post(CRONTABS, &config_map("b", wrong["data"].clone()))
+            .post(CRONTABS, &with_data("v1", "b", wrong["data"].clone()))
             .await
             .0,
         StatusCode::BAD_REQUEST
@@ -473,7 +478,7 @@ async fn custom_resources_are_admitted_too() {
     );
     let later = CRONTABS.replace("/v1/", "/v2/");
     let (code, made) = client
-        .post(&later, &config_map("c", json!({"start": "yes"})))
+        .post(&later, &with_data("v2", "c", json!({"start": "yes"})))
         .await;
     assert_eq!(
         (code, &made["data"]["first"]),

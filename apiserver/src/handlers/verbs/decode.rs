@@ -130,15 +130,42 @@ pub(crate) async fn object_of_versions(
         value["apiVersion"] = gvk.api_version().into();
     }
     if def.custom.is_some() {
-        check_version(meta::api_version(&value), &gvk.api_version())?;
+        require_type(&value, &body, gvk, strictness)?;
         check_custom_type(&value, gvk)?;
     }
     check_kind(&mut value, gvk)?;
     Ok(value)
 }
 
-fn check_version(found: &str, expected: &str) -> Result<(), Status> {
-    if found.is_empty() || found == expected {
+/// Unlike a built-in object, a custom resource must state its kind and API version.
+fn require_type(
+    value: &Value,
+    body: &[u8],
+    expected: &GroupVersionKind,
+    strictness: Strictness,
+) -> Result<(), Status> {
+    if meta::kind(value).is_empty() {
+        let (kind, version) = (&expected.kind, &expected.version);
+        let why = format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body));
+        if matches!(strictness, Strictness::Ignore) {
+            return Err(Status::bad_request(format!(
+                "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
+            )));
+        }
+        let start = String::from_utf8_lossy(&body[..body.len().min(QUOTED_BYTES)]);
+        let more = if body.len() > QUOTED_BYTES { " ..." } else { "" };
+        return Err(Status::bad_request(format!(
+            "the object provided is unrecognized (must be of type {kind}): {why} ({start}{more})"
+        )));
+    }
+    require_version(meta::api_version(value), &expected.api_version())
+}
+
+/// How much of an unrecognized body upstream's message repeats at its end.
+const QUOTED_BYTES: usize = 30;
+
+fn require_version(found: &str, expected: &str) -> Result<(), Status> {
+    if found == expected {
         return Ok(());
     }
     Err(Status::bad_request(format!(
@@ -152,7 +179,7 @@ pub(super) fn check_custom_type(value: &Value, expected: &GroupVersionKind) -> R
     let api_version = expected.api_version();
     for (field, wanted) in [("kind", &*expected.kind), ("apiVersion", &*api_version)] {
         let found = value[field].as_str().unwrap_or_default();
-        if !found.is_empty() && found != wanted {
+        if found != wanted {
             errors.invalid(&Path::new(field), found, format!("must be {wanted}"));
         }
     }
@@ -209,7 +236,9 @@ pub fn check_kind(value: &mut Value, expected: &GroupVersionKind) -> Result<(), 
                 }
             )));
         }
-        check_version(&api_version, &want)?;
+        if !api_version.is_empty() {
+            require_version(&api_version, &want)?;
+        }
         return Err(Status::bad_request(format!(
             "{kind} in version {:?} cannot be handled as a {}: converting ({}.{kind}) to ({}.{}): unknown conversion",
             expected.version,
@@ -262,6 +291,23 @@ mod tests {
         ] {
             let error = check_kind(&mut value.clone(), &gvk).unwrap_err();
             assert!(error.message.contains(text), "{}", error.message);
+        }
+    }
+
+    #[test]
+    fn custom_resource_must_state_its_type() {
+        let gvk = GroupVersionKind::new("a.example", "v1", "A");
+        for (value, text) in [
+            (
+                json!({"apiVersion": "a.example/v1"}),
+                "(must be of type A): Object 'Kind' is missing",
+            ),
+            (json!({"kind": "A"}), "the API version in the data ()"),
+        ] {
+            let error =
+                require_type(&value, value.to_string().as_bytes(), &gvk, Strictness::Warn).unwrap_err();
+            assert!(error.message.contains(text), "{}", error.message);
+            assert!(check_custom_type(&value, &gvk).is_err(), "after a patch");
         }
     }
 }
