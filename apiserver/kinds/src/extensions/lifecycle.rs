@@ -29,11 +29,11 @@ pub fn is_served(definition: &Value) -> bool {
     is_true(definition, "NamesAccepted") || is_true(definition, "Established")
 }
 
-/// Accepts the names that no other definition of the group has.
+/// Accepts the names that are free in the group. The definition's own names cannot move to another of its fields.
 pub fn named(definition: &Value, all: &[Arc<Value>], now: Timestamp) -> Option<Value> {
     let wanted = &definition["spec"]["names"];
     let accepted = &definition["status"]["acceptedNames"];
-    let used = Used::by_others(definition, all);
+    let used = Used::in_group(definition, all);
     let mut names = accepted.clone();
     let mut refusal = None;
     for (field, reason, taken) in [
@@ -247,19 +247,20 @@ pub fn exclusive_names(names: &Value) -> impl Iterator<Item = String> {
     fields.flat_map(|field| texts(&names[*field]))
 }
 
-/// Names that the other definitions of a group were given.
+/// Names that the definitions of a group were given.
 struct Used {
     resources: HashSet<String>,
     kinds: HashSet<String>,
 }
 
 impl Used {
-    fn by_others(definition: &Value, all: &[Arc<Value>]) -> Self {
+    fn in_group(definition: &Value, all: &[Arc<Value>]) -> Self {
         let others = all.iter().filter(|other| {
             other["spec"]["group"] == definition["spec"]["group"]
                 && meta::name(other) != meta::name(definition)
         });
-        let names: Vec<&Value> = others.map(|other| &other["status"]["acceptedNames"]).collect();
+        let holders = others.map(|other| &**other).chain([definition]);
+        let names: Vec<&Value> = holders.map(|holder| &holder["status"]["acceptedNames"]).collect();
         let of = |fields: &[&str]| -> HashSet<String> {
             let found = names
                 .iter()
@@ -365,5 +366,21 @@ mod tests {
         assert_eq!(structure_checked(&marked, now), None);
         marked["spec"]["versions"] = versions(json!({"type": "string"}));
         assert!(!is_non_structural(&structure_checked(&marked, now).unwrap()));
+    }
+
+    #[test]
+    fn own_names_cannot_be_swapped() {
+        let now = Timestamp::UNIX_EPOCH;
+        let mut foos = definition("foos", "f");
+        foos["spec"]["names"]["singular"] = "foo".into();
+        let mut foos = named(&foos, &[], now).unwrap();
+        foos["spec"]["names"]["singular"] = "f".into();
+        foos["spec"]["names"]["shortNames"] = json!(["foo"]);
+        let refused = named(&foos, &[], now).unwrap();
+        assert_eq!(reasons(&refused)[0], "ShortNamesConflict");
+        assert_eq!(
+            refused["status"]["acceptedNames"],
+            foos["status"]["acceptedNames"]
+        );
     }
 }
