@@ -220,6 +220,16 @@ pub fn released(definition: &Value, now: Timestamp) -> Option<Value> {
     if !is_cleaned_up(definition) {
         return None;
     }
+    let (reason, message) = if overlaps_built_in(definition) {
+        (
+            "OverlappingBuiltInResource",
+            "instances overlap with built-in resources in storage",
+        )
+    } else if is_true(definition, "Established") {
+        ("InstanceDeletionCompleted", "removed all instances")
+    } else {
+        ("NeverEstablished", "resource was never established")
+    };
     let mut new = definition.clone();
     let finalizers = meta::finalizers(definition).filter(|finalizer| *finalizer != CLEANUP);
     let finalizers: Vec<Value> = finalizers.map(Value::from).collect();
@@ -231,11 +241,24 @@ pub fn released(definition: &Value, now: Timestamp) -> Option<Value> {
         set::object(&mut new, "status"),
         "Terminating",
         "False",
-        "InstanceDeletionCompleted",
-        "removed all instances",
+        reason,
+        message,
         now,
     );
     Some(new)
+}
+
+/// Whether its instances would have the keys of a built-in resource.
+fn overlaps_built_in(definition: &Value) -> bool {
+    let text = |pointer: &str| {
+        definition
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    let prefix = format!("{}/{}", text("/spec/group"), text("/spec/names/plural"));
+    let mut all = keelson_schema::resources::all().iter();
+    all.any(|info| *info.storage_prefix == *prefix)
 }
 
 const RESOURCE_NAMES: &[&str] = &["plural", "singular", "shortNames"];
@@ -382,5 +405,23 @@ mod tests {
             refused["status"]["acceptedNames"],
             foos["status"]["acceptedNames"]
         );
+    }
+
+    #[test]
+    fn release_says_why_nothing_was_deleted() {
+        let now = Timestamp::UNIX_EPOCH;
+        for (group, plural, reason) in [
+            ("example.com", "foos", "NeverEstablished"),
+            (
+                "apiregistration.k8s.io",
+                "apiservices",
+                "OverlappingBuiltInResource",
+            ),
+        ] {
+            let mut marked = marked_for_deletion(&definition(plural, "f"), now);
+            marked["spec"]["group"] = group.into();
+            marked["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+            assert_eq!(reasons(&released(&marked, now).unwrap()), [reason]);
+        }
     }
 }
