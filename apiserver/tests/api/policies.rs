@@ -223,6 +223,20 @@ async fn deployments_are_mutated() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn policy_is_reinvoked_once_after_its_own_change() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let expression = "Object{spec: Object.spec{replicas: object.spec.replicas + 1}}";
+    let adding = json!({"reinvocationPolicy": "IfNeeded",
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]});
+    enforce(&client, "mutating", "adding", adding, Value::Null).await;
+    let (_, made) = client.post(DEPLOYMENTS, &deployment("a", 1)).await;
+    assert_eq!(made["spec"]["replicas"], 3, "{made}");
+    server.stop().await;
+}
+
 /// What an expression may cost is a good part of a second, for each policy and write.
 #[tokio::test(flavor = "multi_thread")]
 async fn costly_expressions_keep_no_other_request_waiting() {

@@ -28,12 +28,17 @@ impl Reinvocation {
     /// Records an invocation.
     pub fn asked(&mut self, key: String, changed: bool, if_needed: bool) {
         if changed {
-            self.outdated.extend(self.asked.drain());
+            self.outdate_all();
         }
         if if_needed {
             self.outdated.remove(&key);
             self.asked.insert(key);
         }
+    }
+
+    /// All that were asked and are willing will be asked again.
+    pub(crate) fn outdate_all(&mut self) {
+        self.outdated.extend(self.asked.drain());
     }
 
     /// The first round is over.
@@ -45,7 +50,7 @@ impl Reinvocation {
     pub fn start_again(&mut self, object: &Value) {
         self.second = true;
         if self.output != *object {
-            self.outdated.extend(self.asked.drain());
+            self.outdate_all();
         }
     }
 }

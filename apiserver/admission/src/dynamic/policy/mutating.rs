@@ -73,6 +73,10 @@ pub fn mutate(
             }),
         }
     }
+    // Unlike a webhook, a policy also runs again after its own change, as upstream.
+    if all.changed {
+        rounds.outdate_all();
+    }
     match refusals.iter().find(|refusal| !refusal.policy.ignores_failure) {
         Some(refusal) => Err(refused(seen, &all.object, refusal)),
         None => Ok(all),
