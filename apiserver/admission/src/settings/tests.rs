@@ -78,7 +78,13 @@ fn sections_may_be_files_and_are_read_only_for_enabled_plugins() {
 fn pod_security_has_defaults_and_exemptions() {
     let plugin = example().pod_security;
     let host = || pod(json!({"hostPID": true}));
-    assert!(host().run(&plugin, &[]).message().contains("\"baseline:v1.30\""));
+    let namespace = json!({"kind": "namespaces", "metadata": {"name": "dev"}});
+    assert!(
+        host()
+            .run(&plugin, &[namespace])
+            .message()
+            .contains("\"baseline:v1.30\"")
+    );
     let mut exempt = [host(), host(), host()];
     exempt[0].namespace = "kube-system";
     exempt[1].user.name = "installer".to_owned();

@@ -219,7 +219,7 @@ async fn retry_if_stale<T>(
 ) -> Result<T, Status> {
     let revision = api.progress.revision();
     let refusal = match run_plugins() {
-        Err(status) if matches!(status.code, 403 | 404) => status,
+        Err(status) if matches!(status.code, 403 | 404 | 500) => status,
         outcome => return outcome,
     };
     api.progress.wait_current().await?;

@@ -84,6 +84,8 @@ enum Treatment<'a> {
     /// With the kind of exemption.
     Exempt(&'static str),
     Unaffected,
+    /// The namespace is missing, and with it the policy.
+    Unknown,
     Checked {
         pod: &'a Value,
         policy: Policy,
@@ -144,7 +146,9 @@ impl PodSecurity {
         } else if self.exemptions.has_runtime_class_of(pod) {
             Treatment::Exempt("runtimeClass")
         } else {
-            let namespace = reader.get(&NAMESPACES, None, a.namespace).unwrap_or_default();
+            let Some(namespace) = reader.get(&NAMESPACES, None, a.namespace) else {
+                return Treatment::Unknown;
+            };
             let (policy, label_errors) = self.defaults.with_labels(&namespace);
             Treatment::Checked {
                 pod,
@@ -153,6 +157,10 @@ impl PodSecurity {
             }
         }
     }
+}
+
+fn lookup_failure(a: &AdmissionAttributes<'_>) -> String {
+    format!("failed to lookup namespace {:?}", a.namespace)
 }
 
 /// The pod template of a workload: its metadata and spec.
@@ -200,13 +208,17 @@ impl Admission for PodSecurity {
         if a.is("", "namespaces") {
             return self.validate_namespace(a, object);
         }
-        if a.is_any("", "pods")
-            && let Treatment::Checked { pod, policy, .. } = self.treatment(a, object, reader)
-            && let Some(report) = checks::report(policy.enforce, pod)
-        {
-            return Err(a.forbidden(pod, &format!("violates {report}")));
+        if !a.is_any("", "pods") {
+            return Ok(());
         }
-        Ok(())
+        match self.treatment(a, object, reader) {
+            Treatment::Unknown => Err(Status::internal(lookup_failure(a))),
+            Treatment::Checked { pod, policy, .. } => match checks::report(policy.enforce, pod) {
+                Some(report) => Err(a.forbidden(pod, &format!("violates {report}"))),
+                None => Ok(()),
+            },
+            Treatment::Exempt(_) | Treatment::Unaffected => Ok(()),
+        }
     }
 
     /// `audit` and `warn` are reported only for violations.
@@ -221,7 +233,7 @@ impl Admission for PodSecurity {
             return Vec::new();
         }
         let (pod, policy, label_errors) = match self.treatment(a, object, reader) {
-            Treatment::Unaffected => return Vec::new(),
+            Treatment::Unaffected | Treatment::Unknown => return Vec::new(),
             Treatment::Exempt(_) => return vec![Finding::Exempt],
             Treatment::Checked {
                 pod,
@@ -269,6 +281,7 @@ impl Admission for PodSecurity {
         }
         let candidates = match self.treatment(a, object, reader) {
             Treatment::Unaffected => Vec::new(),
+            Treatment::Unknown => vec![("error", Some(lookup_failure(a)))],
             Treatment::Exempt(kind) => vec![("exempt", Some(kind.to_owned()))],
             Treatment::Checked {
                 pod,

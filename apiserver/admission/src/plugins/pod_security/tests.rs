@@ -185,3 +185,13 @@ fn two_more_sysctls_are_safe_from_1_37() {
         assert!(baseline::sysctls(&spec, 37).is_none());
     }
 }
+
+#[test]
+fn refuses_a_pod_whose_namespace_is_missing() {
+    let pod = json!({"metadata": {"name": "web"}, "spec": {"containers": []}});
+    let done = Case::pod(Operation::Create, pod).run(&PodSecurity, &[]);
+    assert_eq!(
+        done.message(),
+        "Internal error occurred: failed to lookup namespace \"dev\""
+    );
+}
