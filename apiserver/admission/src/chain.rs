@@ -84,6 +84,9 @@ pub struct Chain {
 #[non_exhaustive]
 pub struct AbridgePermit;
 
+/// Upstream's plugins for gated features that this server lacks. They can be disabled, but not enabled.
+const ABSENT: &[&str] = &["JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
+
 /// Makes the plugins that are on by default or enabled, and not disabled.
 ///
 /// # Errors
@@ -92,11 +95,14 @@ pub fn chain(config: &Config) -> Result<Chain, ConfigError> {
     let known = |name: &String| {
         PLUGINS.iter().any(|plugin| plugin.name == name) || ELSEWHERE.contains(&name.as_str())
     };
-    for (flag, names) in [
-        ("enable-admission-plugins", &config.enable),
-        ("disable-admission-plugins", &config.disable),
+    for (flag, names, absent) in [
+        ("enable-admission-plugins", &config.enable, &[][..]),
+        ("disable-admission-plugins", &config.disable, ABSENT),
     ] {
-        if let Some(name) = names.iter().find(|name| !known(name)) {
+        if let Some(name) = names
+            .iter()
+            .find(|name| !known(name) && !absent.contains(&name.as_str()))
+        {
             let name = name.clone();
             return Err(ConfigError::Unknown { flag, name });
         }
@@ -320,5 +326,12 @@ mod tests {
             names(&["Priority"], &["Priority"]).unwrap_err(),
             "\"Priority\" in enable-admission-plugins and disable-admission-plugins overlapped"
         );
+    }
+
+    #[test]
+    fn absent_plugins_of_upstream_can_only_be_disabled() {
+        assert_eq!(names(&[], &["PodGroupProtection"]), names(&[], &[]));
+        assert!(names(&["PodGroupProtection"], &[]).is_err());
+        assert!(names(&[], &["Nope"]).is_err());
     }
 }
