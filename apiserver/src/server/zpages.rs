@@ -2,7 +2,7 @@
 
 use http::{HeaderValue, StatusCode, header};
 use keelson_base::zpages::{Page, Pages};
-use keelson_machinery::{Status, yaml};
+use keelson_machinery::Status;
 
 use crate::options::{Features, Options};
 use crate::request::context::Context;
@@ -35,10 +35,9 @@ impl ZPages {
 }
 
 fn respond(name: &str, page: Page) -> Response {
-    let object = yaml::document(page.body.as_bytes()).unwrap_or_default();
     let mut response = body::response(StatusCode::OK, page.content_type, Body::whole(page.body));
     let text = format!("This version of the {name} endpoint is deprecated. Please use a newer version.");
-    if object["apiVersion"] == "config.k8s.io/v1alpha1"
+    if page.is_deprecated
         && let Ok(warning) = HeaderValue::try_from(format!("299 - {text:?}"))
     {
         response.headers_mut().append(header::WARNING, warning);

@@ -51,6 +51,8 @@ pub struct Pages {
 pub struct Page {
     pub content_type: &'static str,
     pub body: String,
+    /// Whether the page is in a deprecated API version.
+    pub is_deprecated: bool,
 }
 
 impl From<Page> for Response<Full<Bytes>> {
@@ -167,6 +169,7 @@ impl Pages {
                     self.component,
                     kind.to_lowercase()
                 ),
+                is_deprecated: false,
             });
         }
         let parameters: BTreeMap<&str, &str> = parts.filter_map(|part| part.split_once('=')).collect();
@@ -185,7 +188,11 @@ impl Pages {
             "application/yaml" => ("application/yaml", yaml::to_string(&object)),
             _ => return None,
         };
-        Some(Page { content_type, body })
+        Some(Page {
+            content_type,
+            body,
+            is_deprecated: *version == "v1alpha1",
+        })
     }
 }
 
