@@ -42,21 +42,24 @@ pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
     let (checked, all) = tokio::join!(ask_version(api, remote), ask(api, remote, ALL_GROUPS));
     let all = all.unwrap_or_default();
     let listed = discovery::aggregated_resources(remote, &all);
-    let (verdict, resources, index) = match checked {
+    let (verdict, listed, index) = match checked {
         Ok(list) => {
-            let resources = listed.unwrap_or_else(|| discovery::resources(remote, &list));
+            let listed = listed.unwrap_or_else(|| discovery::Listed {
+                resources: discovery::resources(remote, &list),
+                unscoped: Vec::new(),
+            });
             // Only newer ones have it, and nobody has to.
             let index = ask(api, remote, "/openapi/v3").await.unwrap_or_default();
-            (Verdict::passed(), Some(resources), Some(index))
+            (Verdict::passed(), Some(listed), Some(index))
         }
         Err(verdict) => (verdict, listed, None),
     };
     api.aggregator.learn(&remote.name, |old| {
         let mut told = old.cloned().unwrap_or_default();
-        told.is_current = resources.is_some();
-        if let Some(resources) = resources {
-            told.resources = resources;
-            told.unscoped = discovery::unscoped(remote, &all);
+        told.is_current = listed.is_some();
+        if let Some(listed) = listed {
+            told.resources = listed.resources;
+            told.unscoped = listed.unscoped;
         }
         if let Some(index) = &index {
             let url = index["paths"][remote.schemas()]["serverRelativeURL"].as_str();

@@ -48,53 +48,61 @@ pub fn resources(remote: &Remote, list: &Value) -> Vec<ResourceInfo> {
     resources
 }
 
-/// The resources that an `APIGroupDiscoveryList` has for the server's group and version. `None` if it lacks them.
-pub(super) fn aggregated_resources(remote: &Remote, document: &Value) -> Option<Vec<ResourceInfo>> {
-    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
-    let version = aggregated_version(remote, document)?;
-    let read = |entry: &Value, name: &str| {
-        let part = |key: &str| Name::from(entry["responseKind"][key].as_str().unwrap_or_default().to_owned());
-        let listed = json!({"name": entry[name], "singularName": entry["singularResource"], "verbs": entry["verbs"],
-            "namespaced": entry["scope"] == "Namespaced", "shortNames": entry["shortNames"],
-            "categories": entry["categories"]});
-        ResourceInfo {
-            group: part("group"),
-            version: part("version"),
-            kind: part("kind"),
-            ..resource(remote, &listed)
-        }
-    };
-    let with_subresources = |entry: &Value| ResourceInfo {
-        subresources: items(&entry["subresources"])
-            .iter()
-            .map(|one| read(one, "subresource"))
-            .map(|one| SubresourceInfo {
-                name: one.resource,
-                group: one.group,
-                version: one.version,
-                kind: one.kind,
-                verbs: one.verbs,
-            })
-            .collect(),
-        ..read(entry, "resource")
-    };
-    Some(
-        items(&version["resources"])
-            .iter()
-            .map(with_subresources)
-            .collect(),
-    )
+/// The resources of one group and version.
+pub(super) struct Listed {
+    pub resources: Vec<ResourceInfo>,
+    /// The names of those that have no scope.
+    pub unscoped: Vec<String>,
 }
 
-/// The names of those that have no scope there.
-pub(super) fn unscoped(remote: &Remote, document: &Value) -> Vec<String> {
-    let entries = aggregated_version(remote, document).and_then(|version| version["resources"].as_array());
-    entries
-        .into_iter()
-        .flatten()
-        .filter(|entry| entry["scope"].as_str().is_none_or(str::is_empty))
-        .filter_map(|entry| entry["resource"].as_str().map(str::to_owned))
-        .collect()
+/// What an `APIGroupDiscoveryList` has for the server's group and version. `None` if it lacks them.
+pub(super) fn aggregated_resources(remote: &Remote, document: &Value) -> Option<Listed> {
+    let (mut resources, mut unscoped) = (Vec::new(), Vec::new());
+    for entry in items(&aggregated_version(remote, document)?["resources"]) {
+        let resource = aggregated_resource(entry);
+        if entry["scope"].as_str().is_none_or(str::is_empty) {
+            unscoped.push(resource.resource.to_string());
+        }
+        resources.push(resource);
+    }
+    Some(Listed { resources, unscoped })
+}
+
+fn aggregated_resource(entry: &Value) -> ResourceInfo {
+    let subresource = |one: &Value| SubresourceInfo {
+        name: name(&one["subresource"]),
+        group: name(&one["responseKind"]["group"]),
+        version: name(&one["responseKind"]["version"]),
+        kind: name(&one["responseKind"]["kind"]),
+        verbs: names(&one["verbs"]),
+    };
+    ResourceInfo {
+        group: name(&entry["responseKind"]["group"]),
+        version: name(&entry["responseKind"]["version"]),
+        kind: name(&entry["responseKind"]["kind"]),
+        resource: name(&entry["resource"]),
+        singular: name(&entry["singularResource"]),
+        namespaced: entry["scope"] == "Namespaced",
+        short_names: names(&entry["shortNames"]),
+        categories: names(&entry["categories"]),
+        verbs: names(&entry["verbs"]),
+        subresources: items(&entry["subresources"]).map(subresource).collect(),
+        storage_prefix: Name::default(),
+        storage_version: Name::default(),
+        by_default: true,
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn name(text: &Value) -> Name {
+    text.as_str().unwrap_or_default().to_owned().into()
+}
+
+fn names(list: &Value) -> Vec<Name> {
+    items(list).filter(|one| one.is_string()).map(name).collect()
 }
 
 fn aggregated_version<'a>(remote: &Remote, document: &'a Value) -> Option<&'a Value> {
@@ -109,28 +117,21 @@ fn aggregated_version<'a>(remote: &Remote, document: &'a Value) -> Option<&'a Va
 }
 
 fn resource(remote: &Remote, entry: &Value) -> ResourceInfo {
-    let name = |key: &str| Name::from(entry[key].as_str().unwrap_or_default().to_owned());
-    let names = |key: &str| -> Vec<Name> {
-        let names = entry[key].as_array().into_iter().flatten();
-        names
-            .filter_map(|name| name.as_str().map(|name| name.to_owned().into()))
-            .collect()
-    };
     // Of another group or version where it says so.
     let or = |stated: Name, own: &str| match stated.is_empty() {
         true => own.to_owned().into(),
         false => stated,
     };
     ResourceInfo {
-        group: or(name("group"), &remote.group),
-        version: or(name("version"), &remote.version),
-        kind: name("kind"),
-        resource: name("name"),
-        singular: name("singularName"),
+        group: or(name(&entry["group"]), &remote.group),
+        version: or(name(&entry["version"]), &remote.version),
+        kind: name(&entry["kind"]),
+        resource: name(&entry["name"]),
+        singular: name(&entry["singularName"]),
         namespaced: entry["namespaced"] == true,
-        short_names: names("shortNames"),
-        categories: names("categories"),
-        verbs: names("verbs"),
+        short_names: names(&entry["shortNames"]),
+        categories: names(&entry["categories"]),
+        verbs: names(&entry["verbs"]),
         subresources: Vec::new(),
         storage_prefix: Name::default(),
         storage_version: Name::default(),
