@@ -15,10 +15,10 @@ use crate::model::settings::Settings;
 use crate::operations::{api, versions};
 
 pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
-/// Operators may edit objects of these kinds, so existing ones only get the [`LATER_FIELDS`] that they lack.
+/// Operators may edit objects of these kinds, so existing ones only get [`EXPANSION`], if they lack it.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
-/// Fields of editable objects that earlier releases did not set.
-const LATER_FIELDS: [&str; 1] = ["allowVolumeExpansion"];
+/// The field of a StorageClass that earlier releases did not set.
+const EXPANSION: &str = "allowVolumeExpansion";
 /// APIServices that add-ons serve only since a minor version. Discovery would fail while an older one still runs.
 const FIRST_MINORS: [(&str, u32); 1] = [("v1.metrics.k8s.io", 37)];
 /// How long an object that was just disabled may take to be deleted.
@@ -105,7 +105,7 @@ pub(crate) async fn apply_at(
         let editable = EDITABLE.iter().any(|kind| object["kind"] == *kind);
         let found = api::retry(DELETION_LIMIT, settled).await?;
         if let Some(found) = found.filter(|found| editable || !is_ours(found, &object)) {
-            add_later_fields(client, &found, &object).await?;
+            allow_expansion(client, &found, &object).await?;
             continue;
         }
         if let Some(server) = server_of(&mut object) {
@@ -120,21 +120,15 @@ pub(crate) async fn apply_at(
     Ok(())
 }
 
-/// A merge patch with the fields that our object lacks. It fails if the operator sets one meanwhile.
-fn later_fields(found: &Value, wanted: &Value) -> Option<Value> {
-    let mut patch = json!({"metadata": {"resourceVersion": found["metadata"]["resourceVersion"]}});
-    let mut is_needed = false;
-    for field in LATER_FIELDS {
-        if found[field].is_null() && !wanted[field].is_null() {
-            patch[field] = wanted[field].clone();
-            is_needed = true;
-        }
-    }
-    (is_needed && is_ours(found, wanted)).then_some(patch)
+/// A merge patch if our StorageClass lacks the field. It fails if the operator sets it meanwhile.
+fn expansion_patch(found: &Value, wanted: &Value) -> Option<Value> {
+    let is_needed = found[EXPANSION].is_null() && !wanted[EXPANSION].is_null() && is_ours(found, wanted);
+    let version = &found["metadata"]["resourceVersion"];
+    is_needed.then(|| json!({"metadata": {"resourceVersion": version}, EXPANSION: wanted[EXPANSION]}))
 }
 
-async fn add_later_fields(client: &Client, found: &Value, wanted: &Value) -> anyhow::Result<()> {
-    let Some(patch) = later_fields(found, wanted) else {
+async fn allow_expansion(client: &Client, found: &Value, wanted: &Value) -> anyhow::Result<()> {
+    let Some(patch) = expansion_patch(found, wanted) else {
         return Ok(());
     };
     let (api, params) = (api::api_of(client, wanted)?, PatchParams::default());
@@ -259,15 +253,15 @@ mod tests {
         let wanted = objects.find(|one| one["kind"] == "StorageClass").unwrap();
         let mut found = wanted.clone();
         found["allowVolumeExpansion"] = json!(false);
-        assert_eq!(later_fields(&found, &wanted), None);
+        assert_eq!(expansion_patch(&found, &wanted), None);
         found["allowVolumeExpansion"] = Value::Null;
         assert_eq!(
-            later_fields(&found, &wanted).unwrap()["allowVolumeExpansion"],
+            expansion_patch(&found, &wanted).unwrap()["allowVolumeExpansion"],
             true
         );
         found["metadata"]["labels"] = Value::Null;
         assert_eq!(
-            later_fields(&found, &wanted),
+            expansion_patch(&found, &wanted),
             None,
             "another installation's class"
         );
