@@ -166,13 +166,9 @@ pub async fn delete(client: &Client, addon: &Optional, selected: fn(&Value) -> b
             .await?
             .is_some_and(|found| is_ours(&found, object))
         {
-            match api::api_of(client, object)?
-                .delete(name(object), &DeleteParams::default())
-                .await
-            {
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                outcome => drop(outcome.with_context(|| format!("delete {}", title(object)))?),
-            }
+            let objects = api::api_of(client, object)?;
+            api::is_found(objects.delete(name(object), &DeleteParams::default()).await)
+                .with_context(|| format!("delete {}", title(object)))?;
         }
     }
     Ok(())
