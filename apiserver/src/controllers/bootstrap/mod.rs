@@ -16,13 +16,15 @@ use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta};
 use serde_json::Map;
 use tokio::sync::watch;
 
+use crate::access::LegacyTokenTracker;
 use crate::handlers::aggregator::register;
+use crate::limits::START_WAIT;
 use crate::registry::Backend;
 use crate::registry::allocators::repair::Repair;
 use minor_version::Follower;
 
-/// Objects written at once.
-const WRITES_MAX: usize = 32;
+/// Objects written at once: enough for the whole default policy.
+const WRITES_MAX: usize = 256;
 
 /// How far it is.
 #[derive(Clone, Debug, Default)]
@@ -62,33 +64,27 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
     let mut repair = Repair::default();
     let id = uuid::Uuid::new_v4().to_string();
     let mut versions = Follower::new(&backend, &identity, &id);
-    loop {
-        if backend.feed.is_ready() {
-            match all(&backend, &identity, &done, &mut repair, &mut versions).await {
-                Ok(()) => {
-                    done.all.store(true, Ordering::Relaxed);
-                    tokio::join!(
-                        follow_versions(&backend, versions),
-                        advertise(&backend, identity.place),
-                        identity_lease::keep(backend.clone(), identity.hostname.clone(), id.clone()),
-                        repair.keep(backend.clone()),
-                        service_cidr::keep(&backend),
-                    );
-                    return;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot create the system objects; retrying")
-                }
-            }
-        }
+    let synced = async { while !backend.feed.wait_ready(START_WAIT).await {} };
+    tokio::select! {
+        () = backend.shutdown.wait() => return,
+        () = synced => {}
+    }
+    while let Err(error) = all(&backend, &identity, &done, &mut repair, &mut versions).await {
+        tracing::warn!(%error, "cannot create the system objects; retrying");
         tokio::select! {
             () = backend.shutdown.wait() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        if backend.feed.is_ready() {
-            pause = (pause * 2).min(Duration::from_secs(2));
-        }
+        pause = (pause * 2).min(Duration::from_secs(2));
     }
+    done.all.store(true, Ordering::Relaxed);
+    tokio::join!(
+        follow_versions(&backend, versions),
+        advertise(&backend, identity.place),
+        identity_lease::keep(backend.clone(), identity.hostname.clone(), id.clone()),
+        repair.keep(backend.clone()),
+        service_cidr::keep(&backend),
+    );
 }
 
 /// Clients of the `kubernetes` Service are sent here only once every resource can be listed.
@@ -114,13 +110,31 @@ async fn all(
     repair: &mut Repair,
     versions: &mut Follower<'_>,
 ) -> Result<(), Status> {
-    tokio::join!(policy(backend), versions.begin()).0?;
+    // Steps that do not need each other run side by side, and so share the store's syncs.
+    let (written, ranges, ()) = tokio::join!(
+        policy(backend),
+        Box::pin(service_cidr::write(backend)),
+        versions.begin()
+    );
+    written?;
     done.policy.send_replace(true);
-    authentication_config::write(backend, &identity.authentication).await?;
-    service_cidr::write(backend).await?;
-    kubernetes_service::service(backend, identity.place).await?;
-    register::own_groups(backend).await?;
-    crate::access::LegacyTokenTracker::announce(backend).await?;
+    ranges?;
+    let (authentication, service, groups, tracking) = tokio::join!(
+        Box::pin(authentication_config::write(backend, &identity.authentication)),
+        Box::pin(service_with_address(backend, identity.place, repair)),
+        Box::pin(register::own_groups(backend)),
+        Box::pin(LegacyTokenTracker::announce(backend)),
+    );
+    authentication.and(service).and(groups).and(tracking)
+}
+
+/// Creates the `kubernetes` Service. The repair reserves its address.
+async fn service_with_address(
+    backend: &Backend,
+    place: kubernetes_service::Place,
+    repair: &mut Repair,
+) -> Result<(), Status> {
+    kubernetes_service::service(backend, place).await?;
     repair.pass(backend).await
 }
 
