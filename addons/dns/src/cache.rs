@@ -10,6 +10,22 @@ use hickory_proto::rr::RData;
 
 use crate::limits::{CACHE_ENTRIES_MAX, CACHED_QUERY_BYTES_MAX, TTL, UDP_MAX};
 
+/// Whether a response has answers.
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Success,
+    Denial,
+}
+
+impl Kind {
+    pub(crate) fn of(response: &[u8]) -> Self {
+        match response.get(6..8) {
+            Some([0, 0]) => Self::Denial,
+            _ => Self::Success,
+        }
+    }
+}
+
 struct Entry {
     response: Vec<u8>,
     stored: Instant,
@@ -21,9 +37,16 @@ struct Entry {
 pub struct Cache {
     entries: HashMap<Vec<u8>, Entry>,
     order: VecDeque<Vec<u8>>,
+    /// The number of entries of each [`Kind`].
+    counts: [i64; 2],
 }
 
 impl Cache {
+    /// Includes expired entries that have not been evicted.
+    pub(crate) fn count(&self, kind: Kind) -> i64 {
+        self.counts[kind as usize]
+    }
+
     /// Returns a cached response with the query's ID and the remaining TTL.
     pub fn get(&self, query: &[u8], now: Instant) -> Option<Vec<u8>> {
         let (id, key) = query.split_first_chunk()?;
@@ -55,13 +78,16 @@ impl Cache {
             stored: now,
             ttl_s,
         };
-        if self.entries.insert(key.to_vec(), entry).is_none() {
-            self.order.push_back(key.to_vec());
+        self.counts[Kind::of(response) as usize] += 1;
+        match self.entries.insert(key.to_vec(), entry) {
+            Some(replaced) => self.counts[Kind::of(&replaced.response) as usize] -= 1,
+            None => self.order.push_back(key.to_vec()),
         }
         if self.order.len() > CACHE_ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()
+            && let Some(evicted) = self.entries.remove(&oldest)
         {
-            self.entries.remove(&oldest);
+            self.counts[Kind::of(&evicted.response) as usize] -= 1;
         }
     }
 }
@@ -139,6 +165,8 @@ mod tests {
             );
         }
         assert!(cache.get(b"id0", now).is_none() && cache.get(b"id1", now).is_some());
+        cache.insert(b"id1", &response(ResponseCode::NoError, 9, 9), now);
+        assert_eq!(cache.count(Kind::Denial), CACHE_ENTRIES_MAX as i64);
     }
 
     #[test]

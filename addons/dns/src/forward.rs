@@ -11,11 +11,12 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 use parking_lot::Mutex;
 
-use crate::cache::Cache;
+use crate::cache::{Cache, Kind};
 use crate::config::Config;
 use crate::exchange::{exchange, with_id};
 use crate::joined::Joined;
 use crate::limits::{RESOLVER_PENALTY, RESOLVERS_MAX, TTL};
+use crate::metrics::CacheMetrics;
 use crate::shares::Shares;
 
 /// A configuration with what was learned under it. Queries in flight keep the old one, so they cannot fill the new cache.
@@ -51,6 +52,7 @@ pub struct Forwarder {
     read: Mutex<(Option<SystemTime>, Vec<SocketAddr>)>,
     shares: Shares,
     generation: Mutex<Arc<Generation>>,
+    pub(crate) metrics: CacheMetrics,
 }
 
 impl Forwarder {
@@ -62,6 +64,7 @@ impl Forwarder {
             read: Mutex::default(),
             generation: Mutex::default(),
             shares: Shares::default(),
+            metrics: CacheMetrics::default(),
         }
     }
 
@@ -81,6 +84,13 @@ impl Forwarder {
             config,
             ..Generation::default()
         });
+        self.measure_cache();
+    }
+
+    fn measure_cache(&self) {
+        let generation = self.generation.lock().clone();
+        let cache = generation.cache.lock();
+        self.metrics.set_entries(|kind| cache.count(kind));
     }
 
     /// Resolves an encoded query and returns the encoded response.
@@ -91,7 +101,9 @@ impl Forwarder {
     /// Like [`Self::ask`], within the share of `client`.
     pub(crate) async fn ask_for(&self, client: IpAddr, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
         let generation = self.generation.lock().clone();
-        if let Some(response) = generation.cache.lock().get(query, Instant::now()) {
+        let cached = generation.cache.lock().get(query, Instant::now());
+        self.metrics.count_lookup(cached.as_deref().map(Kind::of));
+        if let Some(response) = cached {
             return Ok(response);
         }
         let request = Message::from_vec(query).map_err(Error::other)?;
@@ -131,6 +143,7 @@ impl Forwarder {
                 Ok(response) => {
                     generation.failed.lock().remove(&resolver);
                     generation.cache.lock().insert(query, &response, Instant::now());
+                    self.measure_cache();
                     return Ok(response);
                 }
                 Err(error) => last = error,

@@ -15,6 +15,7 @@ pub mod forward;
 
 mod exchange;
 mod joined;
+mod metrics;
 
 mod cache;
 pub mod config;

@@ -47,6 +47,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     watched.start(&client, &format!("{SERVICE}-{node}"));
 
     let registry = Registry::default();
+    crate::metrics::register_process(&registry);
     let addresses: Vec<SocketAddr> = std::iter::once(SocketAddr::new(flags.node_ip, flags.port))
         .chain(flags.listen_address.clone())
         .collect();

@@ -6,6 +6,7 @@ use std::io::Result;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use crate::answer::{Answer, Resolver};
 use crate::forward::Forwarder;
 use crate::limits::{CONNECTIONS_MAX, IDLE, UDP_MAX};
+use crate::metrics::{QueryMetrics, Served};
 use crate::reply;
 use crate::zone::Zone;
 
@@ -43,6 +45,7 @@ pub struct Server {
     pub clients: Vec<IpNet>,
     pub serial: AtomicU32,
     outcomes: Family<Outcome, Counter>,
+    metrics: QueryMetrics,
 }
 
 impl Server {
@@ -57,6 +60,7 @@ impl Server {
         let outcomes = Family::default();
         let help = "Counter of response status codes";
         registry.register("coredns_dns_responses", help, Family::clone(&outcomes));
+        forwarder.metrics.register(registry);
         Self {
             zone,
             domain,
@@ -64,13 +68,35 @@ impl Server {
             clients,
             serial: AtomicU32::new(1),
             outcomes,
+            metrics: QueryMetrics::new(registry),
         }
     }
 
     /// The answer to a packet; `None` for what is no question at all.
     pub async fn respond(&self, packet: &[u8], client: IpAddr, by_tcp: bool) -> Option<Vec<u8>> {
+        let began = Instant::now();
+        let request = Message::from_vec(packet).ok();
+        let response = self.resolve(packet, request.as_ref(), client, by_tcp).await?;
+        self.metrics.observe(&Served {
+            request: request.as_ref(),
+            client,
+            by_tcp,
+            request_bytes: packet.len(),
+            response_bytes: response.len(),
+            duration: began.elapsed(),
+        });
+        Some(response)
+    }
+
+    async fn resolve(
+        &self,
+        packet: &[u8],
+        request: Option<&Message>,
+        client: IpAddr,
+        by_tcp: bool,
+    ) -> Option<Vec<u8>> {
         let id = u16::from_be_bytes([*packet.first()?, *packet.get(1)?]);
-        let Ok(request) = Message::from_vec(packet) else {
+        let Some(request) = request else {
             let error = Message::error_msg(id, OpCode::Query, ResponseCode::FormErr);
             return self.encode(error, UDP_MAX.into(), by_tcp);
         };
@@ -82,8 +108,8 @@ impl Server {
         } else {
             request.max_payload().min(UDP_MAX).into()
         };
-        let response = match self.question(&request, client) {
-            Err(code) => reply::to(&request, code),
+        let response = match self.question(request, client) {
+            Err(code) => reply::to(request, code),
             Ok(question) => match self.answer(question) {
                 Answer::Records {
                     code,
@@ -91,7 +117,7 @@ impl Server {
                     authorities,
                     additionals,
                 } => {
-                    let mut response = reply::to(&request, code);
+                    let mut response = reply::to(request, code);
                     response.metadata.authoritative = true;
                     response.insert_answers(rotated(answers, id));
                     response.insert_authorities(authorities);
@@ -104,7 +130,7 @@ impl Server {
                         return Some(answer);
                     }
                     Ok(answer) => Message::from_vec(&answer).ok()?.truncate(),
-                    Err(error) => self.failed(&request, &error),
+                    Err(error) => self.failed(request, &error),
                 },
                 Answer::ForwardAlias { answers, target } => {
                     match self
@@ -112,11 +138,11 @@ impl Server {
                         .await
                     {
                         Ok(answers) => {
-                            let mut response = reply::to(&request, ResponseCode::NoError);
+                            let mut response = reply::to(request, ResponseCode::NoError);
                             response.insert_answers(answers);
                             response
                         }
-                        Err(error) => self.failed(&request, &error),
+                        Err(error) => self.failed(request, &error),
                     }
                 }
             },
