@@ -75,6 +75,8 @@ pub const STORE_PAGES_DECODING: usize = 8;
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// How long a request waits at start for the caches that authorization needs.
 pub const START_WAIT: Duration = Duration::from_secs(10);
+/// How long a health probe waits for the system objects that are being written. Well below a probe's shortest timeout.
+pub(crate) const PROBE_BOOTSTRAP_WAIT: Duration = Duration::from_millis(200);
 /// How long a server that holds back its minor version waits for the other servers' latest Leases before it answers.
 pub(crate) const PEERS_WAIT: Duration = Duration::from_secs(1);
 /// Attempts of one read-modify-write before it returns a conflict.

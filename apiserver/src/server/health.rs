@@ -4,14 +4,16 @@ use http::StatusCode;
 use http_body_util::BodyExt;
 
 use crate::build_info;
-use crate::limits::STORE_SIZE_WAIT;
+use crate::limits::{PROBE_BOOTSTRAP_WAIT, STORE_SIZE_WAIT};
 use crate::request::context::Context;
 use crate::server::Server;
 use crate::wire::body::{self, Body, Response};
 
+const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
+
 /// Whether the path is asked to learn how the server is, so that it must be answered in every state.
 pub fn tells_state(path: &str) -> bool {
-    ["/healthz", "/livez", "/readyz"].iter().any(|probe| {
+    PROBES.iter().any(|probe| {
         path.strip_prefix(probe)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
@@ -37,6 +39,10 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
             "application/json",
             Body::whole(text),
         ));
+    }
+    if PROBES.contains(&path) && server.api.feed.is_ready() {
+        // The start is about to end, and a failure would cost the caller a whole polling interval.
+        server.bootstrapped.wait_done(PROBE_BOOTSTRAP_WAIT).await;
     }
     let query = context.parts.uri.query();
     let response = keelson_base::health::respond(path, query, &server.checks, server.api.metrics.registry())?;

@@ -7,7 +7,6 @@ mod minor_version;
 mod service_cidr;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -31,12 +30,19 @@ const WRITES_MAX: usize = 256;
 pub struct Done {
     /// Namespaces, roles and bindings are there.
     policy: Arc<watch::Sender<bool>>,
-    all: Arc<AtomicBool>,
+    all: Arc<watch::Sender<bool>>,
 }
 
 impl Done {
     pub fn is_done(&self) -> bool {
-        self.all.load(Ordering::Relaxed)
+        *self.all.borrow()
+    }
+
+    /// Returns once all system objects are there, or after `timeout`.
+    pub(crate) async fn wait_done(&self, timeout: Duration) {
+        let mut all = self.all.subscribe();
+        // The caller asks `is_done` for the outcome.
+        let _ = tokio::time::timeout(timeout, all.wait_for(|there| *there)).await;
     }
 
     /// Returns once the policy is there, or after `timeout`.
@@ -77,7 +83,7 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
         }
         pause = (pause * 2).min(Duration::from_secs(2));
     }
-    done.all.store(true, Ordering::Relaxed);
+    done.all.send_replace(true);
     tokio::join!(
         follow_versions(&backend, versions),
         advertise(&backend, identity.place),
@@ -203,5 +209,21 @@ mod tests {
         done.policy.send_replace(true);
         waiting.await.unwrap();
         assert!(!done.is_done(), "the rest may take longer");
+    }
+
+    #[tokio::test]
+    async fn wait_done_ends_with_the_bootstrap_or_the_timeout() {
+        let done = Done::default();
+        done.wait_done(Duration::from_millis(1)).await;
+        assert!(!done.is_done());
+        let waiting = tokio::spawn({
+            let done = done.clone();
+            async move { done.wait_done(Duration::from_secs(3_600)).await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        done.all.send_replace(true);
+        waiting.await.unwrap();
+        assert!(done.is_done());
     }
 }
