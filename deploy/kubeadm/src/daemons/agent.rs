@@ -12,6 +12,7 @@ mod endpoint;
 mod findings;
 mod firewall;
 mod images;
+mod lost_endpoints;
 mod manifests;
 mod orders;
 mod owned;
@@ -133,6 +134,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     if control_plane {
         tasks.push(control_node_tasks(client, settings, failures).boxed_local());
+        tasks.push(lost_endpoints::run(client, failures).boxed_local());
         tasks.push(owned::run(settings, findings).boxed_local());
         tasks.push(manifests_task(client, settings, findings).boxed_local());
     }

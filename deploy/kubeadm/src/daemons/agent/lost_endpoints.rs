@@ -1,0 +1,273 @@
+//! Marks the DNS and ingress endpoints of a lost node unready, which their owner can no longer do.
+//!
+//! A Node is also lost when only its kubelet is down. An owner that still works may write its endpoint as ready again.
+//! That stands for [`OVERRULE_LIFETIME`], after which the owner has to repeat it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use keelson_client::informer::informer_trimmed;
+use keelson_client::{Event, Informer, informer};
+use kube::api::{Patch, PatchParams};
+use kube::runtime::watcher;
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::{Failures, RETRY_DELAY, repeat};
+use crate::model::addons::optional::INGRESS;
+use crate::operations::api;
+
+/// The Services whose slices the nodes publish, as status row, namespace and name.
+/// The instances of the metrics add-on withdraw each other.
+const SERVICES: [(&str, &str, &str); 2] = [
+    ("DNS endpoints", "kube-system", "kube-dns"),
+    ("ingress endpoints", INGRESS.unit, INGRESS.unit),
+];
+const OVERRULE_LIFETIME: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(client: &Client, failures: &Failures) {
+    let nodes = &informer_trimmed(Api::<Node>::all(client.clone()), watcher::Config::default(), trim);
+    let tasks = SERVICES.map(|(task, namespace, name)| async move {
+        let follower = Follower::start(client, nodes, namespace, name);
+        repeat("mark the endpoints of lost nodes", RETRY_DELAY, async || {
+            follower.follow(task, failures).await
+        })
+        .await;
+    });
+    futures::future::join_all(tasks).await;
+}
+
+/// Keeps of a Node only its identity and whether it is ready.
+pub(super) fn trim(node: &mut Node) {
+    let conditions = node.status.take().and_then(|status| status.conditions);
+    let ready = conditions
+        .into_iter()
+        .flatten()
+        .filter(|one| one.type_ == "Ready");
+    let bare = ready.map(|one| NodeCondition {
+        type_: one.type_,
+        status: one.status,
+        ..NodeCondition::default()
+    });
+    node.status = Some(NodeStatus {
+        conditions: Some(bare.collect()),
+        ..NodeStatus::default()
+    });
+    (node.spec, node.metadata.annotations) = (None, None);
+}
+
+struct Follower<'a> {
+    api: Api<EndpointSlice>,
+    slices: Informer<EndpointSlice>,
+    nodes: &'a Informer<Node>,
+    changed: Arc<Notify>,
+}
+
+impl<'a> Follower<'a> {
+    fn start(client: &Client, nodes: &'a Informer<Node>, namespace: &str, service: &str) -> Self {
+        let api = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
+        let of_service = watcher::Config::default().labels(&format!("kubernetes.io/service-name={service}"));
+        let slices = informer(api.clone(), of_service);
+        let changed = Arc::new(Notify::new());
+        let (slice_changed, node_changed) = (changed.clone(), changed.clone());
+        slices.on(move |_| slice_changed.notify_one());
+        nodes.on(move |event| {
+            if !matches!(event, Event::Modified { old, new } if old.status == new.status) {
+                node_changed.notify_one();
+            }
+        });
+        Self {
+            api,
+            slices,
+            nodes,
+            changed,
+        }
+    }
+
+    async fn follow(&self, task: &'static str, failures: &Failures) -> anyhow::Result<()> {
+        tokio::join!(self.nodes.synced(), self.slices.synced());
+        let is_lost = |name: &str| self.nodes.get("", name).is_some_and(|node| api::is_silent(&node));
+        let mut marks = Marks::default();
+        loop {
+            let mut outcome = Ok(());
+            for (slice, is_ready) in marks.plan(&self.slices.list(), is_lost, Instant::now()) {
+                match self.write(&slice, is_ready).await {
+                    Ok(true) if !is_ready => marks.note_unready(&slice),
+                    Ok(_) => {}
+                    Err(error) => outcome = Err(error),
+                }
+            }
+            failures.note(task, outcome)?;
+            tokio::time::sleep(RETRY_DELAY).await;
+            if marks.has_overrule() {
+                _ = tokio::time::timeout(OVERRULE_LIFETIME / 6, self.changed.notified()).await;
+            } else {
+                self.changed.notified().await;
+            }
+        }
+    }
+
+    /// False if the slice has changed since. The watch then delivers that.
+    async fn write(&self, slice: &EndpointSlice, is_ready: bool) -> anyhow::Result<bool> {
+        let (name, patch) = (slice.name_any(), Patch::Merge(readiness_patch(slice, is_ready)));
+        match self.api.patch(&name, &PatchParams::default(), &patch).await {
+            Ok(_) => {
+                tracing::info!(
+                    slice = name,
+                    is_ready,
+                    "changed the readiness of a node's endpoint"
+                );
+                Ok(true)
+            }
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
+            Err(error) => Err(error).with_context(|| format!("update EndpointSlice {name}")),
+        }
+    }
+}
+
+fn readiness_patch(slice: &EndpointSlice, is_ready: bool) -> Value {
+    let mut endpoints = slice.endpoints.clone();
+    for endpoint in endpoints.iter_mut().flatten() {
+        let conditions = endpoint.conditions.get_or_insert_default();
+        (conditions.ready, conditions.serving) = (Some(is_ready), Some(is_ready));
+    }
+    json!({"metadata": {"resourceVersion": slice.resource_version()}, "endpoints": endpoints})
+}
+
+#[derive(Clone, Copy)]
+enum Mark {
+    Unready,
+    /// When the owner made it ready again.
+    Overruled(Instant),
+}
+
+/// By name, the slices of lost nodes that have been unready.
+#[derive(Default)]
+struct Marks(BTreeMap<String, Mark>);
+
+impl Marks {
+    /// The slices of one Service that must change, each with its new readiness.
+    fn plan(
+        &mut self,
+        slices: &[Arc<EndpointSlice>],
+        is_lost: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> Vec<(Arc<EndpointSlice>, bool)> {
+        // If all nodes look lost, the fault is probably in the control plane, and the endpoints still work.
+        let has_substitute = slices
+            .iter()
+            .flat_map(|slice| slice.endpoints.iter().flatten())
+            .any(|endpoint| is_ready(endpoint) && !endpoint.node_name.as_deref().is_some_and(&is_lost));
+        let (before, mut changes) = (std::mem::take(&mut self.0), Vec::new());
+        for slice in slices {
+            let Some(node) = slice.owner_references().iter().find(|owner| owner.kind == "Node") else {
+                continue;
+            };
+            let is_marked = !slice.endpoints.iter().flatten().all(is_ready);
+            if !is_lost(&node.name) {
+                changes.extend(is_marked.then(|| (slice.clone(), true)));
+                continue;
+            }
+            let name = slice.name_any();
+            match before.get(&name) {
+                _ if is_marked => _ = self.0.insert(name, Mark::Unready),
+                Some(Mark::Unready) => _ = self.0.insert(name, Mark::Overruled(now)),
+                Some(Mark::Overruled(since)) if now.duration_since(*since) < OVERRULE_LIFETIME => {
+                    self.0.insert(name, Mark::Overruled(*since));
+                }
+                _ if has_substitute && slice.endpoints.iter().flatten().any(is_ready) => {
+                    changes.push((slice.clone(), false));
+                }
+                _ => {}
+            }
+        }
+        changes
+    }
+
+    /// The owner may overrule a mark before the watch shows it.
+    fn note_unready(&mut self, slice: &EndpointSlice) {
+        self.0.insert(slice.name_any(), Mark::Unready);
+    }
+
+    fn has_overrule(&self) -> bool {
+        self.0.values().any(|mark| matches!(mark, Mark::Overruled(_)))
+    }
+}
+
+fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint
+        .conditions
+        .as_ref()
+        .and_then(|conditions| conditions.ready)
+        != Some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slice(node: &str, owner: &str, is_ready: bool) -> Arc<EndpointSlice> {
+        let owners = json!([{"apiVersion": "v1", "kind": owner, "name": node, "uid": "1"}]);
+        let endpoint =
+            json!({"addresses": ["192.0.2.1"], "nodeName": node, "conditions": {"ready": is_ready}});
+        let metadata = json!({"name": node, "ownerReferences": owners});
+        let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [endpoint]});
+        Arc::new(serde_json::from_value(slice).unwrap())
+    }
+
+    /// Node b has a ready endpoint of `owner`. Returns the new readiness of node a's.
+    fn plan(marks: &mut Marks, is_ready: bool, owner: &str, lost: &str, now: Instant) -> Option<bool> {
+        let slices = [slice("a", "Node", is_ready), slice("b", owner, true)];
+        let changes = marks.plan(&slices, |node| lost.contains(node), now);
+        assert!(changes.iter().all(|(slice, _)| slice.name_any() == "a"));
+        changes.first().map(|(_, is_ready)| *is_ready)
+    }
+
+    #[test]
+    fn an_endpoint_is_unready_while_its_node_is_lost_and_another_serves() {
+        for (is_ready, owner, lost, expected) in [
+            (true, "Node", "", None),
+            (true, "Node", "a", Some(false)),
+            (true, "Service", "a", Some(false)),
+            (false, "Node", "a", None),
+            (false, "Node", "", Some(true)),
+            (true, "Node", "ab", None),
+        ] {
+            let found = plan(&mut Marks::default(), is_ready, owner, lost, Instant::now());
+            assert_eq!(found, expected, "{is_ready} {owner} {lost}");
+        }
+    }
+
+    #[test]
+    fn an_owner_that_overrules_the_mark_is_left_alone_for_a_while() {
+        let (mut marks, began) = (Marks::default(), Instant::now());
+        for (seconds, is_ready, expected) in [
+            (0, false, None),
+            (300, true, None),
+            (359, true, None),
+            (360, true, Some(false)),
+        ] {
+            let now = began + Duration::from_secs(seconds);
+            assert_eq!(
+                plan(&mut marks, is_ready, "Node", "a", now),
+                expected,
+                "{seconds}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_patch_keeps_the_address() {
+        let patch = readiness_patch(&slice("a", "Node", true), false);
+        assert_eq!(
+            patch["endpoints"][0]["conditions"],
+            json!({"ready": false, "serving": false})
+        );
+        assert_eq!(patch["endpoints"][0]["addresses"], json!(["192.0.2.1"]));
+    }
+}
