@@ -31,6 +31,12 @@ pub fn endpoint(node: &str, address: &IpAddr) -> serde_json::Value {
         "hints": {"forNodes": [{"name": node}]}})
 }
 
+/// The control nodes mark the endpoint of a lost node.
+pub(crate) fn is_ready(slice: &EndpointSlice) -> bool {
+    let mut endpoints = slice.endpoints.iter().flatten();
+    endpoints.all(|endpoint| endpoint.conditions.as_ref().and_then(|state| state.ready) != Some(false))
+}
+
 pub fn family(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }

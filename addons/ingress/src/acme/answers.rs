@@ -78,9 +78,10 @@ fn log_failure(outcome: Result<(), kube::Error>) {
     }
 }
 
-/// The HTTP port of each node that has published itself.
+/// The HTTP port of each node that has published itself and is not lost.
 pub fn node_addresses(slices: &[Arc<EndpointSlice>]) -> Vec<SocketAddr> {
-    let addresses = slices.iter().filter_map(|slice| {
+    let ready = slices.iter().filter(|slice| crate::publish::is_ready(slice));
+    let addresses = ready.filter_map(|slice| {
         let mut ports = slice.ports.iter().flatten();
         let port = ports.find(|port| port.name.as_deref() == Some("http"))?.port?;
         let address = slice.endpoints.as_ref()?.first()?.addresses.first()?;

@@ -10,7 +10,7 @@ use k8s_openapi::api::networking::v1::IngressLoadBalancerIngress as Address;
 use keelson_client::Event;
 use kube::ResourceExt;
 
-use crate::publish::slice_name;
+use crate::publish::{is_ready, slice_name};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// MetalLB marks the Services that it serves, under its present or its former domain.
@@ -80,7 +80,7 @@ fn is_announced(
         || nodes.any(|node| !node.labels().contains_key(EXCLUDE_LABEL))
 }
 
-/// The only address in a node's slice with the node's name, if that Node reports it too.
+/// The only address in a node's slice with the node's name, if it is ready and that Node reports it too.
 pub fn node_address(
     slice: &EndpointSlice,
     node: impl Fn(&str) -> Option<Arc<Node>>,
@@ -92,7 +92,7 @@ pub fn node_address(
         return None;
     };
     let (address, name): (IpAddr, _) = (address.parse().ok()?, endpoint.node_name.as_ref()?);
-    let node = node(name).filter(|_| slice.name_any() == slice_name(name, &address))?;
+    let node = node(name).filter(|_| is_ready(slice) && slice.name_any() == slice_name(name, &address))?;
     let mut reported = node.status.as_ref()?.addresses.iter().flatten();
     reported
         .any(|own| own.type_.ends_with("IP") && own.address.parse() == Ok(address))
@@ -138,9 +138,12 @@ mod tests {
         let node: Arc<Node> = Arc::new(from_value(json!({"status": {"addresses": own}})).unwrap());
         let endpoint = |node: &str, addresses: &[&str]| json!({"nodeName": node, "addresses": addresses});
         let good = endpoint("one", &["192.0.2.1"]);
+        let mut lost = good.clone();
+        lost["conditions"] = json!({"ready": false});
         for (name, endpoints, expected) in [
             ("one-ipv4", json!([good]), vec!["192.0.2.1"]),
             ("two-ipv4", json!([good]), vec![]),
+            ("one-ipv4", json!([lost]), vec![]),
             (
                 "one-ipv4",
                 json!([good, endpoint("one", &["203.0.113.9"])]),
