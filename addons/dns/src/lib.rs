@@ -23,6 +23,7 @@ pub mod flags;
 pub mod publish;
 mod reply;
 mod shares;
+mod standby;
 pub mod zone;
 
 pub mod limits;

@@ -1,6 +1,6 @@
 //! Publishes the `kube-dns` Service and this node's EndpointSlice.
 //!
-//! The Service has no selector, because DNS is a node process. Each slice has a hint for its own node, so pods use
+//! On Keelson's pod network the Service has no selector. Each slice has a hint for its own node, so pods use
 //! the local server while it is published and any other otherwise. The Node owns the slice.
 
 use std::net::IpAddr;

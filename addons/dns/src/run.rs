@@ -1,7 +1,7 @@
 //! Starts the watches and listeners, and publishes this node's endpoint.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -15,7 +15,7 @@ use keelson_base::metrics::Registry;
 use keelson_client::changes::{Change, changes, namespaced_key};
 use kube::runtime::watcher;
 use kube::{Api, Client};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Notify;
 
@@ -24,10 +24,13 @@ use crate::forward::Forwarder;
 use crate::limits::{PUBLISH_PAUSE, PUBLISH_RETRY};
 use crate::publish::{NAMESPACE, Publication, SERVICE};
 use crate::server::{self, Server};
+use crate::standby::Standby;
 use crate::zone::{Key, ServiceFacts, SliceFacts, Zone};
 
 /// Kinds whose first list must be there before anything is answered.
 const KINDS: usize = 3;
+/// Where systemd-resolved listens on a host.
+const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
@@ -51,11 +54,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let addresses: Vec<SocketAddr> = std::iter::once(SocketAddr::new(flags.node_ip, flags.port))
         .chain(flags.listen_address.clone())
         .collect();
-    let own: HashSet<_> = addresses
-        .iter()
-        .map(|a| a.ip())
-        .chain([flags.cluster_dns])
-        .collect();
+    let own = own_addresses(&addresses, flags.cluster_dns);
     let forwarder = Forwarder::new(flags.resolv_conf.clone(), own);
     let mut clients = flags.allow_from.clone();
     clients.extend(&flags.cluster_cidr);
@@ -98,8 +97,21 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         shutdown.wait().await;
         return Ok(());
     }
-    keep_published(&client, &publication, &watched.unpublished, &shutdown).await;
+    keep_published(&client, &publication, &watched, &shutdown).await;
     Ok(())
+}
+
+/// The resolvers to which forwarding would loop. A pod listens on all of its addresses.
+fn own_addresses(listeners: &[SocketAddr], cluster_ip: IpAddr) -> HashSet<IpAddr> {
+    let mut own: HashSet<_> = listeners.iter().map(SocketAddr::ip).chain([cluster_ip]).collect();
+    if own.iter().any(IpAddr::is_unspecified) {
+        own.extend([
+            IpAddr::from(Ipv4Addr::LOCALHOST),
+            IpAddr::from(Ipv6Addr::LOCALHOST),
+            IpAddr::from(RESOLVED_STUB),
+        ]);
+    }
+    own
 }
 
 fn seconds_since_epoch() -> u32 {
@@ -134,23 +146,24 @@ async fn serve_health(
     Ok(())
 }
 
-/// Publishes now, after each change by others, and again after a failure; withdraws at the end.
-async fn keep_published(
-    client: &Client,
-    publication: &Publication,
-    unpublished: &Notify,
-    shutdown: &Shutdown,
-) {
+/// Publishes now, after each change by others, and again after a failure; withdraws while pods serve, and at the end.
+async fn keep_published(client: &Client, publication: &Publication, watched: &Watched, shutdown: &Shutdown) {
     loop {
-        let failed = match publication.publish(client).await {
+        let stands_by = watched.standby.lock().is_active();
+        let outcome = if stands_by {
+            publication.withdraw(client).await.map_err(anyhow::Error::from)
+        } else {
+            publication.publish(client).await
+        };
+        let failed = match outcome {
             Ok(()) => false,
             Err(error) => {
-                tracing::warn!("cannot publish this node's DNS endpoint; retrying: {error:#}");
+                tracing::warn!("cannot update this node's DNS endpoint; retrying: {error:#}");
                 true
             }
         };
         tokio::select! {
-            _ = async { tokio::join!(unpublished.notified(), tokio::time::sleep(PUBLISH_PAUSE)) } => {}
+            _ = async { tokio::join!(watched.unpublished.notified(), tokio::time::sleep(PUBLISH_PAUSE)) } => {}
             () = tokio::time::sleep(PUBLISH_RETRY), if failed => {}
             () = shutdown.wait() => break,
         }
@@ -170,7 +183,8 @@ struct Watched {
     synced: Arc<AtomicUsize>,
     ready: Arc<AtomicBool>,
     became_ready: Arc<Notify>,
-    /// Our Service was deleted, or our EndpointSlice has changed, as it may in a restore.
+    standby: Arc<Mutex<Standby>>,
+    /// Our Service was deleted, our EndpointSlice was changed by another, or the standby has begun or ended.
     unpublished: Arc<Notify>,
 }
 
@@ -189,6 +203,11 @@ impl Watched {
         let services = changes::<Service>(Api::all(client.clone()), config(), namespaced_key);
         self.follow(services, move |watched, change| match change {
             Ok(service) => {
+                if namespaced_key(&service) == own_service
+                    && watched.standby.lock().set_service(Some(&service))
+                {
+                    watched.unpublished.notify_one();
+                }
                 let facts = ServiceFacts::new(&service);
                 watched
                     .zone
@@ -198,6 +217,7 @@ impl Watched {
             Err(gone) => {
                 watched.zone.write().set_service(key(&gone), None);
                 if gone == own_service {
+                    watched.standby.lock().set_service(None);
                     watched.unpublished.notify_one();
                 }
             }
@@ -210,20 +230,20 @@ impl Watched {
                 slice.metadata.name.as_deref().unwrap_or_default()
             )
         };
-        let own_slice = format!(
-            "{own_service}|{own_slice}",
-            own_service = format_args!("{NAMESPACE}/{SERVICE}")
-        );
+        let (of_own_service, own_slice) = (format!("{NAMESPACE}/{SERVICE}|"), own_slice.to_owned());
         let slices = changes::<EndpointSlice>(Api::all(client.clone()), config(), slice_key);
         self.follow(slices, move |watched, change| {
-            let (id, facts) = match change {
-                Ok(slice) => (slice_key(&slice), Some(SliceFacts::new(&slice))),
+            let (id, slice) = match change {
+                Ok(slice) => (slice_key(&slice), Some(slice)),
                 Err(gone) => (gone, None),
             };
             if let Some((owner, name)) = id.split_once('|') {
+                let facts = slice.as_ref().map(SliceFacts::new);
                 watched.zone.write().set_slice(key(owner), name, facts);
             }
-            if id == own_slice {
+            if let Some(name) = id.strip_prefix(of_own_service.as_str())
+                && (watched.standby.lock().set_slice(name, slice.as_ref()) || name == own_slice)
+            {
                 watched.unpublished.notify_one();
             }
         });
