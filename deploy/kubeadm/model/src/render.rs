@@ -1,6 +1,7 @@
 //! Units, configuration files and API objects, as functions of the model.
 
 pub mod changes;
+pub mod dns_pods;
 pub mod firewall;
 pub mod objects;
 pub mod openings;

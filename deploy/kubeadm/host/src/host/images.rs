@@ -2,6 +2,7 @@
 
 pub mod archive;
 mod decompress;
+pub mod program;
 
 use std::collections::BTreeSet;
 use std::fs::File;
