@@ -7,6 +7,7 @@ pub mod cluster;
 pub(crate) mod compression;
 pub(crate) mod diagnose;
 pub mod discovery;
+pub(crate) mod dns_pods;
 pub(crate) mod drain;
 pub mod encryption;
 pub(crate) mod expiry;

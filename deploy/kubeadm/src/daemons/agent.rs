@@ -8,6 +8,7 @@ mod access;
 mod addon_units;
 mod backups;
 mod checks;
+mod dns;
 mod endpoint;
 mod findings;
 mod firewall;
@@ -118,6 +119,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         access::run(settings, failures).boxed_local(),
+        dns::run(client, settings, failures, findings).boxed_local(),
         firewall::run(settings, addons, failures).boxed_local(),
         check_tasks(settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),

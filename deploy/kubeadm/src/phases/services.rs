@@ -150,6 +150,13 @@ pub async fn addon(run: &mut Run, name: &str) -> anyhow::Result<()> {
     let shared = legacy::rights_are_shared(&client).await?;
     addon.install(&client, &run.settings, shared).await?;
     say("addons", format!("Applied essential addon: {}", addon.unit));
+    if addon == addons::DNS && crate::render::dns_pods::apply_to(&run.settings.cluster) {
+        crate::operations::dns_pods::install(&client, &run.settings.cluster).await?;
+        say(
+            "addons",
+            "The DNS pods start once a pod network is installed; until then, the nodes answer",
+        );
+    }
     // `init phase addon` starts the agent too, for scripts that do not run kubelet-finalize.
     if services::present(&run.settings.layout, &[units::AGENT]).is_empty() {
         run.install(&[units::AGENT])?;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 use crate::io::text::describe;
+use crate::model::addons::DNS;
 use crate::operations::status::{Advisories, Problems, Published};
 
 /// Rows of one task. A report holds few, and the components must fit too.
@@ -15,6 +16,7 @@ pub(super) struct Entries {
     problems: BTreeMap<&'static str, Problems>,
     registries_version: Option<String>,
     advisories: Advisories,
+    dns_notice: Option<&'static str>,
 }
 
 #[derive(Default)]
@@ -61,6 +63,11 @@ impl Findings {
             .send_modify(|entries| entries.registries_version = version);
     }
 
+    pub(super) fn set_dns_notice(&self, notice: Option<&'static str>) {
+        self.entries
+            .send_if_modified(|entries| std::mem::replace(&mut entries.dns_notice, notice) != notice);
+    }
+
     pub(super) fn advise(&self, change: impl FnOnce(&mut Advisories)) {
         self.entries.send_if_modified(|entries| {
             let before = entries.advisories.clone();
@@ -82,6 +89,12 @@ impl Findings {
         self.checks.add_to(published);
         let entries = self.entries.borrow();
         published.facts.advisories = entries.advisories.clone();
+        if let Some(notice) = entries.dns_notice {
+            published
+                .facts
+                .notices
+                .insert(DNS.unit.to_owned(), notice.to_owned());
+        }
         published.report.problems.extend(
             entries
                 .problems

@@ -20,6 +20,7 @@ use crate::io::text::describe;
 use crate::io::watch::Listing;
 use crate::model::settings::Settings;
 use crate::operations::image_transfer::{self, Offers};
+use crate::render::dns_pods;
 
 const TASK: &str = "images";
 const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2"];
@@ -85,10 +86,9 @@ async fn import_all(settings: &Settings, archives: &[&PathBuf]) -> anyhow::Resul
             }
         }
     }
-    images::set_kept(
-        settings,
-        &after.values().flat_map(|one| one.images.clone()).collect(),
-    )?;
+    let dns = dns_pods::apply_to(&settings.cluster).then(|| dns_pods::IMAGE.to_owned());
+    let kept = after.values().flat_map(|one| one.images.clone()).chain(dns);
+    images::set_kept(settings, &kept.collect())?;
     if after != before {
         files::write_public(&record_file, &serde_json::to_string(&after)?)?;
     }

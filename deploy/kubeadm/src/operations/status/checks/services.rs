@@ -14,7 +14,7 @@ use crate::model::addons;
 use crate::model::checks::{Check, DNS, SERVICE};
 use crate::model::settings::{Settings, source_towards};
 use crate::operations::status::advice;
-use crate::render::objects;
+use crate::render::{dns_pods, objects};
 
 const DNS_PORT: u16 = 53;
 const API_PORT: u16 = 443;
@@ -26,6 +26,7 @@ pub(super) struct Targets {
     name: String,
     /// The address of this node's cluster-dns, if pods use it.
     own_dns: Option<IpAddr>,
+    has_dns_pods: bool,
     has_own_proxy: bool,
 }
 
@@ -44,6 +45,7 @@ impl Targets {
                 cluster.dns_domain().trim_end_matches('.')
             ),
             own_dns: is_own.then_some(settings.node.address),
+            has_dns_pods: dns_pods::apply_to(cluster),
             has_own_proxy: !cluster.config.proxy.disabled,
         })
     }
@@ -139,6 +141,10 @@ impl Path {
             Ok(Err(_)) => format!(
                 "cluster-dns answers the node at {node}, but not pods; allow port 53, UDP and TCP, from the pod range \
                 in this node's firewall (see 'kubeadm firewall status')"
+            ),
+            _ if self.targets.has_dns_pods => format!(
+                "{error}; check the DNS pods and the pod network with \
+                'kubectl -n kube-system describe pods -l k8s-app=kube-dns'"
             ),
             _ => untranslated("kube-system", "kube-dns"),
         }

@@ -1,0 +1,222 @@
+//! The DNS pods under another pod network: each node provides their image, and the control nodes keep them current.
+
+use std::collections::BTreeSet;
+use std::io::Seek;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Node, Service};
+use keelson_client::informer::informer_trimmed;
+use keelson_client::{Event, await_condition, informer};
+use kube::api::{Patch, PatchParams};
+use kube::runtime::watcher;
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+
+use super::findings::Findings;
+use super::{Failures, RETRY_DELAY, lost_endpoints, on_change, repeat};
+use crate::host::cri;
+use crate::host::images;
+use crate::host::images::archive::Archive;
+use crate::host::images::program::Program;
+use crate::io::files;
+use crate::io::progress::Progress;
+use crate::model::addons::DNS;
+use crate::model::settings::Settings;
+use crate::operations::dns_pods::{self as pods, NAMESPACE, SERVICE};
+use crate::operations::{api, versions};
+use crate::render::dns_pods::{self, IMAGE, NAME, RELEASE_KEY};
+
+const IMAGE_TASK: &str = "DNS image";
+/// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failures, findings: &Findings) {
+    let (has_pods, control_plane) = (dns_pods::apply_to(&settings.cluster), settings.node.control_plane);
+    tokio::join!(
+        async {
+            if has_pods {
+                let task = async || provide_image(client, settings, findings).await;
+                repeat("provide the DNS image", RETRY_DELAY * 10, task).await;
+            }
+        },
+        async {
+            if control_plane {
+                let update = async |_| failures.note("DNS pods", pods::update(client).await);
+                let task = async || on_change(client, versions::CONFIG_MAP, &update).await;
+                repeat("update the DNS pods", RETRY_DELAY, task).await;
+            }
+        },
+        async {
+            if has_pods && control_plane {
+                follow_pods(client, findings).await;
+            }
+        },
+    );
+}
+
+/// Returns when the image or the label has to be checked again.
+async fn provide_image(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+    let (nodes, name) = (Api::<Node>::all(client.clone()), &settings.node.name);
+    // The import takes time and disk space, so it waits until a pod could use the image.
+    let selects_pods = |service: Option<&Service>| {
+        service
+            .and_then(|service| service.spec.as_ref())
+            .is_some_and(|spec| spec.selector.is_some())
+    };
+    await_condition(
+        Api::<Service>::namespaced(client.clone(), NAMESPACE),
+        SERVICE,
+        selects_pods,
+    )
+    .await?;
+    await_condition(nodes.clone(), name, |node: Option<&Node>| {
+        node.is_some_and(api::is_ready)
+    })
+    .await?;
+    import(settings)
+        .await
+        .inspect_err(|error| findings.fail(IMAGE_TASK, error))?;
+    findings.replace(IMAGE_TASK, Vec::new());
+    let release = dns_pods::release();
+    let label = Patch::Merge(json!({"metadata": {"labels": {RELEASE_KEY: release}}}));
+    nodes.patch(name, &PatchParams::default(), &label).await?;
+    let is_unlabelled =
+        |node: Option<&Node>| node.and_then(|node| node.labels().get(RELEASE_KEY)) != Some(&release);
+    if let Ok(outcome) =
+        tokio::time::timeout(RECHECK_INTERVAL, await_condition(nodes, name, is_unlabelled)).await
+    {
+        outcome?;
+    }
+    Ok(())
+}
+
+/// Imports the image unless the runtime has that of the installed program.
+async fn import(settings: &Settings) -> anyhow::Result<()> {
+    let path = settings.bin_dir.join(DNS.unit);
+    let program = spawn_blocking(move || Program::inspect(&path)).await??;
+    let (stamp, record) = (
+        program.stamp()?,
+        settings.layout.kubelet().join("keelson-dns-image"),
+    );
+    cri::wait_for(&settings.node.cri_socket).await?;
+    if files::read(&record).is_ok_and(|text| text == stamp) && images::names(settings).await?.contains(IMAGE)
+    {
+        return Ok(());
+    }
+    let ((layer, _), (mut file, _)) = (images::spool(settings)?, images::spool(settings)?);
+    let build = move || {
+        program.write_image(IMAGE, layer, &file)?;
+        file.rewind()?;
+        Archive::verify(file, None, &Progress::default())
+    };
+    let archive = Arc::new(spawn_blocking(build).await??);
+    images::add_kept(settings, &archive.images)?;
+    images::import(settings, archive, false, &Progress::default()).await?;
+    tracing::info!(image = IMAGE, "imported the DNS image");
+    files::write_public(&record, &stamp)
+}
+
+/// Reports why no pod serves, and restarts the pods once the nodes have another release. Never returns.
+async fn follow_pods(client: &Client, findings: &Findings) {
+    let with_image = watcher::Config::default().labels(RELEASE_KEY);
+    let nodes = informer_trimmed(Api::<Node>::all(client.clone()), with_image, lost_endpoints::trim);
+    let named = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
+    let deployments = informer(pods::deployments(client), named);
+    let changed = Arc::new(Notify::new());
+    let (deployment_changed, node_changed) = (changed.clone(), changed.clone());
+    deployments.on(move |_| deployment_changed.notify_one());
+    nodes.on(move |event| {
+        let is_same = |old: &Node, new: &Node| old.status == new.status && old.labels() == new.labels();
+        if !matches!(event, Event::Modified { old, new } if is_same(old, new)) {
+            node_changed.notify_one();
+        }
+    });
+    tokio::join!(nodes.synced(), deployments.synced());
+    repeat("restart the DNS pods", RETRY_DELAY, async || {
+        let deployment = deployments.get(NAMESPACE, NAME);
+        findings.set_dns_notice(notice(deployment.as_deref(), !nodes.is_empty()));
+        if let Some(release) = deployment.and_then(|found| new_release(&found, &nodes.list())) {
+            pods::restart_for(client, &release).await?;
+        }
+        changed.notified().await;
+        Ok(())
+    })
+    .await;
+}
+
+fn notice(deployment: Option<&Deployment>, has_image: bool) -> Option<&'static str> {
+    let Some(deployment) = deployment else {
+        return Some(
+            "there are no DNS pods for policies to select; run 'kubeadm init phase addon coredns' to start them",
+        );
+    };
+    let ready = deployment
+        .status
+        .as_ref()
+        .and_then(|status| status.ready_replicas);
+    match (ready.unwrap_or(0), has_image) {
+        (0, false) => Some("the DNS pods wait for a node with a pod network; until then, the nodes answer"),
+        (0, true) => Some(
+            "no DNS pod is ready, so the nodes answer; see 'kubectl -n kube-system describe pods -l k8s-app=kube-dns'",
+        ),
+        _ => None,
+    }
+}
+
+/// The release that all reachable nodes have, if the pods were started for another.
+fn new_release(deployment: &Deployment, nodes: &[Arc<Node>]) -> Option<String> {
+    let reachable = nodes.iter().filter(|node| !api::is_silent(node));
+    let releases = BTreeSet::from_iter(reachable.filter_map(|node| node.labels().get(RELEASE_KEY)));
+    let metadata = deployment.spec.as_ref()?.template.metadata.as_ref()?;
+    let current = metadata.annotations.as_ref().and_then(|all| all.get(RELEASE_KEY));
+    let only = releases.first().copied().filter(|_| releases.len() == 1);
+    only.filter(|release| Some(*release) != current).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+    use crate::model::cluster::Cluster;
+
+    fn deployment() -> Deployment {
+        from_value(dns_pods::deployment(&Cluster::default()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn pods_restart_once_all_reachable_nodes_have_another_release() {
+        let node = |release: &str, ready: &str| -> Arc<Node> {
+            let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+            let node = json!({"metadata": {"labels": {RELEASE_KEY: release}}, "status": status});
+            Arc::new(from_value(node).unwrap())
+        };
+        let own = dns_pods::release();
+        for (nodes, expected) in [
+            (vec![], None),
+            (vec![node(&own, "True")], None),
+            (vec![node("9.0.0", "True"), node(&own, "True")], None),
+            (vec![node("9.0.0", "True"), node(&own, "Unknown")], Some("9.0.0")),
+        ] {
+            assert_eq!(new_release(&deployment(), &nodes).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn the_notice_says_what_the_pods_wait_for() {
+        let mut found = deployment();
+        assert!(notice(None, false).unwrap().contains("addon coredns"));
+        assert!(notice(Some(&found), false).unwrap().contains("pod network"));
+        assert!(
+            notice(Some(&found), true)
+                .unwrap()
+                .contains("no DNS pod is ready")
+        );
+        found.status = from_value(json!({"readyReplicas": 1})).unwrap();
+        assert_eq!(notice(Some(&found), true), None);
+    }
+}
