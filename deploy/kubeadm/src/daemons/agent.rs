@@ -15,6 +15,7 @@ mod firewall;
 mod images;
 mod lost_endpoints;
 mod manifests;
+mod network_switch;
 mod orders;
 mod owned;
 mod packages;
@@ -121,6 +122,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         access::run(settings, failures).boxed_local(),
         dns::run(client, settings, failures, findings).boxed_local(),
         firewall::run(settings, addons, failures).boxed_local(),
+        network_switch::run(client, settings, failures).boxed_local(),
         check_tasks(settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),

@@ -1,0 +1,197 @@
+//! Turns on Keelson's pod network in a cluster that was created without one, when an administrator's ConfigMap asks.
+//!
+//! A control node changes the cluster's settings and records the ConfigMap's UID in the add-ons' ConfigMap, which all
+//! nodes can watch. Each UID takes effect once, so it does not undo a later change of the settings.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Client, ResourceExt};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+
+use super::{Failures, RETRY_DELAY, on_change, repeat};
+use crate::host::{hardening, services};
+use crate::io::files;
+use crate::model::addons::{NETWORK, optional};
+use crate::model::adoption;
+use crate::model::cluster::Cluster;
+use crate::model::settings::Settings;
+use crate::operations::addons::credentials;
+use crate::operations::{api, cluster, versions};
+use crate::render::{objects, units};
+
+const CONFIG_MAP: &str = "keelson-pod-network";
+/// The key in the add-ons' ConfigMap.
+const HANDLED_KEY: &str = "network.switch";
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("ConfigMap {CONFIG_MAP} must have 'state: enabled' as its only data: correct or delete it")]
+struct InvalidSwitch;
+
+pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
+    // It restarts the agent when it finishes.
+    if adoption::is_unfinished(&settings.layout) {
+        return;
+    }
+    let in_cluster =
+        async |found| failures.note("network switch", switch_cluster(client, settings, found).await);
+    let on_node = async |found| failures.note("pod network", switch_node(client, settings, found).await);
+    tokio::join!(
+        async {
+            if settings.node.control_plane {
+                let task = async || on_change(client, CONFIG_MAP, &in_cluster).await;
+                repeat("follow the switch of the pod network", RETRY_DELAY, task).await;
+            }
+        },
+        repeat("turn on the pod network", RETRY_DELAY, async || {
+            on_change(client, optional::CONFIG_MAP, &on_node).await
+        }),
+    );
+}
+
+/// The UID of a ConfigMap that asks for the network.
+fn request(found: Option<ConfigMap>) -> Result<Option<String>, InvalidSwitch> {
+    match found {
+        None => Ok(None),
+        Some(switch) if json!(switch.data) == json!({"state": "enabled"}) => Ok(switch.uid()),
+        Some(_) => Err(InvalidSwitch),
+    }
+}
+
+fn handled(addons: Option<ConfigMap>) -> Option<String> {
+    addons?.data?.remove(HANDLED_KEY)
+}
+
+async fn switch_cluster(
+    client: &Client,
+    settings: &Settings,
+    found: Option<ConfigMap>,
+) -> anyhow::Result<()> {
+    let Some(uid) = request(found)? else {
+        return Ok(());
+    };
+    if handled(cluster::config_maps(client).get_opt(optional::CONFIG_MAP).await?).as_ref() == Some(&uid) {
+        return Ok(());
+    }
+    let mut stored = Cluster::fetch(client).await?;
+    stored.require_all_documents(true)?;
+    if std::mem::take(&mut stored.keelson.network.disabled) {
+        let wanted = Settings {
+            cluster: stored,
+            ..settings.clone()
+        };
+        NETWORK.install(client, &wanted, false).await?;
+        let document = wanted.cluster.config_map(&wanted.endpoint())["data"]["KeelsonConfiguration"].take();
+        let data = json!({"KeelsonConfiguration": document});
+        api::ensure(client, &objects::config_map(versions::CONFIG_MAP, &data)).await?;
+        tracing::info!("turned on the pod network in the cluster's settings");
+    }
+    api::ensure(
+        client,
+        &objects::config_map(optional::CONFIG_MAP, &json!({HANDLED_KEY: uid})),
+    )
+    .await
+}
+
+async fn switch_node(
+    client: &Client,
+    settings: &Arc<Settings>,
+    addons: Option<ConfigMap>,
+) -> anyhow::Result<()> {
+    let Some(uid) = handled(addons) else {
+        return Ok(());
+    };
+    let record = settings.layout.kubelet().join("keelson-network-switch");
+    if files::read(&record).is_ok_and(|text| text == uid) {
+        return Ok(());
+    }
+    if settings.cluster.keelson.network.disabled {
+        let stored = Cluster::fetch(client).await?;
+        stored.require_all_documents(true)?;
+        if !stored.keelson.network.disabled {
+            if !settings.node.control_plane {
+                credentials::refresh(client, settings, &[NETWORK]).await?;
+            }
+            let own = settings.clone();
+            // The restarted agent writes the record.
+            return spawn_blocking(move || start(&own)).await?;
+        }
+    }
+    files::write_public(&record, &uid)
+}
+
+/// The settings are saved after the unit has started, so that an interruption repeats this.
+fn start(loaded: &Settings) -> anyhow::Result<()> {
+    let (manager, layout) = (loaded.manager, &loaded.layout);
+    let _lock = layout.lock()?;
+    let mut settings = Settings::load(layout)?.context("this node has been reset")?;
+    ensure!(
+        settings.unfinished.is_none() && !layout.rollback().exists(),
+        "a kubeadm command on this node has not finished"
+    );
+    settings.cluster.keelson.network.disabled = false;
+    if settings.node.control_plane && !layout.conf(NETWORK.conf).exists() {
+        NETWORK.issue(&settings)?;
+    }
+    let mut network = units::of(&settings)?;
+    network.retain(|unit| unit.name == NETWORK.unit);
+    services::prepare(manager, &network)?;
+    for unit in &network {
+        hardening::write_config(
+            &settings,
+            &services::unit_file(layout, unit.name),
+            &units::render(unit),
+        )?;
+    }
+    tracing::info!("starting the pod network");
+    services::start(manager, layout, &[NETWORK.unit])?;
+    settings.save()?;
+    // Its checks, firewall rules and renewals follow the settings that it started with.
+    services::restart(manager, layout, &[units::AGENT])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_documented_data_turns_the_network_on() {
+        let switch = |data: serde_json::Value| {
+            let object = json!({"metadata": {"uid": "one"}, "data": data});
+            request(Some(serde_json::from_value(object).unwrap()))
+        };
+        assert_eq!(request(None), Ok(None));
+        assert_eq!(switch(json!({"state": "enabled"})), Ok(Some("one".to_owned())));
+        for data in [
+            json!(null),
+            json!({"state": "disabled"}),
+            json!({"state": "enabled", "mtu": "1"}),
+        ] {
+            assert_eq!(switch(data), Err(InvalidSwitch));
+        }
+    }
+
+    #[test]
+    fn starting_installs_the_unit_and_records_the_setting() {
+        let (_dir, mut settings) = crate::testing::control_node();
+        settings.cluster.keelson.network.disabled = true;
+        settings.save().unwrap();
+        let layout = &settings.layout;
+        let held = layout.lock().unwrap();
+        start(&settings).unwrap_err();
+        held.unlock().unwrap();
+        start(&settings).unwrap();
+        assert!(services::unit_file(layout, NETWORK.unit).exists() && layout.conf(NETWORK.conf).exists());
+        assert!(
+            !Settings::load(layout)
+                .unwrap()
+                .unwrap()
+                .cluster
+                .keelson
+                .network
+                .disabled
+        );
+    }
+}
