@@ -104,7 +104,10 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
 /// The resolvers to which forwarding would loop. A pod listens on all of its addresses.
 fn own_addresses(listeners: &[SocketAddr], cluster_ip: IpAddr) -> HashSet<IpAddr> {
     let mut own: HashSet<_> = listeners.iter().map(SocketAddr::ip).chain([cluster_ip]).collect();
-    if own.iter().any(IpAddr::is_unspecified) {
+    if listeners
+        .iter()
+        .any(|one| one.ip().is_unspecified() && one.port() == 53)
+    {
         own.extend([
             IpAddr::from(Ipv4Addr::LOCALHOST),
             IpAddr::from(Ipv6Addr::LOCALHOST),

@@ -120,9 +120,8 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         access::run(settings, failures).boxed_local(),
-        dns::run(client, settings, failures, findings).boxed_local(),
         firewall::run(settings, addons, failures).boxed_local(),
-        network_switch::run(client, settings, failures).boxed_local(),
+        network_tasks(client, settings, failures, findings).boxed_local(),
         check_tasks(settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),
@@ -138,7 +137,6 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     if control_plane {
         tasks.push(control_node_tasks(client, settings, failures).boxed_local());
-        tasks.push(lost_endpoints::run(client, failures).boxed_local());
         tasks.push(owned::run(settings, findings).boxed_local());
         tasks.push(manifests_task(client, settings, findings).boxed_local());
     }
@@ -194,6 +192,18 @@ async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
         repeat("serve metrics", RETRY_DELAY * 5, async || {
             findings.checks.serve_metrics(settings).await
         }),
+    );
+}
+
+async fn network_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures, findings: &Findings) {
+    tokio::join!(
+        dns::run(client, settings, failures, findings),
+        network_switch::run(client, settings, failures),
+        async {
+            if settings.node.control_plane {
+                lost_endpoints::run(client, failures).await;
+            }
+        },
     );
 }
 

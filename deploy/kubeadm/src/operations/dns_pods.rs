@@ -1,7 +1,7 @@
 //! Creates, updates and removes the DNS pods of a cluster with another pod network.
 //!
-//! Only the phase `addon/coredns` creates them. An upgrade does not, because policies that admit only the nodes' port 53
-//! would then block DNS.
+//! Only the phase `addon/coredns` creates them. An upgrade does not, because policies that admit only the nodes'
+//! port 53 would then block DNS.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::render::dns_pods::{self, NAME, RELEASE_KEY};
 
 pub(crate) const NAMESPACE: &str = "kube-system";
 pub(crate) const SERVICE: &str = "kube-dns";
-const CONTROLLER_SLICES: &str = "kubernetes.io/service-name=kube-dns,endpointslice.kubernetes.io/managed-by=endpointslice-controller.k8s.io";
+const CONTROLLER_SLICES: &str = "kubernetes.io/service-name=kube-dns,\
+    endpointslice.kubernetes.io/managed-by=endpointslice-controller.k8s.io";
 const SCALE_DOWN_LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn deployments(client: &Client) -> Api<Deployment> {

@@ -158,7 +158,7 @@ pub fn configure(deployment: &mut Value, cluster: &Cluster) -> anyhow::Result<()
         VOLUME,
         file.is_some().then_some(mount),
     );
-    let volume = file.map(|path| json!({"name": VOLUME, "hostPath": {"path": path, "type": ""}}));
+    let volume = file.map(|path| json!({"name": VOLUME, "hostPath": {"path": path, "type": "File"}}));
     set_item(pod, "volumes", VOLUME, volume);
     Ok(())
 }

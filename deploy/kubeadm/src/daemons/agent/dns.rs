@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use keelson_client::informer::informer_trimmed;
 use keelson_client::{Event, await_condition, informer};
 use kube::api::{Patch, PatchParams};
@@ -45,7 +45,8 @@ pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failure
         },
         async {
             if control_plane {
-                let update = async |_| failures.note("DNS pods", pods::update(client).await);
+                let update =
+                    async |_: Option<ConfigMap>| failures.note("DNS pods", pods::update(client).await);
                 let task = async || on_change(client, versions::CONFIG_MAP, &update).await;
                 repeat("update the DNS pods", RETRY_DELAY, task).await;
             }

@@ -35,9 +35,12 @@ pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Fa
     if adoption::is_unfinished(&settings.layout) {
         return;
     }
-    let in_cluster =
-        async |found| failures.note("network switch", switch_cluster(client, settings, found).await);
-    let on_node = async |found| failures.note("pod network", switch_node(client, settings, found).await);
+    let in_cluster = async |found: Option<ConfigMap>| {
+        failures.note("network switch", switch_cluster(client, settings, found).await)
+    };
+    let on_node = async |found: Option<ConfigMap>| {
+        failures.note("pod network", switch_node(client, settings, found).await)
+    };
     tokio::join!(
         async {
             if settings.node.control_plane {
