@@ -149,7 +149,7 @@ in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
 in_turn reference-pages unit integration doc-tests store-transcripts store-faults campaign
 in_turn kubelet &
-in_turn controllers
+in_turn controllers envtest
 wait $!
 # These mostly wait, and each has its own namespaces, so two groups run side by side.
 in_turn two-machines down addons dashboard nginx &

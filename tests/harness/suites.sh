@@ -67,6 +67,7 @@ run_suite() {
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
         store-faults) isolated "${nextest[@]}" 'package(keelson-store-tests)' ;;
         campaign) "$bin/keelson-campaign" --seed 48 --faults 10 --bin-dir "$bin" ;;
+        envtest) deploy/envtest/test.sh "$bin" ;;
         kubelet) "$bin/keelson-node-differential" run --lives 16 && "$bin/keelson-node-differential" handover ;;
         controllers) isolated "$bin/keelson-controller-differential" ;;
         scenarios | faults) tests/cluster.sh "${nextest[@]}" "binary(scenarios) & test(/^$1::/)" -j 6 ;;
