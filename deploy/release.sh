@@ -57,8 +57,8 @@ cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"
 [ ${#bin[@]} != 0 ] || need rpmbuild rpm
 results=$out/.results
-# What the tests' results hold for.
-inputs() { git ls-files --stage -- ':!tests/results.tsv' | sha256sum; (cd "$out" && sha256sum -- *); }
+# What the tests' results hold for. The archives that are made from the packages have checksums of their own.
+inputs() { git ls-files --stage -- ':!tests/results.tsv' | sha256sum; (cd "$out" && sha256sum -- * | grep -vE ' keelson-(envtest|node)-'); }
 if [ $resume = no ]; then
     [ -z "$(ls -A "$out" 2> /dev/null)" ] || fail "$out is not empty: remove it, or continue with --resume"
 else
@@ -70,6 +70,7 @@ else
     tests=("${remaining[@]}")
 fi
 need jq jq
+need debootstrap debootstrap
 host=$(dpkg --print-architecture)
 case $cross in
     '') ;;
@@ -113,6 +114,37 @@ build_packages() (
     inputs | install -D -m 644 /dev/stdin "$results/inputs"
 )
 
+# build_archive envtest|node-image PACKAGE: unless an earlier run has built it.
+build_archive() {
+    local checksum=$results/$1-${2##*/}.sha256 archive
+    if [ -e "$checksum" ]; then
+        (cd "$out" && sha256sum --quiet --check "$checksum") || fail "an archive has changed since $out was built"
+        return
+    fi
+    mkdir "$work/archive"
+    "deploy/$1/build.sh" --package "$2" --out "$work/archive" || fail "deploy/$1/build.sh failed: continue with --resume"
+    archive=$(ls "$work/archive")
+    [[ $archive != keelson-envtest-*-$host.tar.gz ]] || deploy/envtest/test.sh "$work/archive/$archive" || fail "$archive does not work"
+    mv "$work/archive/$archive" "$out/"
+    rmdir "$work/archive"
+    (cd "$out" && sha256sum "$archive") > "$checksum.new"
+    mv "$checksum.new" "$checksum"
+}
+
+build_archives() {
+    local -A cpus=([amd64]=x86_64 [arm64]=aarch64)
+    local package arch
+    for package in "$out"/keelson_*.deb; do
+        arch=${package##*_} arch=${arch%.deb}
+        build_archive envtest "$package"
+        if [[ $arch = "$host" || -e /proc/sys/fs/binfmt_misc/qemu-${cpus[$arch]} ]]; then
+            build_archive node-image "$package"
+        else
+            echo "warning: building no node image for $arch: it needs qemu-user-static in binfmt_misc" >&2
+        fi
+    done
+}
+
 # The packaged programs. Links become hard links, because some tests copy single programs.
 unpack_programs() {
     local program
@@ -146,6 +178,7 @@ mkdir "$shipped"
 [ ${#tests[@]} = 0 ] || run_suites --prepare "${tests[@]}" || fail "cannot prepare the tests"
 [ $resume = yes ] || build_packages
 unpack_programs
+build_archives
 for name in "${tests[@]}"; do run_test "$name"; done
 
 failed=() missing=()

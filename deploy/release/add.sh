@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# A step of publish.sh: copies packages to releases/VERSION/ARCH, with the SBOM, the licence texts and signed checksums.
+# A step of publish.sh: copies packages to releases/VERSION/ARCH, with the SBOM, the licence texts and signed checksums,
+# and with the envtest archive and the node image if they were built.
 #   add.sh PACKAGE_DIR
 # shellcheck disable=SC2154
 set -euo pipefail
+shopt -s nullglob
 # shellcheck source=deploy/release/site.sh
 . "$(dirname "$0")/site.sh"
 from=$1
@@ -11,7 +13,7 @@ from=$1
 rpm_digest() { rpm --dbpath "$work/rpmdb" --query --package --nosignature --queryformat '%{SHA256HEADER}' "$1"; }
 
 add() {
-    local version arch cpu name deb=${1##*/} rpm tarball directory stage=$work/release
+    local version arch cpu name deb=${1##*/} rpm tarball directory stage=$work/release archives file is_same=yes
     version=$(dpkg-deb --field "$1" Version) arch=$(dpkg-deb --field "$1" Architecture)
     [[ $version =~ ^[0-9]+\.[0-9]+\.[0-9]+$ ]] || fail "$deb: only versions of the form 1.2.3 are published"
     case $arch in amd64) cpu=x86_64 ;; arm64) cpu=aarch64 ;; *) fail "$deb: unknown architecture $arch" ;; esac
@@ -19,15 +21,16 @@ add() {
     tarball=$name.tar.gz
     [ -e "$from/$tarball" ] || [ ! -e "$from/$name.tar" ] || tarball=$name.tar
     [[ -e $from/$rpm && -e $from/$tarball ]] || fail "$from lacks $rpm or $tarball"
+    archives=("$from"/keelson-{envtest,node}-"$version-linux-$arch".tar*)
 
     if [ -e "$directory" ]; then
-        cmp -s "$from/$deb" "$directory/$deb" && cmp -s "$from/$tarball" "$directory/$tarball" &&
-            [ "$(rpm_digest "$from/$rpm")" = "$(rpm_digest "$directory/$rpm")" ] && return 0
+        for file in "$deb" "$tarball" "${archives[@]##*/}"; do cmp -s "$from/$file" "$directory/$file" || is_same=no; done
+        [[ $is_same = yes && $(rpm_digest "$from/$rpm") = "$(rpm_digest "$directory/$rpm")" ]] && return 0
         fail "$version for $arch is already published with other contents: raise the version"
     fi
 
     mkdir "$stage"
-    install -m 644 "$from"/{"$deb","$rpm","$tarball"} "$stage/"
+    install -m 644 "$from"/{"$deb","$rpm","$tarball"} "${archives[@]}" "$stage/"
     tar -xf "$stage/$tarball" -C "$stage" --strip-components 5 --no-same-owner \
         "$name"/usr/share/doc/keelson/{copyright,sbom.cdx.json,third-party-licenses.txt,dashboard-licenses.txt} ||
         fail "$tarball lacks the SBOM or the licence texts: build it where cargo and jq are installed"

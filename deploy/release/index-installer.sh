@@ -8,7 +8,7 @@ here=$(dirname "$0")
 
 {
     printf 'keelson-index 1\nsigned %s\nexpires %s\n' "$signed_at" "$expires_at"
-    published '*.tar*' | while read -r path; do
+    published 'keelson-[0-9]*.tar*' | while read -r path; do
         IFS=/ read -r _ version arch _ <<< "$path"
         echo "release $version $arch $(sha256 "$site/$path") $(stat -c %s "$site/$path") $path"
     done

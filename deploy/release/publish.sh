@@ -63,6 +63,7 @@ place "$work/keelson.asc" keelson.asc
 for directory in "${packages[@]}"; do step add "$directory"; done
 compgen -G "$site/releases/*/*/SHA256SUMS" > /dev/null || fail "$site has no release yet: name a directory of packages"
 # The installer's index comes last, so that it never names a version that the repositories lack.
+step index-envtest
 step index-apt
 step index-rpm
 step index-installer

@@ -24,6 +24,18 @@ echo build "${@:6}" >> "$WORK/ran"
 echo "$KEELSON_GIT_COMMIT" > "$WORK/commit"
 dpkg-deb --build "$WORK/deb" "$3/keelson_1_$(dpkg --print-architecture).deb"
 END
+    mock "$work/path/debootstrap" <<< true
+    for script in envtest node-image; do
+        mock "$repo/deploy/$script/build.sh" << 'END'
+kind=$(basename "${0%/*}")
+echo "$kind" >> "$WORK/archives"
+echo "$RANDOM" > "$4/keelson-${kind%-image}-1-linux-$(dpkg --print-architecture).tar.gz"
+[[ -e $2 && $kind != "${FAIL:-}" ]]
+END
+    done
+    mock "$repo/deploy/envtest/test.sh" << 'END'
+[[ -e $1 && ${FAIL:-} != envtest-test ]]
+END
     mock "$repo/tests/tidy/dependencies.sh" << 'END'
 [ "${2:-}" != "$WORK/deb" ]
 END
@@ -52,6 +64,7 @@ commit() {
 
 release() (
     : > "$work/ran"
+    : > "$work/archives"
     echo $BASHPID > "$work/pid"
     exec "$repo/deploy/release.sh" --bin-dir "$work" --previous "$work" --older "$work" --out "$out" "$@"
 )
@@ -95,6 +108,23 @@ completes_an_interrupted_run() {
     equals first-steps-vm ran
 }
 
+builds_each_archive_once() {
+    FAIL=envtest-test fails_with 'does not work' release
+    FAIL=node-image fails_with 'continue with --resume' release --resume
+    omits keelson-node ls "$out"
+    shows 'not a release' release --resume --only none
+    equals node-image cat "$work/archives"
+    shows 'the release is in' release --resume
+    equals '' cat "$work/archives"
+    equals 2 grep -cE ' keelson-(envtest|node)-1-' "$out/SHA256SUMS"
+}
+
+refuses_a_changed_archive() {
+    shows 'not a release' release --only none
+    echo >> "$(compgen -G "$out/keelson-envtest-*")"
+    fails_with 'an archive has changed' release --resume
+}
+
 keeps_a_failure() {
     FAIL=edge fails_with 'tests failed: edge' release --only edge
     fails_with 'tests failed: edge' release --resume --only edge,download,upgrade,first-steps
@@ -119,7 +149,8 @@ reports_missing_needs_before_the_build() {
 
 create_repository
 for test in repeats_only_the_installation_and_the_upgrade needs_a_pass_for_every_suite completes_an_interrupted_run \
-    refuses_crates_with_advisories keeps_a_failure refuses_other_packages_or_sources reports_missing_needs_before_the_build; do
+    refuses_crates_with_advisories keeps_a_failure refuses_other_packages_or_sources reports_missing_needs_before_the_build \
+    builds_each_archive_once refuses_a_changed_archive; do
     rm -rf "$out"
     $test
     say "$test"

@@ -37,6 +37,15 @@ dnf_packages() {
         --setopt "keelson.gpgkey=file://$site/keelson.asc" repoquery --queryformat '%{version}.%{arch}' | sort -V | xargs
 }
 
+# envtest_archive INDEX KUBERNETES ARCH: downloads the archive as setup-envtest does, and prints its first line of versions.
+envtest_archive() {
+    local hash link
+    gpgv --keyring "$work/key.gpg" "$site/envtest/$1.yaml"{.asc,} 2> /dev/null || return
+    read -r _ _ hash _ link <<< "$(grep -A 2 -xF "    envtest-$2-linux-$3.tar.gz:" "$site/envtest/$1.yaml" | xargs)"
+    curl -fsS -o "$work/envtest.tar.gz" "$link" && sha512sum --check --status <<< "$hash  $work/envtest.tar.gz" &&
+        tar -xOf "$work/envtest.tar.gz" envtest/VERSION | sed -n 1p
+}
+
 adds_releases_and_architectures() {
     for release in 0.9.0 0.10.0; do
         packages $release amd64
@@ -57,6 +66,24 @@ adds_releases_and_architectures() {
     equals '0.9.0.aarch64 0.9.0.x86_64 0.10.0.aarch64 0.10.0.x86_64' dnf_packages
     gpg --dearmor < "$site/keelson.asc" > "$work/key.gpg"
     shows 'Good signature' gpgv --keyring "$work/key.gpg" "$site"/install.sh{.asc,}
+}
+
+publishes_envtest_archives_and_node_images() {
+    shows keelson-node-0.10.0-linux-arm64.tar.gz cat "$site/releases/0.10.0/arm64/SHA256SUMS"
+    omits 'envtest|node' grep ^release "$site/INDEX"
+    equals 'keelson 0.10.0' envtest_archive index v1.37.0 amd64
+    equals 'keelson 0.9.0' envtest_archive 0.9.0 v1.37.0 arm64
+    packages 0.20.0 amd64 v1.38.0
+    publishes "$work/0.20.0-amd64"
+    equals 'keelson 0.20.0' envtest_archive index v1.38.0 amd64
+    equals 'keelson 0.10.0' envtest_archive index v1.37.0 arm64
+    with_byte_changed "$work/0.20.0-amd64/keelson-node-0.20.0-linux-amd64.tar.gz" 5 fails_with 'other contents' publish "$work/0.20.0-amd64"
+
+    rm -r "$site/releases/0.20.0"
+    echo altered >> "$site/envtest/0.9.0.yaml"
+    publishes
+    omits '0\.20\.0' grep -r '' "$site/envtest" --include '*.yaml'
+    equals 'keelson 0.9.0' envtest_archive 0.9.0 v1.37.0 amd64
 }
 
 publisher_refuses_mistakes() {
@@ -154,6 +181,7 @@ continues_released_sites() {
         shows "installed $version $host" installer --version "$version"
         equals "99.0.0 $version" apt_versions "$host"
         shows "$version.x86_64 99.0.0" dnf_packages
+        shows keelson-envtest-99.0.0 cat "$site/envtest/index.yaml"
     done
 }
 
@@ -161,8 +189,8 @@ mkdir "$site" "$work/lib"
 busybox httpd -p 127.0.0.1:8080 -h "$site"
 new_key ours
 new_key theirs
-for step in adds_releases_and_architectures publisher_refuses_mistakes installer_refuses_false_downloads \
-    truncated_script_runs_nothing survives_interruptions continues_released_sites; do
+for step in adds_releases_and_architectures publishes_envtest_archives_and_node_images publisher_refuses_mistakes \
+    installer_refuses_false_downloads truncated_script_runs_nothing survives_interruptions continues_released_sites; do
     say "== $step"
     $step
 done

@@ -46,7 +46,7 @@ empty_rpm() {
     mv "$work/rpmbuild/RPMS/$4"/*.rpm "$1/"
 }
 
-# packages VERSION ARCH: writes them to $work/VERSION-ARCH. The tarball's installer prints its version.
+# packages VERSION ARCH [KUBERNETES]: writes them to $work/VERSION-ARCH. The tarball's installer prints its version.
 packages() {
     local out=$work/$1-$2 name=keelson-$1-linux-$2 file
     local -A cpus=([amd64]=x86_64 [arm64]=aarch64)
@@ -58,4 +58,7 @@ packages() {
     printf 'Package: keelson\nVersion: %s\nArchitecture: %s\n' "$1" "$2" | install -D /dev/stdin "$out/deb/DEBIAN/control"
     dpkg-deb --build "$out/deb" "$out/keelson_$1_$2.deb" > /dev/null 2>&1
     empty_rpm "$out" keelson "$1" "${cpus[$2]}"
+    printf 'keelson %s\nkubernetes %s\n' "$1" "${3:-v1.37.0}" | install -D /dev/stdin "$out/envtest/VERSION"
+    tar -C "$out" -czf "$out/keelson-envtest-$1-linux-$2.tar.gz" envtest
+    echo "image $1 $2" > "$out/keelson-node-$1-linux-$2.tar.gz"
 }
