@@ -11,10 +11,16 @@ export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$target/optimized}
 . deploy/lib/build.sh
 # shellcheck source=deploy/lib/pgo.sh
 . deploy/lib/pgo.sh
-parts=(requests selectors store compare capacity growth footprint fairness pod-start proxy kubelet ingress)
+parts=(requests selectors store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
 requests() { bench scale requests --route-crd "$(find_route_crd)" "$@"; }
+
+envtest() {
+    mkdir -p "$target/figures/upstream"
+    ln -sf "$(realpath "$etcd/etcd")" "$(command -v kube-apiserver)" "$target/figures/upstream/"
+    tests/harness/isolated.sh tests/bench/envtest.sh "$target/figures/upstream"
+}
 
 measure() {
     case $1 in
@@ -28,6 +34,7 @@ measure() {
         fairness) tests/bench/fairness.sh 10 ;;
         kubelet) tests/bench/kubelet.sh 110 60 ;;
         ingress) RIVALS=nginx ROUNDS=3 DURATION=30s tests/bench/ingress.sh ;;
+        envtest) envtest ;;
         *) "tests/bench/$1.sh" ;;
     esac
 }
