@@ -291,6 +291,10 @@ pod_network_is_replaced() {
     k expose pod on-two --port 80 > /dev/null
     until_true 60 "its pods reach a Service on the other node by name" equals "Hello from on-two" fetch_from on-one on-two
     until_true 60 "the waiting pod gets an address of that network" shows 10.250.2. ip_of pod/early
+    until_true 120 "DNS pods replace the nodes' endpoints" equals endpointslice-controller.k8s.io k get endpointslices \
+        -n kube-system -l kubernetes.io/service-name=kube-dns \
+        -o 'jsonpath={.items[*].metadata.labels.endpointslice\.kubernetes\.io/managed-by}'
+    until_true 60 "the DNS pods resolve names" equals "Hello from on-two" fetch_from on-one on-two
 }
 
 machines_are_reset() {
