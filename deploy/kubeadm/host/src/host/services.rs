@@ -169,18 +169,25 @@ pub fn running_among(
     }
     let shown = process::output(
         Command::new("systemctl")
-            .args(["show", "--property=Id,ActiveState,MainPID"])
+            .args(["show", "--property=Id,ActiveState,MainPID,Job"])
             .args(names),
     )?;
+    Ok(settled_processes(&shown))
+}
+
+/// The main processes of the active units in the output of `systemctl show`. A unit with a queued job is left out,
+/// because its process may be the one that a restart is about to end.
+fn settled_processes(shown: &str) -> std::collections::BTreeMap<String, u32> {
     let active = |block: &str| {
         let value = |key| block.lines().find_map(|line| line.strip_prefix(key));
         value("ActiveState=").filter(|state| *state == "active")?;
+        value("Job=").is_none_or(str::is_empty).then_some(())?;
         Some((
             value("Id=")?.strip_suffix(".service")?.to_owned(),
             value("MainPID=")?.parse().ok()?,
         ))
     };
-    Ok(shown.split("\n\n").filter_map(active).collect())
+    shown.split("\n\n").filter_map(active).collect()
 }
 
 /// Why a unit has just failed, if its program said so.
@@ -433,4 +440,17 @@ fn stop_supervisor(layout: &Layout) -> anyhow::Result<()> {
         bail!("{} could not stop the node's services", binary.display());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unit_with_a_queued_restart_is_not_running() {
+        let shown = "MainPID=7\nId=kubelet.service\nActiveState=active\nJob=\n\n\
+                     MainPID=8\nId=kube-scheduler.service\nActiveState=active\nJob=412\n\n\
+                     MainPID=9\nId=kube-proxy.service\nActiveState=activating\nJob=\n";
+        assert_eq!(settled_processes(shown), [("kubelet".to_owned(), 7)].into());
+    }
 }
