@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_rules::node_addresses;
 
 /// Namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -267,13 +268,6 @@ pub struct NodeInfo {
 impl NodeInfo {
     /// From the API's form.
     pub fn new(node: &Node) -> Self {
-        let addresses = node
-            .status
-            .as_ref()
-            .and_then(|s| s.addresses.as_ref())
-            .into_iter()
-            .flatten();
-        let internal = addresses.filter(|a| a.type_ == "InternalIP");
         let taints = node
             .spec
             .as_ref()
@@ -287,7 +281,7 @@ impl NodeInfo {
         let labels = node.metadata.labels.as_ref();
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
-            addresses: internal.filter_map(|a| a.address.parse().ok()).collect(),
+            addresses: node_addresses::host_ips(node),
             pod_cidrs: pod_cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
             zone: labels.and_then(|l| l.get("topology.kubernetes.io/zone")).cloned(),
             eligible: !leaving && node.metadata.deletion_timestamp.is_none(),

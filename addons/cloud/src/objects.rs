@@ -37,10 +37,7 @@ pub fn node_addresses(node: &Node) -> &[NodeAddress] {
 }
 
 pub fn node_ips<'a>(node: &'a Node, type_: &'a str) -> impl Iterator<Item = IpAddr> {
-    node_addresses(node)
-        .iter()
-        .filter(move |entry| entry.type_ == type_)
-        .filter_map(|entry| entry.address.parse().ok())
+    keelson_rules::node_addresses::of_type(node, type_)
 }
 
 /// The first address of each family. A kubelet can list any number of addresses, true or not.

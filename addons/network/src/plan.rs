@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use keelson_rules::node_addresses;
 
 /// Bytes that VXLAN adds to a packet, by the family of the outer header.
 const VXLAN_OVERHEAD_IPV4: u32 = 50;
@@ -27,7 +28,7 @@ pub enum Backend {
 pub struct Member {
     pub name: String,
     pub pod_cidrs: Vec<IpNet>,
-    /// The first InternalIP of each family, IPv4 first.
+    /// At most one of each family, IPv4 first.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -62,21 +63,16 @@ impl Member {
     }
 }
 
-/// The first InternalIP of each family, IPv4 first.
+/// The addresses that carry a Node's pod traffic, IPv4 first.
 pub(crate) fn primary_ips(node: &Node) -> Vec<IpAddr> {
-    let first = |is_ipv6| internal_ips(node).find(|ip| ip.is_ipv6() == is_ipv6);
-    [false, true].into_iter().filter_map(first).collect()
+    let mut addresses = node_addresses::routing_ips(node);
+    addresses.sort_by_key(IpAddr::is_ipv6);
+    addresses
 }
 
 /// The InternalIP addresses of a Node.
 pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
-    let addresses = node
-        .status
-        .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
-    addresses
-        .filter(|a| a.type_ == "InternalIP")
-        .filter_map(|a| a.address.parse().ok())
+    node_addresses::of_type(node, "InternalIP")
 }
 
 fn same_family(a: IpAddr, b: IpAddr) -> bool {

@@ -28,11 +28,11 @@ pub enum Fault {
         earlier: IpNet,
         holder: String,
     },
-    #[error("InternalIP {0} is ignored because it cannot be another node's address; check its --node-ip")]
+    #[error("address {0} is ignored because it cannot be another node's address; check its --node-ip")]
     NotAHost(IpAddr),
-    #[error("InternalIP {address} is ignored because it is in the pod range {range}; check its --node-ip")]
+    #[error("address {address} is ignored because it is in the pod range {range}; check its --node-ip")]
     PodAddress { address: IpAddr, range: IpNet },
-    #[error("InternalIP {address} is ignored because it gives the same tunnel MAC address as {earlier}")]
+    #[error("address {address} is ignored because it gives the same tunnel MAC address as {earlier}")]
     MacCollision { address: IpAddr, earlier: IpAddr },
     #[error(
         "pod range {range} is not used because it overlaps this host's network {network}; use a cluster CIDR \
@@ -53,7 +53,7 @@ pub enum Fault {
     SharedKey(String),
     #[error("keelson.io/wireguard-endpoint is ignored because it is not the IP address and port of a host")]
     InvalidEndpoint,
-    #[error("its kubelet behind NAT is not reachable because another Node also has the InternalIP {0}")]
+    #[error("its kubelet behind NAT is not reachable because another Node also has the address {0}")]
     SharedAddress(IpAddr),
 }
 

@@ -168,7 +168,7 @@ impl<'a> Router<'a> {
         let claimed = claimed.and_then(|node| Member::new(&node, &self.flags.cluster_cidr));
         let Some((claimed, own)) = claimed.zip(self.members.get(self.name).cloned()) else {
             bail!(
-                "waiting for Node {} to have an InternalIP and a pod range in a family of --cluster-cidr; check \
+                "waiting for Node {} to have an IP address and a pod range in a family of --cluster-cidr; check \
                  the kubelet and kube-controller-manager",
                 self.name
             );

@@ -9,6 +9,7 @@ pub mod extended_resources;
 pub mod iscsi;
 mod json;
 pub mod kinds;
+pub mod node_addresses;
 pub mod node_affinity;
 pub mod quota;
 pub mod resources;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_rules::node_addresses::host_ips;
 use kube::ResourceExt;
 
 use super::claim::Role;
-use crate::objects::{node_condition, node_ips};
+use crate::objects::node_condition;
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -65,7 +66,7 @@ pub fn interface(own: &Node, subnets: &[(IpNet, u32)], address: IpAddr) -> Optio
     let containing = subnets.iter().filter(|(subnet, _)| subnet.contains(&address));
     let found = containing
         .max_by_key(|(subnet, _)| subnet.prefix_len())
-        .or_else(|| node_ips(own, "InternalIP").find_map(with));
+        .or_else(|| host_ips(own).into_iter().find_map(with));
     found.filter(|_| with(address).is_none()).map(|(_, index)| *index)
 }
 

@@ -12,11 +12,11 @@ use k8s_openapi::api::core::v1::Node;
 use keelson_client::{EventType, Key};
 use keelson_controller::Queue;
 use keelson_hostnet::ranges::{Claims, is_remote_host};
+use keelson_rules::node_addresses::routing_ips;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
 use super::{Context, Synced, failed};
-use crate::objects::primary_ips;
 use crate::provider::{Provider, Route};
 
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ enum Refusal {
     Outside(IpNet),
     #[error("pod range {0} overlaps that of the older node {1}")]
     Overlap(IpNet, String),
-    #[error("InternalIP {0} cannot be a node's address")]
+    #[error("{0} cannot be a node's address")]
     Gateway(IpAddr),
 }
 
@@ -130,7 +130,7 @@ fn ranges(node: &Node) -> impl Iterator<Item = IpNet> {
 }
 
 fn route_to(node: &Node, destination: IpNet) -> Option<Route> {
-    let mut addresses = primary_ips(node, "InternalIP").into_iter();
+    let mut addresses = routing_ips(node).into_iter();
     let gateway = addresses.find(|ip| ip.is_ipv6() == destination.addr().is_ipv6())?;
     Some(Route { destination, gateway })
 }

@@ -56,22 +56,14 @@ const REPLACED_KUBELET_FLAGS: [&str; 6] = [
 
 /// The node's own settings, apart from its KubeletConfiguration.
 pub(super) fn node(found: &Installation, object: &NodeObject) -> anyhow::Result<Node> {
-    let addresses = object
-        .status
-        .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
-    let internal: Vec<std::net::IpAddr> = addresses
-        .filter(|one| one.type_ == "InternalIP")
-        .filter_map(|one| one.address.parse().ok())
-        .collect();
-    let first = *internal.first().context("the Node has no InternalIP")?;
+    let addresses = keelson_rules::node_addresses::routing_ips(object);
+    let first = *addresses
+        .first()
+        .context("the Node has no InternalIP or ExternalIP")?;
     let mut node = Node {
         name: object.name_any(),
         address: first,
-        second_address: internal
-            .iter()
-            .copied()
-            .find(|other| other.is_ipv4() != first.is_ipv4()),
+        second_address: addresses.get(1).copied(),
         cri_socket: found
             .kubelet_setting("container-runtime-endpoint", "containerRuntimeEndpoint")
             .unwrap_or("unix:///run/containerd/containerd.sock")

@@ -261,14 +261,10 @@ pub(crate) async fn write_probe(client: &Client) -> anyhow::Result<()> {
 async fn unreachable_kubelets(nodes: &[Node]) -> BTreeMap<String, String> {
     let probe = async |node: &Node| {
         let status = node.status.as_ref()?;
-        let internal = status
-            .addresses
-            .as_ref()?
-            .iter()
-            .find(|one| one.type_ == "InternalIP")?;
+        let host = *keelson_rules::node_addresses::host_ips(node).first()?;
         let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
         let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
-        let address = SocketAddr::new(internal.address.parse().ok()?, port);
+        let address = SocketAddr::new(host, port);
         // The node chooses this address, so nothing is sent to it.
         let connect = async { Ok(tokio::net::TcpStream::connect(address).await?) };
         let error = within(CONNECT_TIMEOUT, connect).await.err()?;
