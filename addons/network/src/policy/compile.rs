@@ -33,7 +33,8 @@ pub struct Cluster {
     pub policies: Vec<Arc<NetworkPolicy>>,
     pub pods: Vec<Arc<Pod>>,
     pub namespaces: HashMap<String, Arc<Namespace>>,
-    pub node_ips: Addresses,
+    /// Where cluster DNS listens outside the pod network.
+    pub dns_ips: Addresses,
     /// By node name. A kubelet writes its pods' addresses, so only those in its own ranges count.
     pub pod_ranges: HashMap<String, Vec<IpNet>>,
 }
@@ -341,7 +342,7 @@ impl Compiler<'_> {
             };
             (ports.is_empty() || ports.iter().any(covers)).then(|| Allow {
                 local: local.clone(),
-                peer: Peer::Addresses(self.cluster.node_ips.clone()),
+                peer: Peer::Addresses(self.cluster.dns_ips.clone()),
                 ports: Some(Ports {
                     protocol,
                     first: DNS_PORT,

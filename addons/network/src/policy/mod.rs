@@ -6,6 +6,7 @@
 
 mod budget;
 mod compile;
+mod dns;
 mod render;
 mod sandboxes;
 mod watches;
@@ -89,7 +90,7 @@ impl<'a> Enforcer<'a> {
         let mut members = Members::default();
         loop {
             members = checker.check(&nodes.list(), &members);
-            let state = watches.state(&members);
+            let state = watches.state(&members, &self.flags.cluster_cidr);
             let reported = self.over_limit.clone();
             let outcome = self.reconcile(&state).await;
             self.over_limit

@@ -1,10 +1,12 @@
-//! The API objects that policies depend on. Pods and Namespaces are watched only once a policy exists.
+//! The API objects that policies depend on. All but the policies are watched only once a policy exists.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Container, Namespace, Node, Pod, PodSpec, PodStatus};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use keelson_client::informer::informer_trimmed;
 use keelson_client::{Informer, Object};
@@ -14,11 +16,14 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::Notify;
 
 use super::compile::{Cluster, MIRROR_ANNOTATION};
+use super::dns;
 use crate::members::Members;
 use crate::wake;
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The role that 0.4.0 created cannot read EndpointSlices, so policies do not wait longer for those of DNS.
+const DNS_WAIT: Duration = Duration::from_secs(1);
 
 /// How much is known about the cluster's policies.
 pub enum State {
@@ -38,6 +43,7 @@ pub struct Watches {
     /// Both are set once their first lists are complete.
     policies: OnceLock<Informer<NetworkPolicy>>,
     workloads: OnceLock<(Informer<Pod>, Informer<Namespace>)>,
+    dns: OnceLock<Informer<EndpointSlice>>,
 }
 
 impl Watches {
@@ -48,6 +54,7 @@ impl Watches {
             is_forbidden: AtomicBool::new(false),
             policies: OnceLock::new(),
             workloads: OnceLock::new(),
+            dns: OnceLock::new(),
         });
         wake::on_change(nodes, &watches.changed);
         tokio::spawn(watches.clone().load(client));
@@ -64,7 +71,11 @@ impl Watches {
         let mut first_policy = self.policies.get_or_init(|| policies).subscribe();
         self.changed.notify_one();
         first_policy.recv().await;
-        let (pods, namespaces) = tokio::join!(self.watch(&client, trim_pod), self.watch(&client, |_| {}));
+        let (pods, namespaces, ()) = tokio::join!(
+            self.watch(&client, trim_pod),
+            self.watch(&client, |_| {}),
+            self.watch_dns(&client)
+        );
         self.workloads.get_or_init(|| (pods, namespaces));
         tracing::info!("enforcing network policies");
         self.changed.notify_one();
@@ -99,7 +110,16 @@ impl Watches {
         informer
     }
 
-    pub fn state(&self, members: &Members) -> State {
+    async fn watch_dns(&self, client: &Client) {
+        let api = Api::<EndpointSlice>::namespaced(client.clone(), "kube-system");
+        let config = watcher::Config::default().labels(dns::SELECTOR);
+        let slices = informer_trimmed(api, config, |slice| slice.metadata.annotations = None);
+        wake::on_change(&slices, &self.changed);
+        let slices = self.dns.get_or_init(|| slices);
+        _ = tokio::time::timeout(DNS_WAIT, slices.synced()).await;
+    }
+
+    pub fn state(&self, members: &Members, cluster_cidrs: &[IpNet]) -> State {
         match (self.policies.get().map(Informer::list), self.workloads.get()) {
             (None, _) if self.is_forbidden.load(Ordering::Relaxed) => State::Forbidden,
             (None, _) => State::Unknown,
@@ -113,11 +133,11 @@ impl Watches {
                     .into_iter()
                     .map(|ns| (ns.name_any(), ns))
                     .collect(),
-                node_ips: members
-                    .all
-                    .iter()
-                    .flat_map(|member| member.addresses.clone())
-                    .collect(),
+                dns_ips: dns::host_addresses(
+                    &self.dns.get().map(Informer::list).unwrap_or_default(),
+                    &members.all,
+                    cluster_cidrs,
+                ),
                 pod_ranges: members
                     .all
                     .iter()

@@ -189,11 +189,12 @@ pub fn addon_rules(addon: Addon, shared: bool) -> Vec<Value> {
     }
 }
 
-/// Enforcing NetworkPolicy needs the labels and addresses of all pods. A cluster can do without both.
+/// Enforcing NetworkPolicy needs the labels and addresses of all pods, and the endpoints of DNS. A cluster can do without.
 pub fn network_policy_rules(enforced: bool) -> [Value; 2] {
     let rules = [
         rule("", &["pods", "namespaces"], &["list", "watch"]),
         rule("networking.k8s.io", &["networkpolicies"], &["list", "watch"]),
+        rule("discovery.k8s.io", &["endpointslices"], &["list", "watch"]),
     ];
     let to = [("User", addons::NETWORK.user), ("Group", addons::NETWORK.group)];
     grant(

@@ -1,5 +1,7 @@
 //! NetworkPolicy. `KEELSON_POLICY_SEEDS=FIRST..END` selects the seeds of the random comparison.
 
+use std::net::IpAddr;
+
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -205,4 +207,26 @@ fn a_rule_for_kube_dns_pods_admits_only_the_nodes_dns_port() {
         bed.api.apply("networkpolicies", policy);
         eventually(expected.repeat(4), || pod.netns.probe(&targets));
     }
+}
+
+#[test]
+fn a_rule_for_kube_dns_pods_admits_an_endpoint_that_the_node_does_not_report() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    bed.api.apply("pods", pod.object.clone());
+    bed.api
+        .apply("namespaces", json!({"metadata": {"name": "kube-system"}}));
+    node.netns.sh("ip address add 198.51.100.1/32 dev lo");
+    let address: [IpAddr; 1] = [[198, 51, 100, 1].into()];
+    node.netns.listen(address[0], 53);
+    let mut policy = deny_all();
+    policy["spec"]["egress"] = json!([{"to": [{"namespaceSelector": {}}]}]);
+    bed.api.apply("networkpolicies", policy);
+    eventually([false], || pod.netns.reaches(&address, 53));
+    let slice = json!({"metadata": {"namespace": "kube-system", "name": "kube-dns-n1"}, "addressType": "IPv4",
+        "endpoints": [{"addresses": address, "nodeName": "n1"}]});
+    bed.api.apply("endpointslices", slice);
+    eventually([true], || pod.netns.reaches(&address, 53));
 }

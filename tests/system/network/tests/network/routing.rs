@@ -190,3 +190,16 @@ fn removes_routes_of_deleted_nodes_and_yields_to_another_cni() {
     });
     eventually("", || node.netns.sh("ip route show root 10.244.0.0/16"));
 }
+
+#[test]
+fn a_node_with_only_external_addresses_is_routed() {
+    let bed = Bed::new();
+    let mut object = bed.api.node("n2");
+    for address in object["status"]["addresses"].as_array_mut().unwrap() {
+        address["type"] = "ExternalIP".into();
+    }
+    bed.api.apply("nodes", object);
+    let _networks = bed.networks(&[DUAL_STACK]);
+    let [a, b] = bed.nodes.each_ref().map(|node| node.pod("x", "p"));
+    eventually([true; 2], || a.netns.reaches(&b.ips, 80));
+}
