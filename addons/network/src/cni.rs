@@ -1,14 +1,14 @@
 //! Our file in the CNI configuration directory. Service meshes append their plugins to it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::file;
-use crate::render::{CONF_FILE, NETWORK, WIREGUARD};
+use crate::render::{BRIDGE, CONF_FILE, NETWORK, WIREGUARD};
 
 /// Sets our own fields and plugins, and keeps the others. The runtime never sees half of the file.
 pub fn update_conf(dir: &Path, text: &str) -> Result<()> {
@@ -57,7 +57,18 @@ pub fn remove_conf(dir: &Path) -> Result<()> {
 /// The pod ranges in our file.
 pub fn configured_ranges(dir: &Path) -> Vec<IpNet> {
     let conf = read_conf(dir);
-    let plugins = items(&conf["plugins"]).iter().filter(|_| conf["name"] == NETWORK);
+    if conf["name"] == NETWORK {
+        bridge_ranges(&conf)
+    } else {
+        Vec::new()
+    }
+}
+
+/// The ranges from which a configuration list gives addresses on our bridge.
+pub fn bridge_ranges(conf: &Value) -> Vec<IpNet> {
+    let plugins = items(&conf["plugins"])
+        .iter()
+        .filter(|plugin| plugin["bridge"].as_str().is_none_or(|name| name == BRIDGE));
     let ranges = plugins.flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
     ranges
         .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
@@ -73,13 +84,40 @@ pub fn configured_mtu(dir: &Path) -> Option<u32> {
     bridge["mtu"].as_u64()?.try_into().ok()
 }
 
-/// What the runtime has cached about each sandbox of this network. A partly written file is skipped.
+/// What is cached about each sandbox on this network, under any network name. A partly written file is skipped.
+///
+/// A delegating plugin such as Multus keeps a cache of its own in a subdirectory, so a sandbox can occur twice. The
+/// runtime's results come last.
 pub fn cached_results(state_dir: &Path) -> impl Iterator<Item = Value> {
-    let dir = state_dir.join("results");
-    let ours = file_names(&dir)
+    let subdirectories = file_names(state_dir)
         .into_iter()
-        .filter(|file| file.starts_with(NETWORK));
-    ours.filter_map(move |file| serde_json::from_slice(&std::fs::read(dir.join(file)).ok()?).ok())
+        .filter(|name| name != "networks");
+    let delegated: Vec<PathBuf> = subdirectories
+        .map(|name| state_dir.join(name).join("results"))
+        .collect();
+    let delegated = delegated
+        .into_iter()
+        .flat_map(read_results)
+        .filter(|(_, cached)| is_on_bridge(cached));
+    let direct = read_results(state_dir.join("results"))
+        .filter(|(file, cached)| file.starts_with(NETWORK) || is_on_bridge(cached));
+    delegated.chain(direct).map(|(_, cached)| cached)
+}
+
+/// With their file names.
+fn read_results(dir: PathBuf) -> impl Iterator<Item = (String, Value)> {
+    let files = file_names(&dir)
+        .into_iter()
+        .filter(|file| !file.starts_with("cni-loopback-"));
+    files.filter_map(move |file| {
+        let cached = serde_json::from_slice(&std::fs::read(dir.join(&file)).ok()?).ok()?;
+        Some((file, cached))
+    })
+}
+
+fn is_on_bridge(cached: &Value) -> bool {
+    let mut links = items(&cached["result"]["interfaces"]).iter();
+    links.any(|link| link["name"] == BRIDGE && link.get("sandbox").is_none())
 }
 
 /// The host's interfaces in the runtime's cached results for this network, with their MAC addresses.
@@ -97,8 +135,8 @@ pub fn host_interfaces(state_dir: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-/// `Null` if the file is missing or damaged.
-fn read_conf(dir: &Path) -> Value {
+/// Our file. `Null` if it is missing or damaged.
+pub fn read_conf(dir: &Path) -> Value {
     let bytes = std::fs::read(dir.join(CONF_FILE)).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()
 }

@@ -35,10 +35,10 @@ struct Call {
 type Calls = BTreeMap<String, Call>;
 
 /// Keeps the rules in place.
-pub async fn keep(state_dir: &Path, ready: &Condition) -> Result<()> {
+pub async fn keep(conf_dir: &Path, state_dir: &Path, ready: &Condition) -> Result<()> {
     let (monitor, mut restored) = (Monitor::nftables()?, Calls::new());
     loop {
-        if let Err(error) = reconcile(state_dir, &mut restored).await {
+        if let Err(error) = reconcile(conf_dir, state_dir, &mut restored).await {
             ready.fail(format!(
                 "cannot restore host ports; recreate their pods: {error:#}"
             ));
@@ -59,13 +59,13 @@ fn has_ended(calls: &Calls) -> bool {
     calls.values().any(|call| !call.is_running())
 }
 
-async fn reconcile(state_dir: &Path, restored: &mut Calls) -> Result<()> {
+async fn reconcile(conf_dir: &Path, state_dir: &Path, restored: &mut Calls) -> Result<()> {
     // The runtime may have removed a sandbox's rules just before they were restored.
     for (_, call) in Vec::from_iter(restored.extract_if(.., |_, call| !call.is_running())) {
         call.run("DEL").await?;
     }
-    let running = cni::cached_results(state_dir).filter_map(|cached| Call::new(&cached));
-    let suspects = without_rules(running.collect()).await?;
+    let results = Vec::from_iter(cni::cached_results(state_dir));
+    let suspects = without_rules(calls(&results, &cni::read_conf(conf_dir))).await?;
     if suspects.is_empty() {
         return Ok(());
     }
@@ -87,6 +87,28 @@ async fn reconcile(state_dir: &Path, restored: &mut Calls) -> Result<()> {
         "their rules are gone again"
     );
     Ok(())
+}
+
+/// A delegating plugin that takes host ports but caches no call of its own has passed them to `own_list`.
+fn calls(results: &[Value], own_list: &Value) -> Calls {
+    let mut calls = Calls::new();
+    for cached in results {
+        let Some(list) = cached_list(cached) else { continue };
+        let mut plugins = items(&list["plugins"]).iter().chain([&list]);
+        if let Some((sandbox, call)) = Call::new(cached, &list) {
+            calls.insert(sandbox, call);
+        } else if plugins.any(|plugin| plugin["capabilities"]["portMappings"] == true)
+            && let Some((sandbox, call)) = Call::new(cached, own_list)
+        {
+            calls.entry(sandbox).or_insert(call);
+        }
+    }
+    calls
+}
+
+/// The configuration that a result was made with.
+fn cached_list(cached: &Value) -> Option<Value> {
+    serde_json::from_slice(&BASE64_STANDARD.decode(cached["config"].as_str()?).ok()?).ok()
 }
 
 /// Those of the running sandboxes that lack rules in one of their families.
@@ -134,12 +156,10 @@ fn has_legacy_nat(ip: &str) -> bool {
 }
 
 impl Call {
-    /// With the sandbox's ID. `None` if it has no host ports.
-    fn new(cached: &Value) -> Option<(String, Self)> {
+    /// With the sandbox's ID. `None` if it has no host ports, or `list` lacks the plugin.
+    fn new(cached: &Value, list: &Value) -> Option<(String, Self)> {
         let mappings = &cached["capabilityArgs"]["portMappings"];
         items(mappings).first()?;
-        let list: Value =
-            serde_json::from_slice(&BASE64_STANDARD.decode(cached["config"].as_str()?).ok()?).ok()?;
         let mut input = items(&list["plugins"])
             .iter()
             .find(|plugin| plugin["type"] == "portmap")?
@@ -199,5 +219,35 @@ impl Call {
         Ok(command::run("env", &words, &self.input.to_string())
             .await
             .map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeats_the_call_that_a_delegating_plugin_made() {
+        let cached = |list: Value| {
+            json!({"containerId": "a", "ifName": "eth0", "config": BASE64_STANDARD.encode(list.to_string()),
+                "capabilityArgs": {"portMappings": [{"hostPort": 8080}]},
+                "result": {"interfaces": [{"name": "eth0", "sandbox": "/run/netns/a"}]}})
+        };
+        let list = |name: &str| json!({"name": name, "plugins": [{"type": "portmap"}]});
+        let outer = |takes_ports: bool| {
+            let plugin = json!({"type": "multus", "capabilities": {"portMappings": takes_ports}});
+            cached(json!({"name": "outer", "plugins": [plugin]}))
+        };
+        for (results, expected) in [
+            (vec![cached(list("inner")), outer(true)], Some("inner")),
+            (vec![outer(true)], Some("own")),
+            (vec![outer(false)], None),
+        ] {
+            let found = calls(&results, &list("own"));
+            assert_eq!(
+                found.get("a").and_then(|call| call.input["name"].as_str()),
+                expected
+            );
+        }
     }
 }

@@ -94,7 +94,7 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     let key = annotations::publish(as_node, &name, &nodes, publication.subscribe(), &ready.key);
     let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
     let sysctls = sysctl::keep(&flags.cluster_cidr, &ready.sysctls);
-    let host_ports = portmap::keep(&flags.cni_state_dir, &ready.host_ports);
+    let host_ports = portmap::keep(&flags.cni_conf_dir, &flags.cni_state_dir, &ready.host_ports);
     let forwarding = forwarding::run(&flags.cluster_cidr);
     tokio::try_join!(
         policy,

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
+use ipnet::IpNet;
 use keelson_base::health::Condition;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use crate::cni::{file_names, items};
+use crate::cni::{bridge_ranges, configured_ranges, file_names, items};
 use crate::directory_watch::DirectoryWatch;
 use crate::flags::Flags;
 use crate::render::{CONF_FILE, NETWORK};
@@ -29,9 +30,10 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
     loop {
         watch.follow(dir)?;
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        let own_ranges = configured_ranges(dir);
         let first = file_names(dir)
             .into_iter()
-            .filter(|name| supersedes(name, &read(name)))
+            .filter(|name| supersedes(name, &read(name), &own_ranges))
             .min();
         let mut problem = None;
         if let Some(name) = first {
@@ -64,13 +66,31 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
     }
 }
 
-/// Runtimes use the first file by name. Multus and chained copies of our configuration still depend on us.
-fn supersedes(name: &str, text: &str) -> bool {
+/// Runtimes use the first file by name. Multus, other plugins that name our network or file, and copies of our
+/// configuration under any name still depend on us.
+fn supersedes(name: &str, text: &str, own_ranges: &[IpNet]) -> bool {
     let is_conf = [".conf", ".conflist", ".json"]
         .iter()
         .any(|suffix| name.ends_with(suffix));
-    let is_other = serde_json::from_str::<Value>(text).is_ok_and(|conf| conf["name"] != NETWORK);
+    let is_copy = |conf: &Value| {
+        let mut plugins = items(&conf["plugins"]).iter();
+        plugins.any(|plugin| plugin["type"] == "bridge")
+            && !own_ranges.is_empty()
+            && bridge_ranges(conf) == own_ranges
+    };
+    let is_other =
+        serde_json::from_str::<Value>(text).is_ok_and(|conf| !is_copy(&conf) && !names_ours(&conf));
     is_conf && name < CONF_FILE && is_other && !text.contains("\"multus")
+}
+
+/// Whether a configuration, or one that is nested in it, has our network's name or refers to our file.
+fn names_ours(conf: &Value) -> bool {
+    match conf {
+        Value::Object(fields) => conf["name"] == NETWORK || fields.values().any(names_ours),
+        Value::Array(elements) => elements.iter().any(names_ours),
+        Value::String(text) => text.ends_with(CONF_FILE),
+        _ => false,
+    }
 }
 
 /// Where the runtime looks for CNI plugins.
@@ -114,7 +134,24 @@ mod tests {
 
     #[test]
     fn only_an_independent_network_that_sorts_first_supersedes_ours() {
+        let copy =
+            r#"{"name": "a", "plugins": [{"type": "bridge", "ipam": {"ranges": [[{"subnet": "RANGE"}]]}}]}"#;
+        let [same_range, other_range] =
+            ["10.244.1.0/24", "10.88.0.0/16"].map(|range| copy.replace("RANGE", range));
+        let own_ranges: [IpNet; 1] = ["10.244.1.0/24".parse().unwrap()];
         for (name, text, expected) in [
+            ("01-renamed.conflist", same_range.as_str(), false),
+            ("01-bridge.conflist", other_range.as_str(), true),
+            (
+                "00-meta.conf",
+                r#"{"name": "meta", "delegates": [{"name": "keelson"}]}"#,
+                false,
+            ),
+            (
+                "00-meta.conf",
+                r#"{"name": "meta", "default": "/etc/cni/net.d/10-keelson.conflist"}"#,
+                false,
+            ),
             ("05-cilium.conflist", r#"{"name": "cilium"}"#, true),
             ("10-flannel.conflist", r#"{"name": "cbr0"}"#, true),
             ("10-flannel.conflist.bak", r#"{"name": "cbr0"}"#, false),
@@ -123,7 +160,7 @@ mod tests {
             ("00-multus.conf", r#"{"type": "multus-shim"}"#, false),
             ("02-mesh.conflist", r#"{"name": "keelson"}"#, false),
         ] {
-            assert_eq!(supersedes(name, text), expected, "{name}");
+            assert_eq!(supersedes(name, text, &own_ranges), expected, "{name}");
         }
     }
 

@@ -144,7 +144,8 @@ impl<'a> Enforcer<'a> {
     async fn enforce(&mut self, cluster: &Cluster) -> Result<()> {
         let state_dir = &self.flags.cni_state_dir;
         let followed = self.results.follow(&state_dir.join("results"));
-        let rules = compile(cluster, &sandboxes::read(state_dir), self.node);
+        let pod_ranges = cluster.pod_ranges.get(self.node).map_or(&[][..], Vec::as_slice);
+        let rules = compile(cluster, &sandboxes::read(state_dir, pod_ranges), self.node);
         self.table.ensure(&render::table(&rules)).await?;
         (self.is_active, self.over_limit) = (true, rules.over_limit);
         if let Err(error) = followed {

@@ -230,3 +230,21 @@ fn a_rule_for_kube_dns_pods_admits_an_endpoint_that_the_node_does_not_report() {
     bed.api.apply("endpointslices", slice);
     eventually([true], || pod.netns.reaches(&address, 53));
 }
+
+#[test]
+fn a_pod_attached_through_a_delegating_plugin_is_identified_without_its_status() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let network = node.network(&[DUAL_STACK]);
+    let (denied, free) = (node.pod("x", "denied"), node.pod("y", "free"));
+    drop(network);
+    let results = node.dir.path().join("cni/results");
+    let [ours, delegated] =
+        ["keelson", "multus-cni-network"].map(|name| results.join(format!("{name}-free-eth0")));
+    std::fs::rename(ours, delegated).unwrap();
+    bed.api.apply("networkpolicies", deny_all());
+    let _network = node.network(&[DUAL_STACK]);
+    eventually([CLOSED, OPEN], || {
+        [&denied, &free].map(|pod| pod.netns.reaches(&host_ips(OUTSIDE), 80))
+    });
+}
