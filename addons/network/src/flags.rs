@@ -9,6 +9,8 @@ use crate::plan::Backend;
 
 /// The default of `--health-port`.
 pub(crate) const HEALTH_PORT: u16 = 10265;
+/// The default of `--ingress-user`.
+pub(crate) const INGRESS_USER: &str = "keelson-ingress";
 
 /// Connects pods across nodes and enforces NetworkPolicy.
 #[derive(Parser, Clone, Debug)]
@@ -26,6 +28,9 @@ pub struct CommandLine {
     /// Path to a kubeconfig file that may patch this node's Node, to publish its public key. Defaults to --kubeconfig.
     #[arg(long)]
     pub(crate) node_kubeconfig: Option<PathBuf>,
+    /// Name or ID of the user whose connections NetworkPolicy treats as those of the ingress.
+    #[arg(long, default_value = INGRESS_USER)]
+    pub(crate) ingress_user: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -75,6 +75,18 @@ pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
     node_addresses::of_type(node, "InternalIP")
 }
 
+/// The source of the ingress's connections from the node with this pod range. `None` if the range is too small.
+///
+/// No interface has it, so masquerading never chooses it. host-local skips IPv4's broadcast address. In IPv6 it is
+/// below the last addresses, which kubeadm's probes take, and the pods' addresses end before it.
+pub(crate) fn ingress_address(range: IpNet) -> Option<IpAddr> {
+    match range {
+        IpNet::V4(range) => (range.prefix_len() <= 30).then(|| range.broadcast().into()),
+        IpNet::V6(range) => (range.prefix_len() <= 120)
+            .then(|| Ipv6Addr::from_bits(range.broadcast().to_bits() & !0xf).into()),
+    }
+}
+
 fn same_family(a: IpAddr, b: IpAddr) -> bool {
     a.is_ipv6() == b.is_ipv6()
 }

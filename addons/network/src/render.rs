@@ -1,11 +1,11 @@
 //! Names, the CNI configuration and the masquerading rules. Pure.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::plan::Desired;
+use crate::plan::{Desired, ingress_address};
 
 /// The CNI network list's file.
 pub const CONF_FILE: &str = "10-keelson.conflist";
@@ -31,9 +31,7 @@ pub(crate) const PROBE_MAGIC: u32 = u32::from_be_bytes(*b"PATH");
 /// The CNI network list: bridge with hairpin, host-local addresses from the node's CIDR, host ports.
 pub fn cni_conf(desired: &Desired) -> String {
     let cidrs = || desired.pod_cidrs.iter();
-    let ranges: Vec<_> = cidrs()
-        .map(|cidr| json!([{"subnet": cidr.to_string()}]))
-        .collect();
+    let ranges: Vec<_> = cidrs().copied().map(range_set).collect();
     let default_route =
         |cidr: &IpNet| json!({"dst": if cidr.addr().is_ipv6() { "::/0" } else { "0.0.0.0/0" }});
     let routes: Vec<_> = cidrs().map(default_route).collect();
@@ -57,6 +55,15 @@ pub fn cni_conf(desired: &Desired) -> String {
         ],
     });
     format!("{list:#}\n")
+}
+
+/// host-local's range for pods, which leaves out the ingress's address.
+fn range_set(cidr: IpNet) -> Value {
+    let mut range = json!({"subnet": cidr.to_string()});
+    if let Some(IpAddr::V6(reserved)) = ingress_address(cidr) {
+        range["rangeEnd"] = Ipv6Addr::from_bits(reserved.to_bits() - 1).to_string().into();
+    }
+    json!([range])
 }
 
 /// nftables' name for the family of an address.
@@ -137,11 +144,29 @@ mod tests {
             routes: [].into(),
             tunnel: None,
         };
-        let conf: serde_json::Value = serde_json::from_str(&cni_conf(&desired)).unwrap();
+        let conf: Value = serde_json::from_str(&cni_conf(&desired)).unwrap();
         assert_eq!(
             conf["plugins"][0]["ipam"]["ranges"][0][0]["subnet"],
             "10.244.0.0/24"
         );
         assert_eq!(conf["plugins"][1]["type"], "portmap");
+    }
+
+    #[test]
+    fn pod_addresses_end_before_the_ingress_address() {
+        for (cidr, ingress, end) in [
+            ("10.244.1.0/24", Some("10.244.1.255"), None),
+            ("10.244.1.0/31", None, None),
+            (
+                "fd00::/64",
+                Some("fd00::ffff:ffff:ffff:fff0"),
+                Some("fd00::ffff:ffff:ffff:ffef"),
+            ),
+            ("fd00::/124", None, None),
+        ] {
+            let cidr: IpNet = cidr.parse().unwrap();
+            assert_eq!(ingress_address(cidr).map(|ip| ip.to_string()).as_deref(), ingress);
+            assert_eq!(range_set(cidr)[0]["rangeEnd"].as_str(), end);
+        }
     }
 }

@@ -13,7 +13,7 @@ use kube::runtime::watcher;
 use tokio::sync::{Notify, watch};
 
 use crate::encryption::{Encryption, annotations};
-use crate::flags::{CommandLine, Flags, HEALTH_PORT};
+use crate::flags::{CommandLine, Flags, HEALTH_PORT, INGRESS_USER};
 use crate::netlink::Netlink;
 use crate::policy::Enforcer;
 use crate::prober::Prober;
@@ -28,6 +28,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         health_port: HEALTH_PORT,
         encryption: None,
         node_kubeconfig: None,
+        ingress_user: INGRESS_USER.to_owned(),
     };
     run_command(command, shutdown).await
 }
@@ -80,7 +81,7 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     let publication = watch::Sender::default();
     let encryption = Encryption::new(flags, command.encryption, publication.clone()).await?;
     sysctl::prepare(&flags.cluster_cidr).await?;
-    let enforcer = Enforcer::new(flags, &name).await?;
+    let enforcer = Enforcer::new(flags, &name, &command.ingress_user).await?;
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);

@@ -3,6 +3,8 @@
 //! The output contains only parsed values, so no text from the API reaches nftables. Whatever cannot be parsed or is not
 //! known yet allows nothing.
 
+pub mod ingress;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -67,6 +69,7 @@ pub struct Rules {
     pub local: Addresses,
     pub ingress: Vec<Allow>,
     pub egress: Vec<Allow>,
+    pub sources: ingress::Sources,
     /// The namespaces of which some rules were left out.
     pub over_limit: BTreeSet<String>,
 }
@@ -91,6 +94,8 @@ type Rule<'a> = (&'a [NetworkPolicyPeer], &'a [NetworkPolicyPort]);
 struct Compiler<'a> {
     cluster: &'a Cluster,
     endpoints: BTreeMap<IpAddr, Endpoint<'a>>,
+    /// The sources of the other nodes' ingress proxies.
+    proxies: Addresses,
 }
 
 /// Computes the rules of `node`.
@@ -101,11 +106,17 @@ pub fn compile(cluster: &Cluster, sandboxes: &[Sandbox], node: &str) -> Rules {
         .filter(|(_, endpoint)| endpoint.is_local)
         .map(|(ip, _)| *ip)
         .collect();
-    let compiler = Compiler { cluster, endpoints };
+    let proxies = ingress::remote_addresses(cluster, &endpoints, node);
+    let compiler = Compiler {
+        cluster,
+        endpoints,
+        proxies,
+    };
     let mut over_limit = BTreeSet::new();
     Rules {
         ingress: compiler.direction(Direction::Ingress, &local, &mut over_limit),
         egress: compiler.direction(Direction::Egress, &local, &mut over_limit),
+        sources: compiler.ingress_sources(node, &mut over_limit),
         over_limit,
         local,
     }
@@ -238,7 +249,7 @@ impl Compiler<'_> {
         if !budget.take_rules(rule.0.len().max(1) * ports) {
             return Vec::new();
         }
-        let peers = self.peers(namespace, rule.0);
+        let peers = self.peers(direction, namespace, rule.0);
         let dns = match direction {
             Direction::Ingress => Vec::new(),
             Direction::Egress => self.allow_dns(namespace, local, rule),
@@ -254,7 +265,7 @@ impl Compiler<'_> {
         allows.chain(dns).collect()
     }
 
-    fn peers(&self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<Peer> {
+    fn peers(&self, direction: Direction, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<Peer> {
         if peers.is_empty() {
             return vec![Peer::Any];
         }
@@ -264,9 +275,11 @@ impl Compiler<'_> {
                 .is_some_and(|pod| self.selects(namespace, peers, endpoint.namespace, pod.labels()))
         });
         let blocks = peers.iter().filter_map(|peer| block(peer.ip_block.as_ref()?));
-        blocks
-            .chain([Peer::Addresses(pods.map(|(ip, _)| *ip).collect())])
-            .collect()
+        let mut addresses: Addresses = pods.map(|(ip, _)| *ip).collect();
+        if direction == Direction::Ingress && self.selects_ingress(namespace, peers) {
+            addresses.extend(&self.proxies);
+        }
+        blocks.chain([Peer::Addresses(addresses)]).collect()
     }
 
     /// Whether `peers` select a pod with this namespace and these labels.

@@ -22,6 +22,7 @@ use keelson_client::{EventType, Informer, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Family};
 use kube::Client;
+use nix::unistd::User;
 use tokio::sync::Notify;
 
 use crate::directory_watch::DirectoryWatch;
@@ -29,17 +30,22 @@ use crate::flags::Flags;
 use crate::host::Host;
 use crate::members::{Checker, Members};
 use crate::table::Table;
+use compile::ingress::Sources;
 use compile::{Cluster, compile};
 use watches::{State, Watches};
 
 /// Exists in the CNI configuration directory while the cluster has policies.
 const MARKER: &str = ".keelson-policy";
+/// Holds the `passwd` file, which is replaced by renaming.
+const ACCOUNTS_DIR: &str = "/etc";
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Maintains the policy table of one node.
 pub struct Enforcer<'a> {
     flags: &'a Flags,
     node: &'a str,
+    /// The name or ID of the ingress proxy's user.
+    ingress_user: &'a str,
     table: Table,
     results: DirectoryWatch,
     /// Whether the table should exist.
@@ -50,7 +56,7 @@ pub struct Enforcer<'a> {
 
 impl<'a> Enforcer<'a> {
     /// Keeps the rules of a previous run, or closes the pod network if they were lost. Needs no API server.
-    pub async fn new(flags: &'a Flags, node: &'a str) -> Result<Self> {
+    pub async fn new(flags: &'a Flags, node: &'a str, ingress_user: &'a str) -> Result<Self> {
         if !flags.network_policy {
             remove(&flags.cni_conf_dir).await?;
         }
@@ -59,6 +65,7 @@ impl<'a> Enforcer<'a> {
         let mut enforcer = Self {
             flags,
             node,
+            ingress_user,
             table,
             results: DirectoryWatch::new()?,
             is_active,
@@ -146,7 +153,8 @@ impl<'a> Enforcer<'a> {
         let followed = self.results.follow(&state_dir.join("results"));
         let pod_ranges = cluster.pod_ranges.get(self.node).map_or(&[][..], Vec::as_slice);
         let rules = compile(cluster, &sandboxes::read(state_dir, pod_ranges), self.node);
-        self.table.ensure(&render::table(&rules)).await?;
+        let transaction = render::table(&rules) + self.ingress_chains(&rules.sources).as_str();
+        self.table.ensure(&transaction).await?;
         (self.is_active, self.over_limit) = (true, rules.over_limit);
         if let Err(error) = followed {
             tracing::warn!("traffic of new pods is blocked until their status has an address: {error:#}");
@@ -159,6 +167,27 @@ impl<'a> Enforcer<'a> {
         }
         Ok(())
     }
+
+    /// Empty unless a policy needs the identity of the ingress and this host has its user.
+    fn ingress_chains(&self, sources: &Sources) -> String {
+        if sources.translated.is_empty() || sources.addresses.is_empty() {
+            return String::new();
+        }
+        let uid = user_id(self.ingress_user).or_else(|| {
+            // The user is created when the add-on reaches this node.
+            if let Err(error) = self.results.follow(Path::new(ACCOUNTS_DIR)) {
+                tracing::warn!("cannot wait for the user of the ingress: {error:#}");
+            }
+            user_id(self.ingress_user)
+        });
+        uid.map(|uid| render::ingress_chains(sources, uid))
+            .unwrap_or_default()
+    }
+}
+
+fn user_id(user: &str) -> Option<u32> {
+    let by_name = || Some(User::from_name(user).ok()??.uid.as_raw());
+    user.parse().ok().or_else(by_name)
 }
 
 fn report_limit(recorder: &Recorder, namespace: &str) {

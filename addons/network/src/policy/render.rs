@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 
+use super::compile::ingress::Sources;
 use super::compile::{Addresses, Allow, Peer, Ports, Rules};
 use crate::render::{BRIDGE, keyword};
 
@@ -14,13 +15,15 @@ const FAMILIES: [&str; 2] = ["ip", "ip6"];
 const ALWAYS: &str = "ct state established,related accept
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept
     icmpv6 type { mld-listener-query, mld-listener-report, mld2-listener-report } ip6 hoplimit 1 accept";
+/// Every bit of the packet mark but the one with which kube-proxy asks for masquerading.
+const WITHOUT_MASQUERADE_BIT: u32 = !(1 << 14);
 
 pub fn table(rules: &Rules) -> String {
     let hairpin = FAMILIES
         .map(|family| hairpin(&rules.local, family).unwrap_or_default())
         .concat();
-    let ingress = chain(&rules.ingress, "daddr", "saddr");
-    let egress = chain(&rules.egress, "saddr", "daddr");
+    let ingress = chain(&rules.ingress, "daddr", "saddr", "return");
+    let egress = chain(&rules.egress, "saddr", "daddr", "return");
     format!(
         r#"add table inet {TABLE}
 flush table inet {TABLE}
@@ -50,6 +53,37 @@ table inet {TABLE} {{
     )
 }
 
+/// Chains to append to [`table`]. They give the identity of the ingress to connections of the host's user `uid`.
+///
+/// `skuid` matches no socket of a pod's network namespace. The hook precedes all masquerading, so kube-proxy's mark is
+/// cleared here; otherwise a tunnel's outer packet would inherit it.
+pub fn ingress_chains(sources: &Sources, uid: u32) -> String {
+    let kept = chain(&sources.kept, "daddr", "saddr", "return");
+    let translated = chain(&sources.translated, "daddr", "saddr", "goto as-ingress");
+    let translations = sources.addresses.iter().map(|ip| {
+        let protocol = if ip.is_ipv6() { "ipv6" } else { "ipv4" };
+        format!("meta nfproto {protocol} snat {} to {ip}", keyword(*ip))
+    });
+    let translations = Vec::from_iter(translations).join("\n");
+    format!(
+        "table inet {TABLE} {{
+  chain as-ingress {{
+    meta mark set meta mark & {WITHOUT_MASQUERADE_BIT:#x}
+    {translations}
+  }}
+  chain from-ingress {{
+    {kept}
+    {translated}
+  }}
+  chain ingress-source {{
+    type nat hook postrouting priority srcnat - 1; policy accept;
+    meta skuid {uid} jump from-ingress
+  }}
+}}
+"
+    )
+}
+
 /// A pod can always reach itself, also through a Service.
 fn hairpin(local: &Addresses, family: &str) -> Option<String> {
     let ips = local.iter().filter(|ip| keyword(**ip) == family);
@@ -59,15 +93,15 @@ fn hairpin(local: &Addresses, family: &str) -> Option<String> {
     ))
 }
 
-fn chain(allows: &[Allow], local: &str, remote: &str) -> String {
+fn chain(allows: &[Allow], local: &str, remote: &str, verdict: &str) -> String {
     let rules = allows
         .iter()
-        .flat_map(|allow| FAMILIES.map(|family| rule(allow, family, local, remote)));
+        .flat_map(|allow| FAMILIES.map(|family| rule(allow, family, local, remote, verdict)));
     rules.flatten().collect()
 }
 
 /// `None` if the rule cannot match in this family.
-fn rule(allow: &Allow, family: &str, local: &str, remote: &str) -> Option<String> {
+fn rule(allow: &Allow, family: &str, local: &str, remote: &str, verdict: &str) -> Option<String> {
     let of_family = |ips: &Addresses| set(ips.iter().filter(|ip| keyword(**ip) == family));
     let pods = of_family(&allow.local)?;
     let peer = match &allow.peer {
@@ -92,7 +126,7 @@ fn rule(allow: &Allow, family: &str, local: &str, remote: &str) -> Option<String
             last,
         }) => format!("{protocol} dport {first}-{last}"),
     };
-    Some(format!("{family} {local} {pods} {peer} {ports} return\n"))
+    Some(format!("{family} {local} {pods} {peer} {ports} {verdict}\n"))
 }
 
 /// `None` for an empty set, which nftables cannot express.

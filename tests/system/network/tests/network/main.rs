@@ -9,6 +9,7 @@ mod bed;
 mod false_nodes;
 mod host_conflicts;
 mod host_ports;
+mod ingress_identity;
 mod listeners;
 mod load_balancer;
 mod loopback;

@@ -213,3 +213,8 @@ fn reaches_the_pods_and_the_kubelet_behind_nat_on_a_narrow_path() {
     bed.filter("oifname n2 ct state new drop");
     eventually([0, 0], || count(&bed, "mtu lock"));
 }
+
+#[test]
+fn policies_admit_the_ingress() {
+    crate::ingress_identity::check(ON[1]);
+}
