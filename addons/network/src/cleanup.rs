@@ -8,7 +8,7 @@ use keelson_hostnet::{command, loopback, nft};
 use crate::cni::{self, file_names};
 use crate::file::remove;
 use crate::netlink::Netlink;
-use crate::{encryption, forwarding, host_ports, policy, render};
+use crate::{detour, encryption, forwarding, host_ports, policy, render};
 
 /// Removes everything, including the bridge and the allocated addresses. Continues after errors and returns the first.
 pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
@@ -37,6 +37,7 @@ pub(crate) async fn withdraw(cni_conf_dir: &Path) -> Result<()> {
         .and(netlink.delete_link(render::VXLAN).await)
         .and(nft::apply(&render::nft_delete()).await.map_err(Into::into))
         .and(encryption::remove(&netlink).await)
+        .and(detour::remove().await)
         .and(policy::remove(cni_conf_dir).await)
 }
 

@@ -14,6 +14,7 @@ mod takeover;
 
 mod readiness;
 
+mod detour;
 mod encryption;
 mod forwarding;
 pub mod host_ports;

@@ -12,6 +12,7 @@ use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::Family;
 use tokio::sync::Notify;
 
+use crate::detour::Detour;
 use crate::encryption::Encryption;
 use crate::flags::Flags;
 use crate::host::{Host, bridge_address};
@@ -43,6 +44,7 @@ pub struct Router<'a> {
     /// Indexed by whether the family is IPv6.
     masquerade: [Table; 2],
     bridge: LastSeen,
+    detour: Detour,
     members: Members,
     applied: Option<Desired>,
     has_fallen_back: bool,
@@ -69,6 +71,7 @@ impl<'a> Router<'a> {
             masquerade: [Family::Ip, Family::Ip6]
                 .map(|family| Table::new(family, render::TABLE, "postrouting")),
             bridge: LastSeen::default(),
+            detour: Detour::new(),
             members: Members::default(),
             applied: None,
             has_fallen_back: false,
@@ -214,6 +217,7 @@ impl<'a> Router<'a> {
             .await;
         if !is_refused {
             outcome = outcome.and(self.restore_bridge(&desired).await);
+            self.detour.apply(&desired.pod_cidrs, &self.bridge).await?;
             // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
             self.write_conf(&mut desired, link_mtu)?;
             if self.applied.as_ref() != Some(&desired) {

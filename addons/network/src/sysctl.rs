@@ -16,11 +16,33 @@ const FILTER_IPV6: &str = "bridge/bridge-nf-call-ip6tables";
 const INTERVAL: Duration = Duration::from_secs(3);
 
 pub async fn prepare(cluster_cidrs: &[IpNet]) -> Result<()> {
-    apply(cluster_cidrs).await?;
-    if let Err(error) = set(FILTER_IPV6, "1") {
+    apply(cluster_cidrs)?;
+    if let Err(error) = load_bridge_filter(cluster_cidrs).await {
+        tracing::info!("traffic between this node's pods will be routed instead of bridged: {error:#}");
+    } else if let Err(error) = set(FILTER_IPV6, "1") {
         tracing::warn!("NetworkPolicy will not cover IPv6 link-local traffic: {error:#}");
     }
     Ok(())
+}
+
+/// Makes netfilter see bridged traffic in the families of `cidrs`.
+pub fn filter_bridge(cidrs: &[IpNet]) -> Result<()> {
+    set("bridge/bridge-nf-call-iptables", "1").context("br_netfilter is not available")?;
+    // Pods have IPv6 link-local addresses even in an IPv4 cluster, and those must not bypass policies.
+    let filters_ipv6 = set(FILTER_IPV6, "1");
+    if cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) {
+        filters_ipv6
+    } else {
+        Ok(())
+    }
+}
+
+async fn load_bridge_filter(cluster_cidrs: &[IpNet]) -> Result<()> {
+    if !Path::new(ROOT).join("bridge").exists() {
+        // If this fails, the write below reports it.
+        _ = command::run("modprobe", &["br_netfilter"], "").await;
+    }
+    filter_bridge(cluster_cidrs)
 }
 
 /// WireGuard checks sources itself. A strict reverse path filter would drop the replies of a kubelet behind NAT.
@@ -43,35 +65,32 @@ pub fn refuse_router_advertisements(device: &str) -> Result<()> {
 
 /// Restores the settings when another program changes them.
 pub async fn keep(cluster_cidrs: &[IpNet], ready: &Condition) -> Result<()> {
+    let mut uses_filter = filter_bridge(cluster_cidrs).is_ok();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        match apply(cluster_cidrs).await {
+        let mut outcome = apply(cluster_cidrs);
+        if uses_filter {
+            outcome = outcome.and(load_bridge_filter(cluster_cidrs).await);
+        } else {
+            uses_filter = filter_bridge(cluster_cidrs).is_ok();
+        }
+        match outcome {
             Ok(()) => ready.pass(),
             Err(error) => ready.fail(format!("{error:#}")),
         }
     }
 }
 
-async fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
-    if !Path::new(ROOT).join("bridge").exists() {
-        // If this fails, the write below reports it.
-        _ = command::run("modprobe", &["br_netfilter"], "").await;
-    }
-    set("bridge/bridge-nf-call-iptables", "1").context("the br_netfilter kernel module is required")?;
-    // Pods have IPv6 link-local addresses even in an IPv4 cluster, and those must not bypass policies.
-    let filters_ipv6 = set(FILTER_IPV6, "1");
+fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
     set("ipv4/ip_forward", "1")?;
     for device in [BRIDGE, VXLAN, WIREGUARD] {
         // The device may not exist.
         _ = set(&format!("ipv4/conf/{device}/forwarding"), "1");
         refuse_router_advertisements(device)?;
     }
-    if cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) {
-        filters_ipv6?;
-        if !is("ipv6/conf/all/forwarding", "1") {
-            keep_router_advertisements()?;
-            set("ipv6/conf/all/forwarding", "1")?;
-        }
+    if cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) && !is("ipv6/conf/all/forwarding", "1") {
+        keep_router_advertisements()?;
+        set("ipv6/conf/all/forwarding", "1")?;
     }
     Ok(())
 }

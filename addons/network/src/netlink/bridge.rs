@@ -26,6 +26,14 @@ impl LastSeen {
     pub fn has_pods(&self) -> bool {
         self.ports.iter().any(|name| !is_probe(name))
     }
+
+    pub fn mac(&self) -> Option<&[u8]> {
+        self.mac.as_deref()
+    }
+
+    pub fn ports(&self) -> impl Iterator<Item = &str> {
+        self.ports.iter().map(String::as_str)
+    }
 }
 
 impl Netlink {

@@ -248,3 +248,29 @@ fn a_pod_attached_through_a_delegating_plugin_is_identified_without_its_status()
         [&denied, &free].map(|pod| pod.netns.reaches(&host_ips(OUTSIDE), 80))
     });
 }
+
+#[test]
+fn services_and_policies_work_between_local_pods_without_br_netfilter() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.netns.enter(|| {
+        // Only this thread and the program see the empty directory.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        node.netns
+            .sh("echo 0 | tee /proc/sys/net/bridge/bridge-nf-call-ip*tables
+            mount --make-rprivate /; mount -t tmpfs -o ro none /proc/sys/net/bridge");
+        node.network(&[DUAL_STACK])
+    });
+    let _proxy = node.proxy(&[]);
+    let (server, client) = (node.pod("x", "server"), node.pod("y", "client"));
+    bed.service(
+        1,
+        json!({"ports": [{"port": 80, "targetPort": 80}]}),
+        &server,
+        &json!({}),
+    );
+    let reached = || [&server.ips, &service_ips(1)].map(|ips| client.netns.reaches(ips, 80));
+    eventually([OPEN; 2], reached);
+    bed.api.apply("networkpolicies", deny_all());
+    eventually([CLOSED; 2], reached);
+}
