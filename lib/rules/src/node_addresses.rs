@@ -11,7 +11,7 @@ pub fn host_ips(node: &Node) -> Vec<IpAddr> {
     one_per_family(of_type(node, "InternalIP").chain(of_type(node, "ExternalIP")))
 }
 
-/// The addresses that carry pod traffic between nodes: [`host_ips`] without the ExternalIPs, unless there are no others.
+/// The addresses that carry pod traffic between nodes: the InternalIPs of [`host_ips`], or all if it has none.
 ///
 /// A node with a private network thus sends no pod traffic over a public one in the other family.
 pub fn routing_ips(node: &Node) -> Vec<IpAddr> {

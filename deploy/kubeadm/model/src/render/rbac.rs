@@ -189,7 +189,7 @@ pub fn addon_rules(addon: Addon, shared: bool) -> Vec<Value> {
     }
 }
 
-/// Enforcing NetworkPolicy needs the labels and addresses of all pods, and the endpoints of DNS. A cluster can do without.
+/// Enforcing NetworkPolicy needs the labels and addresses of all pods, and the endpoints of DNS. It can be turned off.
 pub fn network_policy_rules(enforced: bool) -> [Value; 2] {
     let rules = [
         rule("", &["pods", "namespaces"], &["list", "watch"]),

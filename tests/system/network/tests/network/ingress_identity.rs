@@ -21,7 +21,10 @@ fn reaches_as_ingress(from: &Netns, to: &Pod, port: u16) -> Vec<bool> {
 /// Rules for the backend, and whether they admit the ingress to ports 80 and 81, the host, and its NodePort.
 fn cases() -> [(Value, [bool; 4]); 5] {
     let own = json!({"matchLabels": {"kubernetes.io/metadata.name": "keelson-ingress"}});
-    let app = |name: &str| json!({"namespaceSelector": own, "podSelector": {"matchLabels": {"app.kubernetes.io/name": name}}});
+    let app = |name: &str| {
+        let labels = json!({"app.kubernetes.io/name": name});
+        json!({"namespaceSelector": own, "podSelector": {"matchLabels": labels}})
+    };
     let nodes = [
         "192.0.2.1/32",
         "2001:db8::1/128",
@@ -84,10 +87,10 @@ pub fn check(flag: &str) {
     // Port 81 admits only the ingress. A pod with its user, and then also its addresses, is refused.
     assert_eq!(reaches_as_ingress(&other.netns, &backend, 81), [false; 2]);
     backend.netns.sh(
-        "nft 'table inet seen { chain in { type filter hook input priority 0; tcp dport 81 counter; }; }'",
+        "nft 'table inet seen { chain arriving { type filter hook input priority 0; tcp dport 81 counter; }; }'",
     );
     other.netns.sh(
-        "nft 'table inet source { chain out { type filter hook postrouting priority 0;
+        "nft 'table inet source { chain leaving { type filter hook postrouting priority 0;
             tcp dport 81 ip saddr set 10.244.1.255; tcp dport 81 ip6 saddr set fd00:244:0:1:ffff:ffff:ffff:fff0; }; }'",
     );
     other.netns.reaches(&backend.ips, 81);
