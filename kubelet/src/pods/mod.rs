@@ -14,6 +14,7 @@ use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
 use crate::rules::node::object;
+use crate::rules::units::stand_in;
 use crate::rules::{pod, preemption};
 use crate::settings::limits;
 use crate::worker::{Eviction, Host, Mailbox, Worker};
@@ -240,6 +241,10 @@ impl Pods {
     /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
     fn put_mirror(&self, mirror: &Pod) {
         let Some(pod) = self.mirrored(mirror) else {
+            if stand_in::is_mirror(mirror) {
+                // `loops::unit_pods` keeps or deletes it.
+                return;
+            }
             // Its manifest was removed while the kubelet was down, or it never had one.
             let (inputs, orphan) = (self.host.as_ref().into(), mirror.clone());
             tokio::spawn(async move { static_pods::delete_mirror(&inputs, &orphan).await });

@@ -139,7 +139,7 @@ async fn try_delete_mirror(api: &Api<Pod>, pod: &Pod) -> kube::Result<()> {
 }
 
 /// The API object that stands for a static pod.
-fn mirror(pod: &Pod, node_uid: Option<String>) -> Pod {
+pub(crate) fn mirror(pod: &Pod, node_uid: Option<String>) -> Pod {
     let mut mirror = pod.clone();
     let hash = pod::annotation(pod, pod::CONFIG_HASH)
         .unwrap_or_default()

@@ -21,5 +21,6 @@ pub(crate) mod placement;
 pub mod release;
 pub mod runtime_events;
 pub mod throttle;
+pub(crate) mod units;
 pub mod user_namespaces;
 pub mod volumes;

@@ -15,4 +15,5 @@ pub(crate) mod reply_head;
 pub mod runtime;
 pub mod status;
 pub mod sysctls;
+pub(crate) mod units;
 pub mod version;

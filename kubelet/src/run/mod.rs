@@ -5,7 +5,7 @@ mod wiring;
 
 use crate::loops::eviction::{self, usage};
 use crate::loops::{
-    device_health, garbage, image_gc, lease, log_rotation, node_status, plugins, volume_expansion,
+    device_health, garbage, image_gc, lease, log_rotation, node_status, plugins, unit_pods, volume_expansion,
 };
 use crate::pods::{Pods, static_pods};
 use crate::resources::cgroups::Cgroups;
@@ -39,7 +39,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use keelson_base::health::{Checks, Condition};
 use keelson_base::{Shutdown, metrics::Registry};
-use keelson_client::{Event, EventType, Recorder, informer};
+use keelson_client::{Event, EventType, Informer, Recorder, informer};
 use kube::Api;
 use kube::runtime::watcher;
 use std::fs::Permissions;
@@ -105,12 +105,21 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let has_pods = Condition::default();
     has_pods.fail("the kubelet has not received its pods from the API server");
     let checks = Checks::default().ready("pods", has_pods.check());
-    crate::server::listen(host.as_ref().into(), pods.clone(), checks, shutdown.clone()).await?;
+    let served = crate::server::Inputs::from(host.as_ref());
+    let stand_ins = served.stand_ins.clone();
+    crate::server::listen(served, pods.clone(), checks, shutdown.clone()).await?;
 
-    tokio::select! {
-        () = feed(&host, &pods) => has_pods.pass(),
+    let watched = tokio::select! {
+        watched = feed(&host, &pods) => watched,
         () = shutdown.wait() => return Ok(()),
-    }
+    };
+    has_pods.pass();
+    tokio::spawn(unit_pods::run(
+        host.as_ref().into(),
+        watched,
+        pods.clone(),
+        stand_ins,
+    ));
     start_loops(&config, &host, &pods);
     tracing::info!(node = %config.node_name, runtime = %runtime.runtime_name, version = %runtime.runtime_version,
         "kubelet started");
@@ -182,8 +191,8 @@ fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     }
 }
 
-/// Feeds the workers from the watch of this node's pods; returns when the first list is in.
-async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
+/// Feeds the workers from the watch of this node's pods; returns it when the first list is in.
+async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) -> Informer<Pod> {
     // Environment and host ports depend on services and on the node.
     host.services.synced().await;
     host.node.synced().await;
@@ -199,6 +208,7 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
         *pod = Pod::clone(pod);
     });
     pods.follow(&watched).await;
+    watched
 }
 
 /// Starts the background tasks.

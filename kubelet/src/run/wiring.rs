@@ -1,7 +1,7 @@
 //! Gives each node loop and server the parts of the node that it uses.
 
 use crate::loops::{
-    eviction, garbage, image_gc, log_rotation, node_status, plugins, shutdown, volume_expansion,
+    eviction, garbage, image_gc, log_rotation, node_status, plugins, shutdown, unit_pods, volume_expansion,
 };
 use crate::server::{self, pod_resources};
 use crate::worker::Host;
@@ -119,6 +119,18 @@ impl From<&Host> for volume_expansion::Inputs {
     }
 }
 
+impl From<&Host> for unit_pods::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            client: host.client.clone(),
+            node: host.node.clone(),
+            services: host.services.clone(),
+            node_name: host.settings.node_name.clone(),
+            host_ips: host.settings.host_ips.clone(),
+        }
+    }
+}
+
 impl From<&Host> for pod_resources::Inputs {
     fn from(host: &Host) -> Self {
         Self {
@@ -141,6 +153,7 @@ impl From<&Host> for server::Inputs {
             csi_drivers: host.volumes.csi.drivers.clone(),
             metrics: host.metrics.clone(),
             sender: host.sender.clone(),
+            stand_ins: tokio::sync::watch::Sender::new(Vec::new()),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! CRI's format is `TIME STREAM TAG MESSAGE`; `P` marks a part of a line whose rest follows. Rotation is followed by
 //! looking at the path again when its directory changes.
 
+mod unit;
+
 use super::streams::Query;
 use super::{Answer, Body, Server, text};
 use crate::rules::pod;
@@ -75,6 +77,9 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
         Err(why @ Error::Invalid) => return text(StatusCode::UNPROCESSABLE_ENTITY, why.to_string()),
         Err(why) => return text(StatusCode::BAD_REQUEST, why.to_string()),
     };
+    if let Some(stand_in) = server.find_stand_in(namespace, name, None) {
+        return unit::serve(&stand_in, container, options, server.inputs.stand_ins.subscribe());
+    }
     let Some(pod) = server.find(namespace, name, None) else {
         return text(StatusCode::NOT_FOUND, format!("pod \"{name}\" does not exist\n"));
     };
@@ -122,6 +127,10 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
             tracing::debug!(%error, "log stream ended");
         }
     });
+    streamed(receiver)
+}
+
+fn streamed(receiver: mpsc::Receiver<std::io::Result<Frame<Bytes>>>) -> Answer {
     let stream = futures::stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|frame| (frame, receiver))
     });

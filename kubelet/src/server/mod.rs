@@ -4,6 +4,7 @@
 //! authorized (SubjectAccessReview) before its route runs. Only HTTP/1.1 is offered, because streams are upgrades.
 
 mod access;
+mod forward;
 
 pub mod handshake;
 mod log_query;
@@ -27,6 +28,7 @@ use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::resources::volumes::csi::Drivers;
+use crate::rules::units::stand_in::StandIn;
 use crate::settings::flags::Flags;
 use crate::settings::{Config, ServerConfig, limits};
 use crate::worker::status_sender::StatusSender;
@@ -63,6 +65,8 @@ pub(crate) struct Inputs {
     pub csi_drivers: Arc<Drivers>,
     pub metrics: Metrics,
     pub sender: StatusSender,
+    /// The pods of units, which `loops::unit_pods` fills in.
+    pub stand_ins: tokio::sync::watch::Sender<Vec<Arc<StandIn>>>,
 }
 
 /// The state shared by the handlers.

@@ -4,6 +4,7 @@ use super::path::RequestPath;
 use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text, with_type};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::rules::pod;
+use crate::rules::units::stand_in::StandIn;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -145,14 +146,30 @@ impl Server {
             pod::namespace(p) == namespace && pod::name(p) == name && uid.is_none_or(|uid| pod::uid(p) == uid)
         })
     }
+
+    /// The unit's pod of that name, unless a real pod has the name. With a uid, that very one.
+    pub(super) fn find_stand_in(
+        &self,
+        namespace: &str,
+        name: &str,
+        uid: Option<&str>,
+    ) -> Option<Arc<StandIn>> {
+        let is_named = |one: &&Arc<StandIn>| {
+            let p = &one.pod;
+            pod::namespace(p) == namespace && pod::name(p) == name && uid.is_none_or(|uid| pod::uid(p) == uid)
+        };
+        let found = self.inputs.stand_ins.borrow().iter().find(is_named).cloned();
+        found.filter(|_| self.find(namespace, name, None).is_none())
+    }
 }
 
 fn pods(server: &Server) -> Answer {
     let pods = server.pods.list();
-    let items: Vec<Pod> = pods
+    let mut items: Vec<Pod> = pods
         .iter()
         .map(|pod| server.inputs.sender.with_latest(pod))
         .collect();
+    items.extend(server.inputs.stand_ins.borrow().iter().map(|one| one.pod.clone()));
     json(&object!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 

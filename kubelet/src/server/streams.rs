@@ -1,6 +1,6 @@
 //! Proxies exec, attach and port-forward to the runtime's streaming server. SPDY and WebSocket pass through unparsed.
 
-use super::{Answer, Server, text};
+use super::{Answer, Server, forward, text};
 use crate::resources::cri;
 use crate::rules::pod;
 use bytes::Bytes;
@@ -105,13 +105,21 @@ async fn port_forward(
     (namespace, name, uid): PodName<'_>,
     request: Request<Incoming>,
 ) -> Result<Answer, Refusal> {
-    let pod = find(server, namespace, name, uid)?;
     let query = Query::parse(request.uri().query());
-    let port = query
+    let port: Vec<i32> = query
         .all("port")
         .flat_map(|p| p.split(','))
         .filter_map(|p| p.parse().ok())
         .collect();
+    if let Some(stand_in) = server.find_stand_in(namespace, name, uid) {
+        return Ok(forward::serve(
+            &stand_in,
+            &server.inputs.settings.host_ips,
+            port,
+            request,
+        ));
+    }
+    let pod = find(server, namespace, name, uid)?;
     let selector = HashMap::from([(
         crate::rules::runtime::labels::POD_UID.to_owned(),
         pod::uid(&pod).to_owned(),
@@ -143,12 +151,21 @@ async fn port_forward(
     proxy(&url, request).await
 }
 
+/// The pod that has containers.
 fn find(
     server: &Server,
     namespace: &str,
     name: &str,
     uid: Option<&str>,
 ) -> Result<std::sync::Arc<Pod>, Refusal> {
+    if let Some(stand_in) = server.find_stand_in(namespace, name, uid) {
+        let (unit, node) = (&stand_in.unit.name, &server.inputs.settings.node_name);
+        let why = format!(
+            "pod {name} stands for the systemd unit {unit}.service and has no container to enter: \
+             use kubectl logs or kubectl port-forward, or log in to the node {node}"
+        );
+        return Err((StatusCode::BAD_REQUEST, why));
+    }
     server
         .find(namespace, name, uid)
         .ok_or((StatusCode::NOT_FOUND, "pod does not exist".to_owned()))

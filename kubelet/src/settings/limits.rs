@@ -96,3 +96,21 @@ pub(crate) const LOG_QUERIES_MAX: usize = 4;
 pub(crate) const POD_WATCHES_MAX: usize = 32;
 /// How long a pod waits for a new worker after a panic.
 pub(crate) const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(30);
+
+/// The pauses between two looks at a unit that is not ready, and between two rounds of writes to the units' pods.
+pub(crate) const UNIT_PAUSE_MIN: Duration = Duration::from_millis(500);
+pub(crate) const UNIT_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How often ready units are read without a reason, because systemd does not promise the links that are watched.
+pub(crate) const UNIT_RESYNC: Duration = Duration::from_secs(300);
+pub(crate) const UNIT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const UNIT_DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Readers of the units' logs. Each has a `journalctl` process.
+pub(crate) const UNIT_LOGS_MAX: usize = 32;
+/// One entry of the journal as JSON.
+pub(crate) const JOURNAL_ENTRY_BYTES_MAX: usize = 1 << 20;
+/// Port-forward sessions to units, and the connections of one.
+pub(crate) const UNIT_FORWARDS_MAX: usize = 32;
+pub(crate) const FORWARD_CONNECTIONS_MAX: usize = 64;
+pub(crate) const FORWARD_FRAME_BYTES_MAX: usize = 1 << 20;
+/// As upstream's `streamingConnectionIdleTimeout`.
+pub(crate) const FORWARD_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 3600);

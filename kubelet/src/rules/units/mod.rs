@@ -1,0 +1,5 @@
+//! The pods that stand for the node's systemd units. They have no sandbox and no worker.
+
+pub(crate) mod stand_in;
+pub(crate) mod state;
+pub(crate) mod status;

@@ -1,0 +1,171 @@
+//! Port-forward over SPDY. For each connection, the client opens an error stream and then a data stream.
+//!
+//! As in upstream's server there is no flow control, so a connection that stalls holds up the session's others.
+
+use super::frames::{self, Codec, Frame, Opening};
+use super::{CHUNKS_QUEUED, Target};
+use crate::settings::limits;
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+struct Connection {
+    /// Unset once the client has finished sending.
+    input: Option<mpsc::Sender<Vec<u8>>>,
+    error_stream: Option<u32>,
+    task: AbortOnDropHandle<()>,
+}
+
+struct Session {
+    target: Arc<Target>,
+    codec: Codec,
+    output: mpsc::Sender<Vec<u8>>,
+    /// The error streams that await their data stream, by request ID.
+    error_streams: HashMap<String, u32>,
+    /// By data stream.
+    connections: HashMap<u32, Connection>,
+}
+
+pub(super) async fn run<S>(client: S, target: Arc<Target>) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Send + 'static,
+{
+    let (mut reader, mut writer) = tokio::io::split(client);
+    let (output, mut outgoing) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED);
+    let mut session = Session {
+        target,
+        codec: Codec::new()?,
+        output,
+        error_streams: HashMap::new(),
+        connections: HashMap::new(),
+    };
+    let send = async {
+        while let Some(frame) = outgoing.recv().await {
+            writer.write_all(&frame).await?;
+            writer.flush().await?;
+        }
+        Ok::<(), io::Error>(())
+    };
+    tokio::select! {
+        result = send => result,
+        result = session.receive(&mut reader) => result,
+    }
+}
+
+impl Session {
+    async fn receive<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<()> {
+        loop {
+            let mut head = [0; frames::HEAD_BYTES];
+            tokio::time::timeout(limits::FORWARD_IDLE_TIMEOUT, reader.read_exact(&mut head)).await??;
+            let mut payload = vec![0; frames::payload_bytes(head)?];
+            reader.read_exact(&mut payload).await?;
+            let frame = self.codec.read(head, payload)?;
+            match frame {
+                Frame::Open(opening) => self.open(opening).await,
+                Frame::Data {
+                    stream,
+                    is_last,
+                    bytes,
+                } => self.pass(stream, is_last, bytes).await,
+                Frame::Reset(stream) => self.reset(stream).await,
+                Frame::Ping(id) => self.send(frames::ping(id)).await,
+                Frame::GoAway => return Ok(()),
+                Frame::Other => {}
+            }
+        }
+    }
+
+    /// A failed write ends the session in `run`.
+    async fn send(&mut self, frame: Vec<u8>) {
+        _ = self.output.send(frame).await;
+    }
+
+    async fn open(&mut self, opening: Opening) {
+        let stream = opening.stream;
+        self.connections.retain(|_, one| !one.task.is_finished());
+        let has_room = self.connections.len() + self.error_streams.len() < limits::FORWARD_CONNECTIONS_MAX;
+        let error_stream = self.error_streams.remove(&opening.request);
+        let port = opening.port.filter(|_| has_room || error_stream.is_some());
+        let (Some(port), "data" | "error") = (port, opening.kind.as_str()) else {
+            return self.send(frames::refusal(stream)).await;
+        };
+        let reply = self.codec.reply(stream);
+        self.send(reply).await;
+        if opening.kind == "error" {
+            self.error_streams.insert(opening.request, stream);
+            return;
+        }
+        let (sender, input) = mpsc::channel(CHUNKS_QUEUED);
+        let (target, output) = (self.target.clone(), self.output.clone());
+        let task = tokio::spawn(async move {
+            let frame = move |bytes: &[u8]| frames::data(stream, false, bytes);
+            let result = target.relay(port, input, &output, frame).await;
+            let message = result.err().map(|error| error.to_string()).unwrap_or_default();
+            if let Some(error_stream) = error_stream {
+                _ = output
+                    .send(frames::data(error_stream, true, message.as_bytes()))
+                    .await;
+            }
+            _ = output.send(frames::data(stream, true, &[])).await;
+        });
+        let connection = Connection {
+            input: (!opening.is_last).then_some(sender),
+            error_stream,
+            task: AbortOnDropHandle::new(task),
+        };
+        self.connections.insert(stream, connection);
+    }
+
+    async fn pass(&mut self, stream: u32, is_last: bool, bytes: Vec<u8>) {
+        let Some(connection) = self.connections.get_mut(&stream) else {
+            return;
+        };
+        if let Some(input) = &connection.input {
+            _ = input.send(bytes).await;
+        }
+        if is_last {
+            connection.input = None;
+        }
+    }
+
+    /// The client waits for the end of the error stream even after it has reset the data stream.
+    async fn reset(&mut self, stream: u32) {
+        self.error_streams.retain(|_, waiting| *waiting != stream);
+        let running = self
+            .connections
+            .remove(&stream)
+            .filter(|one| !one.task.is_finished());
+        if let Some(error_stream) = running.and_then(|one| one.error_stream) {
+            self.send(frames::data(error_stream, true, &[])).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn forwards_a_connection_and_ends_both_streams() {
+        let (target, port) = crate::server::forward::tests::echo().await;
+        let (mut client, far) = tokio::io::duplex(1024);
+        tokio::spawn(run(far, target));
+        let sent = [frames::tests::openings(port), frames::data(3, true, b"x")];
+        client.write_all(&sent.concat()).await.unwrap();
+        let mut codec = Codec::new().unwrap();
+        let expected = [
+            codec.reply(1),
+            codec.reply(3),
+            frames::data(3, false, b"x"),
+            frames::data(1, true, b""),
+            frames::data(3, true, b""),
+        ]
+        .concat();
+        let mut received = vec![0; expected.len()];
+        client.read_exact(&mut received).await.unwrap();
+        assert_eq!(received, expected);
+    }
+}
