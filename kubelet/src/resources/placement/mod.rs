@@ -190,6 +190,8 @@ impl Placements {
                 state_files::MEMORY_FILE,
                 state_files::render_memory(capacity, &pods),
             );
+        } else {
+            self.write(state_files::MEMORY_FILE, state_files::render_no_memory());
         }
         if let Some(cpus) = &self.cpus {
             let mut pods = cpus.assignments();
@@ -204,6 +206,8 @@ impl Placements {
                 state_files::CPU_FILE,
                 state_files::render_cpus(&cpus.policy.shared(&assigned), &pods),
             );
+        } else {
+            self.write(state_files::CPU_FILE, state_files::render_no_cpus());
         }
     }
 

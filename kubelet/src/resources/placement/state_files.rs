@@ -128,8 +128,17 @@ fn cpu_list(cpus: &CpuSet) -> Both {
 }
 
 pub(super) fn render_cpus(shared: &CpuSet, pods: &Entries<CpuSet>) -> Value {
+    cpu_file("static", shared, pods)
+}
+
+/// The file under the default policy, from which node agents learn that policy.
+pub(super) fn render_no_cpus() -> Value {
+    cpu_file("none", &CpuSet::new(), &Entries::new())
+}
+
+fn cpu_file(policy: &str, shared: &CpuSet, pods: &Entries<CpuSet>) -> Value {
     let file = record([
-        ("policyName", "PolicyName", "string", scalar("static")),
+        ("policyName", "PolicyName", "string", scalar(policy)),
         ("defaultCpuSet", "DefaultCPUSet", "string", cpu_list(shared)),
         (
             "entries",
@@ -186,9 +195,19 @@ pub(super) fn render_memory(capacity: &Memory, pods: &Entries<Vec<Block>>) -> Va
         ])
     };
     let assignments = entries(pods, |blocks| list(blocks.iter().map(block)));
+    memory_file("Static", map(nodes), assignments)
+}
+
+/// The file under the default policy.
+pub(super) fn render_no_memory() -> Value {
+    let empty = || map(Vec::<(String, Both)>::new());
+    memory_file("None", empty(), empty())
+}
+
+fn memory_file(policy: &str, nodes: Both, assignments: Both) -> Value {
     let file = record([
-        ("policyName", "PolicyName", "string", scalar("Static")),
-        ("machineState", "MachineState", "state.NUMANodeMap", map(nodes)),
+        ("policyName", "PolicyName", "string", scalar(policy)),
+        ("machineState", "MachineState", "state.NUMANodeMap", nodes),
         (
             "entries",
             "Entries",
@@ -204,6 +223,13 @@ pub(super) fn render_memory(capacity: &Memory, pods: &Entries<Vec<Block>>) -> Va
 mod tests {
     use super::*;
     use crate::settings::numa::Capacity;
+
+    #[test]
+    fn default_policies_have_upstreams_files() {
+        let cpus = json!({"policyName": "none", "defaultCpuSet": "", "checksum": 1_353_318_690});
+        let memory = json!({"policyName": "None", "machineState": {}, "checksum": 4_236_770_233_u32});
+        assert_eq!([render_no_cpus(), render_no_memory()], [cpus, memory]);
+    }
 
     /// Upstream's kubelet 1.34.3 started from files with these contents and checksums.
     #[test]
