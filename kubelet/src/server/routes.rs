@@ -192,6 +192,7 @@ fn configz(server: &Server) -> Answer {
     let mut shown = config.document.clone();
     // The headers may hold credentials.
     shown["staticPodURLHeader"].take();
+    crate::settings::file::defaults::fill(&mut shown);
     crate::settings::file::merge(&mut shown, effective);
     json(&object!({"kubeletconfig": shown}))
 }

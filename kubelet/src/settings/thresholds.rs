@@ -27,7 +27,7 @@ const SIGNALS: [(&str, Signal); 6] = [
 ];
 
 /// Upstream's, where the configuration names none.
-const DEFAULTS: [(&str, &str); 5] = [
+pub(crate) const DEFAULTS: [(&str, &str); 5] = [
     ("memory.available", "100Mi"),
     ("nodefs.available", "10%"),
     ("nodefs.inodesFree", "5%"),

@@ -1,6 +1,7 @@
 //! The KubeletConfiguration file format (kubelet.config.k8s.io/v1beta1). An unknown field is an error.
 
 pub(crate) mod added;
+pub(crate) mod defaults;
 pub mod implemented;
 pub mod unimplemented;
 
