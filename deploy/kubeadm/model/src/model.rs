@@ -14,6 +14,7 @@ pub mod images;
 pub mod layout;
 pub mod manifests;
 pub mod merge;
+pub(crate) mod metrics_ports;
 pub mod network;
 pub mod orders;
 pub mod owned;

@@ -10,4 +10,6 @@ map([leaves("")] | add) as [$before, $after, $example]
 # An empty list that gains entries changes only by those entries, which have their own paths.
 | map(select(. as $path | $before[$path] == [] and $after[$path] == null and ($after | keys | any(startswith($path))) | not))
 # caFile and passwordFile set ca and password.
-| {all: ., unnamed: map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}
+# openMetricsPorts sets the components' addresses.
+| {all: ., unnamed: map(select(($example | has("openMetricsPorts/")) and test("bind-address|BindAddress|listen-metrics-urls") | not))
+    | map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}

@@ -64,6 +64,8 @@ pub struct Configuration {
     documents: BTreeMap<String, Value>,
     replaces: bool,
     without_effect: Vec<String>,
+    /// `openMetricsPorts` of the KeelsonConfiguration, which is not stored under that name.
+    pub(crate) open_metrics_ports: Option<bool>,
 }
 
 impl Configuration {
@@ -103,6 +105,12 @@ impl Configuration {
                 .filter(|pointer| take(&mut value, pointer).is_some_and(|field| !field.is_null()));
             self.without_effect
                 .extend(ignored.map(|pointer| pointer[1..].replace('/', ".")));
+        }
+        if kind == "KeelsonConfiguration"
+            && let Some(open) = take(&mut value, "/openMetricsPorts")
+        {
+            self.open_metrics_ports =
+                serde_json::from_value(open).context("openMetricsPorts must be true or false")?;
         }
         self.documents.insert(kind.to_owned(), value.clone());
         let mut value = merge::without_deletions(value);

@@ -77,6 +77,7 @@ pub fn proxy_configuration(settings: &Settings) -> Option<Value> {
         "healthzBindAddress",
         wildcard::PROXY_HEALTH,
     );
+    wildcard::widen_field(settings, &mut configuration, "metricsBindAddress", "");
     Some(configuration)
 }
 

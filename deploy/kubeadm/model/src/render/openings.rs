@@ -1,6 +1,6 @@
 //! The table of what each unit needs from the host's firewall.
 
-use self::Port::{Fixed, Flag, OnControlNodes};
+use self::Port::{Fixed, Flag, IfExposed, OnControlNodes};
 use super::units::{self, Unit};
 use crate::model::addons::optional::{self, Optional};
 use crate::model::addons::{DNS, NETWORK, PROXY};
@@ -8,7 +8,7 @@ use crate::model::firewall::Clients::{self, Anyone, Nodes, Pods};
 use crate::model::firewall::Need::{self, Always, Feature, Monitoring, WithPeers};
 use crate::model::firewall::{Opening, Ports, Traffic};
 use crate::model::settings::Settings;
-use crate::model::{images, orders};
+use crate::model::{images, metrics_ports, orders};
 
 const TCP: &[&str] = &["tcp"];
 const UDP: &[&str] = &["udp"];
@@ -24,6 +24,8 @@ enum Port {
     Fixed(u16, u16),
     /// The unit's flag, whose value may be a port, an address or URLs, and the default.
     Flag(&'static str, u16),
+    /// As `Flag`, for a listener that is on loopback unless the flag names another address.
+    IfExposed(&'static str, u16),
     OnControlNodes(u16),
     Kubelet,
     WireGuard,
@@ -35,6 +37,7 @@ const LISTENERS: &[(&str, &str, Port, &[&str], Audience)] = &[
     ("kube-apiserver", "API server", Flag("secure-port", 6443), TCP, &[(Anyone, WithPeers), (Pods, Always)]),
     ("kube-store", "store", Flag("advertise-client-urls", 2379), TCP, &[(Nodes, WithPeers)]),
     ("kube-store", "store", Flag("listen-peer-urls", 2380), TCP, &[(Nodes, WithPeers)]),
+    ("kube-store", "metrics", IfExposed("listen-metrics-urls", 2381), TCP, SCRAPERS),
     ("kube-controller-manager", "metrics", Flag("secure-port", 10257), TCP, SCRAPERS),
     ("kube-scheduler", "metrics", Flag("secure-port", 10259), TCP, SCRAPERS),
     ("kubelet", "kubelet", Port::Kubelet, TCP, &[(Nodes, WithPeers), (Pods, Monitoring)]),
@@ -45,6 +48,7 @@ const LISTENERS: &[(&str, &str, Port, &[&str], Audience)] = &[
     // It authenticates its peers, which may be behind NAT.
     (NETWORK.unit, "WireGuard", Port::WireGuard, UDP, &[(Anyone, WithPeers)]),
     (PROXY.unit, "health", Flag("healthz-bind-address", 10256), TCP, SCRAPERS),
+    (PROXY.unit, "metrics", IfExposed("metrics-bind-address", 10249), TCP, SCRAPERS),
     (DNS.unit, "cluster DNS", Flag("port", 53), BOTH, &[(Pods, Always), (Nodes, Feature)]),
     (DNS.unit, "metrics", Flag("metrics-port", 9153), TCP, SCRAPERS),
     (optional::INGRESS.unit, "ingress", Flag("http-port", 80), TCP, PUBLIC),
@@ -105,6 +109,19 @@ impl Port {
         let port = match self {
             Fixed(first, last) => return Some(Ports(first, last)),
             Flag(name, default) => given(name).unwrap_or(default),
+            IfExposed(name, default) => {
+                let file = settings
+                    .cluster
+                    .proxy
+                    .as_ref()
+                    .filter(|_| unit.name == PROXY.unit);
+                let field = file.and_then(|file| file["metricsBindAddress"].as_str());
+                let value = field.filter(|text| !text.is_empty()).or(flag(unit, name))?;
+                let address = metrics_ports::exposed(value)?;
+                let has_port = address.parse::<std::net::IpAddr>().is_err();
+                let port = address.rsplit(':').next().filter(|_| has_port);
+                port.and_then(|text| text.parse().ok()).unwrap_or(default)
+            }
             OnControlNodes(port) => settings.node.control_plane.then_some(port)?,
             Self::Kubelet => {
                 let file = super::objects::node_kubelet_configuration(settings).unwrap_or_default();

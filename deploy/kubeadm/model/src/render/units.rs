@@ -97,7 +97,9 @@ pub fn of(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
     units.extend(settings.layout.is_local().then(|| node::containerd(settings)));
     for mut unit in control_plane::units(settings) {
         patched::apply_to_unit(&settings.node.patches, &mut unit)?;
-        if unit.name != "kube-store" {
+        if unit.name == "kube-store" {
+            wildcard::widen_flag(settings, &mut unit.command, "listen-metrics-urls", "");
+        } else {
             wildcard::widen_flag(settings, &mut unit.command, "bind-address", wildcard::ANY);
         }
         control_plane::allow_named_files(settings, &mut unit);

@@ -10,8 +10,11 @@ use crate::model::settings::Settings;
 pub(super) const ANY: &str = "0.0.0.0";
 pub(super) const PROXY_HEALTH: &str = "0.0.0.0:10256";
 
-/// The replacement of an address, with or without a port, if it needs one.
+/// The replacement of a URL or of an address, with or without a port, if it needs one.
 fn widened(settings: &Settings, address: &str) -> Option<String> {
+    if let Some(rest) = address.strip_prefix("http://") {
+        return widened(settings, rest).map(|address| format!("http://{address}"));
+    }
     match address
         .strip_prefix(ANY)
         .filter(|_| settings.node.address.is_ipv6())?
