@@ -173,7 +173,7 @@ pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {
         "The pod network is included; do not install another."
     };
     println!(
-        "{network}\nThe components run as services, not as pods, so kube-system has no pods.\n\
+        "{network}\nThe components run as services of the host, not in containers.\n\
          Run 'kubeadm status' to see them and their health.\n"
     );
     if let Some(key) = options.certificate_key.as_ref().filter(|_| options.upload_certs) {

@@ -2,7 +2,7 @@
 
 use super::{Sandbox, Unit, text, unit};
 use crate::model::addons::{self, Addon};
-use crate::model::configuration::with_extra_args;
+use crate::model::configuration::{Arg, with_extra_args};
 use crate::model::settings::Settings;
 use crate::render::wildcard;
 
@@ -61,6 +61,7 @@ pub fn kubelet(settings: &Settings) -> Unit {
     }
     Unit {
         after: vec!["containerd", "crio", addons::NETWORK.unit, super::BALANCER],
+        environment: Vec::from_iter((!layout.is_local()).then(unit_pods)),
         leaves_children: true,
         oom_score: -999,
         extra_args_from: (!layout.is_local()).then_some((super::KUBELET_FLAG_FILES[1], "KUBELET_EXTRA_ARGS")),
@@ -70,6 +71,19 @@ pub fn kubelet(settings: &Settings) -> Unit {
             "Kubernetes node agent",
             with_extra_args(flags, &node.kubelet_extra_args),
         )
+    }
+}
+
+/// Has the kubelet show those of these units as pods that the node has. Other kubelets ignore the variable.
+fn unit_pods() -> Arg {
+    let names = [
+        &super::CONTROL_PLANE[..],
+        &[addons::PROXY.unit, addons::DNS.unit][..],
+    ]
+    .concat();
+    Arg {
+        name: "KEELSON_UNIT_PODS".to_owned(),
+        value: names.join(","),
     }
 }
 
