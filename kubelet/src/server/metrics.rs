@@ -5,6 +5,7 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::usage::Usage;
 use crate::resources::cri;
 use crate::rules::pod;
+use crate::rules::units::stand_in::StandIn;
 use crate::server::stats::exposition::{self, CONTENT_TYPE, Exposition};
 use crate::server::stats::{self, PodStats, contention, details, gauges, procfs};
 use http::{HeaderMap, StatusCode};
@@ -62,11 +63,12 @@ pub(super) fn probes(server: &Server) -> Answer {
 }
 
 pub(super) async fn resource(server: &Server) -> Answer {
-    usage(server, exposition::resource, contention::add_to_resource).await
+    let units = server.inputs.stand_ins.borrow().clone();
+    usage(server, units, exposition::resource, contention::add_to_resource).await
 }
 
 pub(super) async fn cadvisor(server: &Server) -> Answer {
-    usage(server, exposition::cadvisor, |out, cgroups, pods| {
+    usage(server, Vec::new(), exposition::cadvisor, |out, cgroups, pods| {
         contention::add_to_cadvisor(out, cgroups, pods);
         details::add_to_cadvisor(out, cgroups, pods);
     })
@@ -75,17 +77,20 @@ pub(super) async fn cadvisor(server: &Server) -> Answer {
 
 async fn usage(
     server: &Server,
+    units: Vec<Arc<StandIn>>,
     format: fn(Usage, &[PodStats]) -> Exposition,
     extend: fn(&mut Exposition, &Cgroups, &[PodStats]),
 ) -> Answer {
     let cgroups = server.inputs.cgroups.clone();
-    let pods = match stats::collect(&server.inputs.cri, &cgroups, &*server.pods).await {
+    let mut pods = match stats::collect(&server.inputs.cri, &cgroups, &*server.pods).await {
         Ok(pods) => pods,
         Err(status) => return text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
     };
     let render = move || {
+        let real = pods.len();
+        pods.extend(units.iter().filter_map(|one| stats::of_unit(&cgroups, one)));
         let mut out = format(procfs::node(), &pods);
-        extend(&mut out, &cgroups, &pods);
+        extend(&mut out, &cgroups, &pods[..real]);
         with_type(StatusCode::OK, CONTENT_TYPE, out.render())
     };
     tokio::task::spawn_blocking(render)

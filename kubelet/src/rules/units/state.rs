@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 /// The argument of `systemctl show` for [`parse`].
-pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,UnitFileState,ActiveState,SubState,Result,\
+pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,UnitFileState,ActiveState,SubState,Result,ControlGroup,\
     InvocationID,NRestarts,ExecStart,ExecMainStartTimestamp,ExecMainExitTimestamp,ExecMainCode,ExecMainStatus";
 /// The argument of `journalctl` for [`previous_run`].
 pub(crate) const FIELDS: &str =
@@ -43,6 +43,7 @@ pub(crate) struct Unit {
     /// Without `.service`.
     pub name: String,
     pub arguments: Vec<String>,
+    pub cgroup: String,
     pub phase: Phase,
     /// Automatic restarts since the last start by hand or by a boot.
     pub restarts: i32,
@@ -112,6 +113,7 @@ fn unit(block: &str) -> Option<Unit> {
     Some(Unit {
         name: value("Id").strip_suffix(".service")?.to_owned(),
         arguments: arguments(value("ExecStart")),
+        cgroup: value("ControlGroup").to_owned(),
         phase,
         restarts: value("NRestarts").parse().unwrap_or(0),
         run: (!run.id.is_empty()).then_some(run),

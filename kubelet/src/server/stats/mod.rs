@@ -16,6 +16,7 @@ use crate::resources::cri::Cri;
 use crate::rules::pod;
 use crate::rules::runtime::labels;
 use crate::rules::runtime::state::nanos;
+use crate::rules::units::stand_in::StandIn;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use keelson_proto::cri::v1::{self as cri, UInt64Value};
@@ -74,6 +75,24 @@ pub(crate) async fn collect(
     tokio::task::spawn_blocking(read)
         .await
         .map_err(|error| tonic::Status::internal(error.to_string()))
+}
+
+/// Samples the cgroup of a running unit. Blocks.
+pub(super) fn of_unit(cgroups: &Cgroups, one: &StandIn) -> Option<PodStats> {
+    let unit = Some(&one.unit).filter(|unit| unit.is_running() && !unit.cgroup.is_empty())?;
+    let usage = cgroups.usage(&unit.cgroup)?;
+    let container = ContainerStats {
+        name: pod::containers(&one.pod).first()?.name.clone(),
+        started: unit.run.as_ref()?.started?,
+        usage,
+        ..ContainerStats::default()
+    };
+    Some(PodStats {
+        pod: Arc::new(one.pod.clone()),
+        usage: Some(usage),
+        containers: vec![container],
+        ..PodStats::default()
+    })
 }
 
 fn of_pod(
