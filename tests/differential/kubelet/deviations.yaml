@@ -224,7 +224,7 @@
 # Decisions. These describe how a kubelet is built, or keep what a release wrote or exported.
 - reason: decision
   why: "Keelson keeps allocations in the pod's status and directory, so it has none of upstream's checkpoints."
-  at: '^files/((actuated|allocated)_pods_state|checkpoints|(cpu|dra|memory)_manager_state)$'
+  at: '^files/((actuated|allocated)_pods_state|checkpoints|dra_manager_state)$'
   keelson: ^<absent>$
 - {reason: decision, why: "Released kubelets record in one file which credentials pulled an image.", at: ^files/image_pulls.json$, upstream: ^<absent>$, keelson: '^100600 0:0$'}
 - reason: decision

@@ -155,7 +155,11 @@ control_node_is_replaced() {
     equals 2 voters c1
 }
 
-objects() { k get deployments,pods,services,secrets,configmaps -A -o jsonpath='{.items[*].metadata.uid}'; }
+# The components' pods come and go with their nodes.
+objects() {
+    k get deployments,pods,services,secrets,configmaps -A -l 'tier!=control-plane,k8s-app notin (kube-proxy,kube-dns)' \
+        -o jsonpath='{.items[*].metadata.uid}'
+}
 
 cluster_is_restored() {
     local before running

@@ -173,6 +173,27 @@ streams_reach_the_joined_machine() {
     say "exec, cp and port-forward reach the joined machine"
 }
 
+component() { k get pod -n kube-system "$1" -o jsonpath="$2"; }
+
+components_show_as_pods() {
+    local forward count uid status='.status.containerStatuses[0]'
+    k wait -n kube-system --for=condition=Ready --timeout=30s \
+        pod/{etcd,kube-apiserver,kube-controller-manager,kube-scheduler}-one pod/{kube-proxy,coredns}-{one,two} > /dev/null
+    test -n "$(k logs -n kube-system etcd-one --tail 1)"
+    fails_with 'stands for the systemd unit' k exec -n kube-system etcd-one -- true
+    k port-forward -n kube-system etcd-one :2381 > "$work/forward" 2>&1 & forward=$!
+    until_true 10 "port-forward listens" grep -q 'Forwarding from 127.0.0.1' "$work/forward"
+    shows HTTP/1. fetch_outside 127.0.0.1 "$(sed -n 's/Forwarding from 127.0.0.1:\([0-9]*\) .*/\1/p' "$work/forward")"
+    kill $forward
+    count=$(component kube-proxy-two "{$status.restartCount}") uid=$(component kube-proxy-two '{.metadata.uid}')
+    machine two systemctl kill --signal KILL kube-proxy
+    until_true 30 "a unit's crash is a restart of its pod" equals "$((count + 1)) 137 true" \
+        component kube-proxy-two "{$status.restartCount} {$status.lastState.terminated.exitCode} {$status.ready}"
+    k logs -n kube-system kube-proxy-two --previous > /dev/null
+    k delete pod -n kube-system kube-proxy-two --timeout=30s > /dev/null
+    until_true 30 "a deleted component's pod returns" omits "$uid" component kube-proxy-two '{.metadata.uid}'
+}
+
 # The pods of short toleration, on the second machine.
 quick_moves_to_two() {
     k cordon one > /dev/null

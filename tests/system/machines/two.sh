@@ -50,6 +50,7 @@ stopped_agent_shows_in_the_status
 pods_run_on_both
 traffic_flows
 streams_reach_the_joined_machine
+components_show_as_pods
 node_is_silent_for_a_while
 power_is_cut
 certificates_are_renewed
