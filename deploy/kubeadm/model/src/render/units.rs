@@ -112,6 +112,9 @@ pub fn of(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
             .into_iter()
             .map(|addon| node::addon(settings, addon)),
     );
+    if let Some(proxy) = units.iter_mut().find(|unit| unit.name == addons::PROXY.unit) {
+        wildcard::widen_flag(settings, &mut proxy.command, "metrics-bind-address", "");
+    }
     units.extend((!settings.cluster.agentless).then(|| node::agent(settings)));
     if settings.layout.is_local() {
         // Other users may not be able to reach the state directory.

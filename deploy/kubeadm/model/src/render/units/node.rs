@@ -150,14 +150,10 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
         }
     };
     sandbox.hides = vec![text(&layout.pki())];
-    let mut flags = with_extra_args(flags, extra);
-    if addon == addons::PROXY {
-        wildcard::widen_flag(settings, &mut flags, "metrics-bind-address", "");
-    }
     Unit {
         after: vec![super::BALANCER],
         sandbox: (!cluster.agentless).then_some(sandbox),
-        ..unit(settings, addon.unit, description, flags)
+        ..unit(settings, addon.unit, description, with_extra_args(flags, extra))
     }
 }
 
