@@ -19,4 +19,4 @@ controllerManager:
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
-maxPods: 7
+maxPods: 17

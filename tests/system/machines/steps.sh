@@ -178,7 +178,7 @@ component() { k get pod -n kube-system "$1" -o jsonpath="$2"; }
 components_show_as_pods() {
     local forward count uid status='.status.containerStatuses[0]'
     k wait -n kube-system --for=condition=Ready --timeout=30s \
-        pod/{etcd,kube-apiserver,kube-controller-manager,kube-scheduler}-one pod/{kube-proxy,coredns}-{one,two} > /dev/null
+        pod/{etcd,kube-{apiserver,controller-manager,scheduler}}-one pod/{kube-proxy,coredns}-{one,two} > /dev/null
     test -n "$(k logs -n kube-system etcd-one --tail 1)"
     fails_with 'stands for the systemd unit' k exec -n kube-system etcd-one -- true
     k port-forward -n kube-system etcd-one :2381 > "$work/forward" 2>&1 & forward=$!
@@ -279,7 +279,7 @@ cluster_is_made_from_files() {
     cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
     machine two kubeadm join --config /root/join.yaml > "$work/join.log" 2>&1 || { tail -20 "$work/join.log"; return 1; }
     until_true 60 "machines that were reset are a cluster again" equals 2 ready_nodes
-    equals "7 7" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
+    equals "17 17" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
     equals file k get node one -o jsonpath='{.metadata.labels.made-by}'
     shows node-monitor-grace-period=20s machine one bash -c 'tr "\0" "\n" < /proc/$(pidof kube-controller-manager)/cmdline'
 }

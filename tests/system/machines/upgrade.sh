@@ -139,7 +139,7 @@ upgraded_cluster_works() {
     old_weaknesses_are_repaired
     quietly machine u1 kubeadm addon enable metrics local-storage
     shows node-monitor-grace-period=20s units
-    equals "7 7" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
+    equals "17 17" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
     no_container_restarted
     # exec goes through the new kubelet client certificate.
     new_pod_works
