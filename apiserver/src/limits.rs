@@ -24,7 +24,7 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;
 /// Bytes of a request body that are buffered before the handler reads it.
 pub const HTTP2_STREAM_WINDOW: u32 = 256 << 10;
-/// Bytes of header a request may carry.
+/// The longest URL. A whole HTTP/1 head may have twice as many bytes.
 pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// Longest name of a new object. Escaping can triple it, and a request for the object must still fit the header.
 pub(crate) const NAME_BYTES_MAX: usize = HEADER_BYTES_MAX as usize / 4;

@@ -14,6 +14,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
 use keelson_machinery::Status;
 use rustls::ClientConfig;
 
@@ -63,6 +64,8 @@ impl Forwarder {
         let mut builder = Client::builder(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
+            .http1_max_headers(HEADERS_MAX)
+            .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
             .http2_keep_alive_interval(limits::PING_INTERVAL)
             .http2_initial_stream_window_size(limits::STREAM_BUFFER_BYTES)
             .http2_max_send_buf_size(limits::BUFFERED_BODY_BYTES_MAX);

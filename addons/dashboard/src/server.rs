@@ -7,7 +7,6 @@ use anyhow::Context;
 use http::uri::Authority;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioExecutor;
-use hyper_util::server::conn::auto::Builder;
 use keelson_base::listener::{Connection, Policy, accept};
 use keelson_base::{Shutdown, self_signed, tls};
 use tokio::net::{TcpListener, TcpStream};
@@ -96,7 +95,7 @@ async fn serve_connection(stream: TcpStream, connection: Connection, shared: Arc
             response
         }
     };
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = keelson_base::listener::http_builder(TokioExecutor::new());
     builder.http1().max_buf_size(limits::HEADER_BYTES_MAX as usize);
     builder
         .http2()

@@ -21,6 +21,7 @@ use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
 
 use crate::limits::{WEBHOOK_IDLE_CONNECTIONS, WEBHOOK_IDLE_TIME};
 use dial::Dial;
@@ -66,6 +67,8 @@ impl Client {
         let client = legacy::Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
+            .http1_max_headers(HEADERS_MAX)
+            .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
             .pool_max_idle_per_host(WEBHOOK_IDLE_CONNECTIONS)
             .pool_idle_timeout(WEBHOOK_IDLE_TIME)
             .http2_keep_alive_interval(PING_INTERVAL)

@@ -11,7 +11,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use keelson_auth::authn::client_ca::not_after_s;
-use keelson_base::listener::{Connection, ConnectionLimiter};
+use keelson_base::listener::{Connection, ConnectionLimiter, http_builder};
 use keelson_base::{Shutdown, files, socket};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -116,7 +116,7 @@ async fn accept(
 }
 
 fn builder(executor: streams::Executor, http2_streams_max: u32) -> auto::Builder<streams::Executor> {
-    let mut builder = auto::Builder::new(executor);
+    let mut builder = http_builder(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -133,7 +133,6 @@ fn builder(executor: streams::Executor, http2_streams_max: u32) -> auto::Builder
                 .saturating_mul(http2_streams_max)
                 .min(u32::MAX / 2),
         )
-        .max_header_list_size(HEADER_BYTES_MAX)
         .keep_alive_interval(Some(Duration::from_secs(30)))
         .keep_alive_timeout(Duration::from_secs(15));
     builder

@@ -10,6 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use keelson_base::listener::HEADERS_MAX;
 use keelson_base::socket;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig};
@@ -97,7 +98,10 @@ impl Backend {
     /// Sends one request on a connection of its own; the connection lives as long as the answer is read.
     pub(crate) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, BodyError> {
         let stream = self.connect().await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let (mut sender, connection) = http1::Builder::new()
+            .max_headers(HEADERS_MAX)
+            .handshake(TokioIo::new(stream))
+            .await?;
         tokio::spawn(async move {
             // Its end is seen by whoever reads the answer.
             if let Err(why) = connection.with_upgrades().await {

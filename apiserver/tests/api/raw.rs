@@ -62,6 +62,9 @@ async fn broken_requests_are_refused_and_cost_nobody_else_anything() {
             "{sent}\n{body}"
         );
     }
+    // An access proxy sends a header for each group.
+    let groups = head("GET /livez", &"x-group: developers\r\n".repeat(1000));
+    assert_eq!(answer(&server, groups.as_bytes()).await.0, 200);
     // What is no request of HTTP gets no `Status` either.
     for (sent, code) in [
         ("GET / HTTP/9.9\r\n\r\n".to_owned(), 400),

@@ -18,6 +18,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
 use kube::client::{Body, ClientBuilder, ConfigExt};
 use parking_lot::Mutex;
 use tower::{Service, ServiceBuilder};
@@ -305,6 +306,8 @@ fn pool_with_clock(
     let mut client = HyperClient::builder(TokioExecutor::new());
     client
         .timer(TokioTimer::new())
+        .http1_max_headers(HEADERS_MAX)
+        .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
         .pool_timer(clock)
         .pool_idle_timeout(Duration::from_secs(90));
     if is_https(&config.cluster_url) {

@@ -12,10 +12,9 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioExecutor;
-use hyper_util::server::conn::auto::Builder;
 use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_base::health::{self, Checks};
-use keelson_base::listener::{Connection, Policy, accept};
+use keelson_base::listener::{Connection, Policy, accept, http_builder};
 use keelson_base::metrics::Registry;
 use keelson_base::tls::{certificate_in, following_certificate};
 use keelson_base::{Shutdown, any_client_naming, self_signed};
@@ -211,7 +210,7 @@ async fn serve_connection(
         let (server, connection, certificates) = (server.clone(), connection.clone(), certificates.clone());
         async move { answer(&server, &connection, &certificates, request).await }
     };
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = http_builder(TokioExecutor::new());
     if streams > 0 {
         builder.http2().max_concurrent_streams(streams);
     }

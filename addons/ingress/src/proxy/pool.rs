@@ -319,6 +319,7 @@ impl Pool {
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .initial_stream_window_size(BACKEND_WINDOW_BYTES)
                 .max_send_buf_size(HEAD_BYTES_MAX)
+                .max_header_list_size(HEAD_BYTES_MAX as u32)
                 .handshake(stream)
                 .await?;
             tokio::spawn(connection);

@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Connection, OpenRequest};
+use super::{Connection, OpenRequest, http_builder};
 
 impl Connection {
     /// Answers requests with `handler` until the client or the policy ends the connection, or until it is upgraded.
@@ -22,7 +22,7 @@ impl Connection {
         F: Future<Output = Response<B>> + Send + 'static,
         B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin + Send + 'static,
     {
-        let builder = Builder::new(TokioExecutor::new());
+        let builder = http_builder(TokioExecutor::new());
         self.serve_http_with(io, &builder, handler).await;
     }
 

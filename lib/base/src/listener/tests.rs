@@ -257,3 +257,22 @@ async fn handshake_times_out() {
     let stalled = std::future::pending::<Result<(), Infallible>>();
     assert!(connection.handshake(stalled).await.is_none());
 }
+
+#[tokio::test]
+async fn accepts_a_thousand_headers() {
+    let server = start(policy(8, NEVER)).await;
+    let headers = "group: a-name-of-a-group\r\n".repeat(1000);
+    let mut stream = connect(1, server, &format!("GET / HTTP/1.1\r\n{headers}\r\n")).await;
+    assert_eq!(read_until(&mut stream, "\r\n").await, "HTTP/1.1 200 OK\r\n");
+
+    let (mut sender, _connection) = connect_http2(server).await;
+    let mut request = get("/");
+    for _ in 0..1000 {
+        let value = http::HeaderValue::from_static("a-name-of-a-group");
+        request.headers_mut().append("group", value);
+    }
+    assert_eq!(
+        sender.send_request(request).await.unwrap().status(),
+        StatusCode::OK
+    );
+}
