@@ -92,7 +92,10 @@ fn read(directory: &Path) -> anyhow::Result<Files> {
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         let extension = path.extension().and_then(|extension| extension.to_str());
-        if !matches!(extension, Some("yaml" | "yml" | "json")) {
+        if !matches!(
+            extension.map(str::to_ascii_lowercase).as_deref(),
+            Some("yaml" | "yml" | "json")
+        ) {
             continue;
         }
         let name = || path.display().to_string();
@@ -208,4 +211,18 @@ pub(crate) fn refuse_reserved_name(a: &AdmissionAttributes<'_>, object: &Value) 
     let mut errors = FieldErrors::default();
     errors.invalid(&keelson_machinery::Path::new("metadata.name"), name, detail);
     Err(Status::invalid(&a.kind.group_kind(), name, &errors))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_extensions_in_any_case() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["a.YAML", "b.Json", "c.txt"] {
+            std::fs::write(directory.path().join(name), "").unwrap();
+        }
+        assert_eq!(read(directory.path()).unwrap().len(), 2);
+    }
 }
