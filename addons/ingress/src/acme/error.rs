@@ -1,8 +1,13 @@
 //! Why an order failed.
 
+use std::time::Duration;
+
 use keelson_base::error::chain;
 
 use crate::certificate::CertificateError;
+
+/// Holds the orders that the CA has yet to sign. The policy `keelson-ingress-secrets` admits names of this form.
+pub const PENDING_SECRET: &str = "keelson-ingress-acme-0000000000000000";
 
 /// The messages are for events. None contains a key.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +40,14 @@ pub enum OrderError {
     Validation { host: String, detail: String },
     #[error("the CA declared the order invalid")]
     Invalid,
+    #[error("the CA refused to sign: {0}")]
+    Refused(String),
+    #[error("the CA has not signed it yet")]
+    Processing { wait: Duration, is_resumed: bool },
+    #[error("cannot read or write Secret kube-system/{}: {}", PENDING_SECRET, chain(.0))]
+    Ledger(Box<kube::Error>),
+    #[error("the order's URL is too long")]
+    LongUrl,
     #[error("the order took too long")]
     Timeout,
     #[error("cannot make a key and a signing request")]
@@ -60,7 +73,7 @@ impl OrderError {
     pub fn is_outage(&self) -> bool {
         match self {
             Self::AccountSecret(_) | Self::AccountKey | Self::Tls(_) | Self::Account(_) => true,
-            Self::Publication(_) | Self::ExternalAccount(_) | Self::NoProfile(_) => true,
+            Self::Publication(_) | Self::ExternalAccount(_) | Self::NoProfile(_) | Self::Ledger(_) => true,
             Self::Placement(error) | Self::Order(error) => match error.as_ref() {
                 instant_acme::Error::Api(problem) => {
                     let is_bad_nonce = problem.r#type.as_ref().is_some_and(|t| t.ends_with(":badNonce"));
@@ -75,7 +88,17 @@ impl OrderError {
 
     /// Whether the attempt ended before it could count towards the CA's rate limits.
     pub fn is_free(&self) -> bool {
-        self.is_outage() && !matches!(self, Self::Order(_) | Self::Publication(_))
+        matches!(self, Self::Processing { is_resumed: true, .. })
+            || (self.is_outage() && !matches!(self, Self::Order(_) | Self::Publication(_) | Self::Ledger(_)))
+    }
+
+    /// Whether an order that was ready to be signed can still yield its certificate.
+    pub fn is_resumable(&self) -> bool {
+        let is_rate_limit = matches!(self, Self::Order(error)
+            if matches!(&**error, instant_acme::Error::Api(problem) if problem.status == Some(429)));
+        is_rate_limit
+            || self.is_outage()
+            || matches!(self, Self::Processing { .. } | Self::Timeout | Self::Store(_))
     }
 
     /// Whether any other order would fail too. A limit on some hosts must not let one namespace delay the others.

@@ -33,6 +33,16 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 
+/// The first pause between two polls of a finalized order.
+pub const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// The wait before an order that the CA has yet to sign is resumed.
+pub const RESUMPTION_INTERVAL_BOUNDS: (Duration, Duration) =
+    (Duration::from_secs(10), HOUR.saturating_mul(24));
+/// How long such an order is kept, how many are, and the size of each. Together they fit one Secret.
+pub const PENDING_LIFETIME: Duration = HOUR.saturating_mul(7 * 24);
+pub const PENDING_MAX: usize = 200;
+pub const PENDING_BYTES_MAX: usize = 4096;
+
 /// How long an order waits for nodes that do not give its answers.
 pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(250);

@@ -6,6 +6,7 @@ mod order;
 
 mod account;
 mod answers;
+mod pending;
 mod schedule;
 
 mod advice;
@@ -158,6 +159,15 @@ impl Acme {
                     secret.name
                 );
                 (EventType::Normal, "AcmeIssued", message)
+            }
+            Err(error @ OrderError::Processing { .. }) => {
+                let wait = self.schedule.lock().fail(request, &error, now);
+                tracing::info!(%secret, ?wait, "the CA is still processing an ACME order");
+                let message = format!(
+                    "The CA has not signed the certificate of Secret {} yet, and is asked again in {wait:?}",
+                    secret.name
+                );
+                (EventType::Normal, "AcmePending", message)
             }
             Err(error) => {
                 let mut schedule = self.schedule.lock();

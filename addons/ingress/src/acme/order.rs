@@ -1,7 +1,8 @@
-//! One order, from the account to the Secret. Nothing of it is kept: after an interruption, a new order begins.
+//! One order, from the account to the Secret. Once its hosts are validated, it is kept until the CA has signed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use instant_acme::{Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier};
 use instant_acme::{NewOrder, Order, OrderStatus, RetryPolicy};
@@ -11,11 +12,15 @@ use keelson_client::Key;
 use keelson_controller::Note;
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use tokio::time::Instant;
 
 use super::account::Registration;
 use super::answers::{Answers, await_nodes, node_addresses};
 use super::error::OrderError;
-use super::limits::{DEACTIVATION_TIMEOUT, ORDER_TIMEOUT, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL};
+use super::limits::{
+    DEACTIVATION_TIMEOUT, ORDER_TIMEOUT, POLL_INTERVAL_MIN, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL,
+};
+use super::pending::{self, Ledger, Pending};
 use super::requests::{Request, Wish, requests};
 use super::secret::{identifier, render_secret, renewal_time};
 use super::transport::ToDirectory;
@@ -61,6 +66,25 @@ impl Orders {
         issuer: &Issuer,
         transport: &ToDirectory,
     ) -> Result<Issued, OrderError> {
+        let outcome = self.issue(request, issuer, transport).await;
+        if !outcome.as_ref().is_err_and(OrderError::is_resumable) {
+            let (client, name) = (
+                self.watches.informers.client(),
+                pending::entry_name(request, issuer),
+            );
+            if let Err(error) = pending::remove(client, &name).await {
+                tracing::warn!(secret = %request.secret, %error, "cannot remove a finished ACME order");
+            }
+        }
+        outcome
+    }
+
+    async fn issue(
+        &self,
+        request: &Request,
+        issuer: &Issuer,
+        transport: &ToDirectory,
+    ) -> Result<Issued, OrderError> {
         let outcome = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(request, issuer, transport)).await;
         self.answers.withdraw(&request.secret.namespace).await;
         let secret = outcome.map_err(|_| OrderError::Timeout)??;
@@ -85,14 +109,34 @@ impl Orders {
         transport: &ToDirectory,
     ) -> Result<Secret, OrderError> {
         let client = self.watches.informers.client();
+        let (ledger, name) = (Ledger::fetch(client).await?, pending::entry_name(request, issuer));
+        let mut kept = ledger.get(&name).cloned();
+        let is_resumed = kept.is_some();
+        if let Some(wait) = kept
+            .as_ref()
+            .and_then(|kept| kept.remaining_wait(Timestamp::now()))
+        {
+            return Err(OrderError::Processing { wait, is_resumed });
+        }
         let account = self
             .registration
             .lock()
             .await
             .open(client, issuer, transport)
             .await?;
-        let mut order = place(&account, request, issuer, transport).await?;
-        let secret = self.complete(&mut order, request, issuer).await;
+        let mut order = match &kept {
+            Some(kept) => account.order(kept.url.clone()).await?,
+            None => place(&account, request, issuer, transport).await?,
+        };
+        let mut request = request.clone();
+        request.is_contested |= ledger.contests(&request);
+        let secret = self
+            .complete(&mut order, &mut kept, &request, issuer, transport)
+            .await;
+        // An order becomes invalid if it loses an authorization before it is signed.
+        if kept.is_some() && secret.as_ref().is_err_and(OrderError::is_resumable) {
+            return secret;
+        }
         if !matches!(
             tokio::time::timeout(DEACTIVATION_TIMEOUT, deactivate(&mut order)).await,
             Ok(Ok(()))
@@ -102,12 +146,57 @@ impl Orders {
         secret
     }
 
+    /// `kept` is the order's entry in the ledger, once it has one.
     async fn complete(
         &self,
         order: &mut Order,
+        kept: &mut Option<Pending>,
         request: &Request,
         issuer: &Issuer,
+        transport: &ToDirectory,
     ) -> Result<Secret, OrderError> {
+        let (client, name) = (
+            self.watches.informers.client(),
+            pending::entry_name(request, issuer),
+        );
+        let is_resumed = kept.is_some();
+        let entry = match kept.take() {
+            Some(entry) => entry,
+            None => {
+                self.validate(order, request).await?;
+                let key = rcgen::KeyPair::generate().map_err(|_| OrderError::SigningRequest)?;
+                let entry = Pending::new(
+                    request,
+                    order.url().to_owned(),
+                    key.serialize_pem(),
+                    Timestamp::now(),
+                );
+                // First, so that no certificate is ever signed for a key that a restart would lose.
+                pending::save(client, &name, &entry).await?;
+                entry
+            }
+        };
+        let entry = kept.insert(entry);
+        let mut patience = Duration::ZERO;
+        if order.state().status == OrderStatus::Ready {
+            let der = signing_request(&request.hosts, &entry.key).map_err(|_| OrderError::SigningRequest)?;
+            order.finalize_csr(&der).await?;
+            patience = POLL_TIMEOUT;
+        }
+        if let Some(chain) = await_chain(order, transport, patience).await? {
+            return Ok(render_secret(
+                &request.secret,
+                &issuer.directory,
+                chain,
+                entry.key.clone(),
+            ));
+        }
+        let wait = entry.postpone(transport.last_retry_after(), Timestamp::now());
+        pending::save(client, &name, entry).await?;
+        Err(OrderError::Processing { wait, is_resumed })
+    }
+
+    async fn validate(&self, order: &mut Order, request: &Request) -> Result<(), OrderError> {
         let answers = pending_answers(order, request).await?;
         // One write carries all answers, so a node that gives one has them all.
         if let Some(sample) = answers.first().cloned() {
@@ -127,17 +216,10 @@ impl Orders {
             begin_validation(order).await?;
         }
         match order.poll_ready(&POLLING).await {
-            Ok(OrderStatus::Ready) => {}
-            Ok(_) => {
-                return Err(failed_host(order, request).await.unwrap_or(OrderError::Invalid));
-            }
-            Err(error) => return Err(failed_host(order, request).await.unwrap_or(error.into())),
+            Ok(OrderStatus::Ready) => Ok(()),
+            Ok(_) => Err(failed_host(order, request).await.unwrap_or(OrderError::Invalid)),
+            Err(error) => Err(failed_host(order, request).await.unwrap_or(error.into())),
         }
-        let (key, signing_request) =
-            signing_request(&request.hosts).map_err(|_| OrderError::SigningRequest)?;
-        order.finalize_csr(&signing_request).await?;
-        let chain = order.poll_certificate(&POLLING).await?;
-        Ok(render_secret(&request.secret, &issuer.directory, chain, key))
     }
 
     /// Creates the Secret, or changes exactly the version that was found to be ours. Returns that version.
@@ -279,13 +361,37 @@ async fn failed_host(order: &mut Order, request: &Request) -> Option<OrderError>
     None
 }
 
-/// A new P-256 key as PEM, and its request as DER.
-fn signing_request(hosts: &BTreeSet<String>) -> Result<(String, Vec<u8>), rcgen::Error> {
-    let key = rcgen::KeyPair::generate()?;
+/// Polls a finalized order. `None` if the CA needs longer than `patience`.
+async fn await_chain(
+    order: &mut Order,
+    transport: &ToDirectory,
+    patience: Duration,
+) -> Result<Option<String>, OrderError> {
+    let (began, mut pause) = (Instant::now(), POLL_INTERVAL_MIN);
+    loop {
+        let state = order.state();
+        if let Some(problem) = &state.error {
+            return Err(OrderError::Refused(problem.to_string()));
+        }
+        match state.status {
+            OrderStatus::Valid => return Ok(order.certificate().await?),
+            OrderStatus::Processing => {}
+            _ => return Err(OrderError::Invalid),
+        }
+        let wait = transport.last_retry_after().unwrap_or_default().max(pause);
+        if began.elapsed().saturating_add(wait) > patience {
+            return Ok(None);
+        }
+        tokio::time::sleep(wait).await;
+        pause = pause * 3 / 2;
+        order.refresh().await?;
+    }
+}
+
+/// The request for a key in PEM, as DER.
+fn signing_request(hosts: &BTreeSet<String>, key: &str) -> Result<Vec<u8>, rcgen::Error> {
+    let key = rcgen::KeyPair::from_pem(key)?;
     let mut params = rcgen::CertificateParams::new(Vec::from_iter(hosts.iter().cloned()))?;
     params.distinguished_name = rcgen::DistinguishedName::new();
-    Ok((
-        key.serialize_pem(),
-        params.serialize_request(&key)?.der().to_vec(),
-    ))
+    Ok(params.serialize_request(&key)?.der().to_vec())
 }

@@ -115,6 +115,9 @@ impl Schedule {
         if let Some(((cost, _), spent)) = cost.zip(self.spent_until.get_mut(namespace)) {
             *spent -= cost;
         }
+        if let OrderError::Processing { wait, .. } = error {
+            return self.defer(request, error, *wait, now);
+        }
         let mut longest = Duration::ZERO;
         for host in request.hosts.iter().filter(|host| error.concerns(host)) {
             let failures = self

@@ -411,3 +411,50 @@ fn two_namespaces_never_order_one_host_at_the_same_time() {
     let due = Schedule::default().next_orders(wanted, &table.settings, day(0), &mut Plan::nothing());
     assert_eq!(due.len(), 1);
 }
+
+#[test]
+fn slow_order_is_resumed_on_time_and_costs_one_order() {
+    let (table, mut schedule) = (table(&[site("a/web", &["a.test"])]), Schedule::default());
+    let (wait, mut now) = (Duration::from_secs(10), day(1));
+    for attempt in 0..50 {
+        let (orders, _) = next(&mut schedule, &table, None, now);
+        let is_resumed = attempt > 0;
+        let error = OrderError::Processing { wait, is_resumed };
+        assert!(error.is_resumable());
+        assert_eq!(schedule.fail(&orders[0], &error, now), wait);
+        assert!(next(&mut schedule, &table, None, now).0.is_empty());
+        now += wait;
+    }
+    assert!(!OrderError::Invalid.is_resumable());
+}
+
+#[test]
+fn kept_order_survives_a_restart_until_it_expires() {
+    let request = |key| {
+        requests(&table(&[site(key, &["a.test"])]), &[], |_| Ok(None))
+            .0
+            .remove(0)
+    };
+    let (own, other) = (request("a/web"), request("b/web"));
+    let mut order = pending::Pending::new(&own, "url".to_owned(), "key".to_owned(), day(0));
+    assert_eq!(order.postpone(Some(Duration::MAX), day(0)), DAY);
+    let entries = [("own", json!(order).to_string()), ("damaged", "{".to_owned())];
+    let secret = Secret {
+        data: Some(
+            entries
+                .map(|(name, text)| (name.to_owned(), ByteString(text.into())))
+                .into(),
+        ),
+        ..Secret::default()
+    };
+    let ledger = pending::Ledger::parse(secret.clone(), day(0));
+    let kept = ledger.get("own").unwrap();
+    assert_eq!(kept.key, "key");
+    assert_eq!(
+        [0, 1].map(|number| kept.remaining_wait(day(number))),
+        [Some(DAY), None]
+    );
+    assert!(ledger.get("damaged").is_none());
+    assert!(ledger.contests(&other) && !ledger.contests(&own));
+    assert!(pending::Ledger::parse(secret, day(7)).get("own").is_none());
+}

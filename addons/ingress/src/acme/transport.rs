@@ -34,6 +34,7 @@ pub struct Transport<C> {
     client: Client<C, Body>,
     /// Shared by clones, because the ACME library does not pass on the headers of an error.
     requested_wait: Arc<Mutex<Option<Duration>>>,
+    last_retry_after: Arc<Mutex<Option<Duration>>>,
 }
 
 impl<C: Connect + Clone + Send + Sync + 'static> Transport<C> {
@@ -43,6 +44,7 @@ impl<C: Connect + Clone + Send + Sync + 'static> Transport<C> {
         Self {
             client: builder.pool_max_idle_per_host(0).build(connector),
             requested_wait: Arc::default(),
+            last_retry_after: Arc::default(),
         }
     }
 
@@ -51,15 +53,22 @@ impl<C: Connect + Clone + Send + Sync + 'static> Transport<C> {
         *self.requested_wait.lock()
     }
 
+    /// The `Retry-After` of the last response, whatever its status.
+    pub fn last_retry_after(&self) -> Option<Duration> {
+        *self.last_retry_after.lock()
+    }
+
     pub async fn send(&self, request: Request<Body>, bytes_max: usize) -> Result<Response<Bytes>, BoxError> {
         let (head, body) = tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(request))
             .await??
             .into_parts();
+        let wait = retry_after(&head.headers, Timestamp::now());
+        *self.last_retry_after.lock() = wait;
         if matches!(
             head.status,
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
         ) {
-            *self.requested_wait.lock() = retry_after(&head.headers, Timestamp::now());
+            *self.requested_wait.lock() = wait;
         }
         let body = tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(body, bytes_max).collect()).await??;
         Ok(Response::from_parts(head, body.to_bytes()))
