@@ -8,6 +8,7 @@ mod access;
 mod addon_units;
 mod backups;
 mod checks;
+mod departures;
 mod dns;
 mod endpoint;
 mod findings;

@@ -1,5 +1,8 @@
 //! Discovery and checks that a joining machine runs before it changes anything.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -15,6 +18,8 @@ use crate::phases::{Found, Run};
 
 /// Certificates are backdated by five minutes at least; tokens have less leeway.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
+/// How long the agents may take to drop a control node whose member and Node were just removed.
+const DEPARTURE_LIMIT: Duration = Duration::from_secs(15);
 
 pub async fn preflight(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     say(phase, "Running pre-flight checks");
@@ -79,6 +84,7 @@ pub async fn discover(run: &mut Run) -> anyhow::Result<()> {
         registered: false,
     };
     if !run.options.resuming {
+        await_departures(&mut found, &run.settings.node).await;
         refuse_taken_name(&found, &run.settings.node).await?;
     }
     if run.settings.node.control_plane {
@@ -105,12 +111,34 @@ async fn control_nodes_if_permitted(client: &kube::Client) -> anyhow::Result<Con
     }
 }
 
+fn collides(own: &crate::model::settings::Node, name: &str, address: SocketAddr) -> bool {
+    name == own.name || (own.control_plane && address.ip() == own.address)
+}
+
+/// Waits while the list has a control node with this machine's name or address, but without a Node.
+async fn await_departures(found: &mut Found, own: &crate::model::settings::Node) {
+    let nodes = Api::<Node>::all(found.client.clone());
+    // `refuse_taken_name` reports a node that stays.
+    _ = api::retry(DEPARTURE_LIMIT, async || {
+        let mut listed = found.control_nodes.iter();
+        let Some((name, _)) = listed.find(|(name, address)| collides(own, name, **address)) else {
+            return Ok(());
+        };
+        if nodes.get_opt(name).await?.is_some() {
+            return Ok(());
+        }
+        found.control_nodes = cluster::control_nodes(&found.client).await?;
+        anyhow::bail!("a control node without a Node was still listed")
+    })
+    .await;
+}
+
 async fn refuse_taken_name(found: &Found, own: &crate::model::settings::Node) -> anyhow::Result<()> {
     let name = &own.name;
     // Deleting a control node's Node would not be enough, so this advice comes first.
     for (other, address) in &found.control_nodes {
         ensure!(
-            other != name && !(own.control_plane && address.ip() == own.address),
+            !collides(own, other, *address),
             "control node {other} at {address} has this machine's name or address; join with another \
              --node-name or address. Only if {other} is gone for good, \
              run 'kubeadm remove-control-node {other}' and 'kubectl delete node {other}' on another control node"

@@ -1,4 +1,4 @@
-//! Restores the API objects that kubeadm owns, the list of control nodes and this Node's role. It deletes nothing.
+//! Restores the API objects that kubeadm owns, the list of control nodes and this Node's role. It deletes no object.
 //!
 //! It uses this node's own API server, so a node that has left the store cannot write its outdated copies.
 
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::findings::Findings;
-use super::{RETRY_DELAY, on_change, repeat};
+use super::{RETRY_DELAY, departures, on_change, repeat};
 use crate::io::files;
 use crate::io::text::describe;
 use crate::model::cluster::CONTROL_NODES;
@@ -69,6 +69,9 @@ impl Keeper<'_> {
             repeat("restore the Node's role", pause, async || self
                 .follow_node()
                 .await),
+            repeat("drop departed control nodes", pause, async || {
+                departures::follow(&self.client, self.settings).await
+            }),
             repeat("complete the list of control nodes", pause, async || {
                 on_change(&self.client, CONTROL_NODES, async |found| match found {
                     Some(list) => cluster::list_store_members(&self.client, self.settings, list).await,
