@@ -3,6 +3,7 @@
 mod access;
 mod addon;
 mod adopt;
+mod arguments;
 mod backup;
 mod backup_target;
 mod certs;
@@ -81,8 +82,8 @@ enum Command {
     #[command(subcommand)]
     Certs(certs::CertsCommand),
     /// Print and check configuration files
-    #[command(subcommand)]
-    Config(config::ConfigCommand),
+    #[command(subcommand_required = true, arg_required_else_help = true)]
+    Config(config::ConfigArgs),
     /// Undo 'kubeadm init' or 'kubeadm join' on this machine
     Reset(reset::ResetArgs),
     /// Print the version of kubeadm
@@ -128,6 +129,11 @@ enum Command {
     /// Write the manual pages to a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
+}
+
+/// Parses this process's arguments. A subcommand's flags may precede its name.
+pub fn parse() -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(arguments::reorder(&Cli::command(), std::env::args_os()))
 }
 
 /// Runs the command and prints any error.
@@ -183,7 +189,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Adopt(command) => Box::pin(adopt::run(command)).await,
         Command::Token(command) => token::run(command).await,
         Command::Certs(command) => certs::run(command).await,
-        Command::Config(command) => config::run(&command),
+        Command::Config(args) => config::run(&args),
         Command::Reset(args) => reset::run(args).await,
         Command::Version(args) => version::run(&args),
         Command::Addon(command) => addon::run(command).await,
@@ -253,6 +259,11 @@ mod tests {
             "kubeadm token create --print-join-command --ttl 0",
             "kubeadm token list -o json",
             "kubeadm certs renew apiserver",
+            "kubeadm certs renew all --config c.yaml --kubeconfig admin.conf",
+            "kubeadm certs check-expiration -o yaml --show-managed-fields",
+            "kubeadm token create --config c.yaml --dry-run",
+            "kubeadm config print init-defaults --component-configs KubeletConfiguration",
+            "kubeadm config validate --config c.yaml --allow-experimental-api",
             "kubeadm config print init-defaults",
             "kubeadm reset -f --v=5",
             "kubeadm version -o short",

@@ -1,7 +1,5 @@
 //! kubeadm: the binary.
 
-use clap::Parser;
-
 pub(crate) fn main() -> std::process::ExitCode {
-    kubeadm::cli::run(keelson_base::fatal::require_flags(kubeadm::cli::Cli::try_parse()))
+    kubeadm::cli::run(keelson_base::fatal::require_flags(kubeadm::cli::parse()))
 }

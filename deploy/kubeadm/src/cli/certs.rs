@@ -8,24 +8,30 @@ use base64::Engine;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::node::{ClusterArgs, LayoutArgs, NodeArgs, control_settings};
+use super::node::{ClusterArgs, LayoutArgs, NodeArgs, control_settings, warn_without_effect};
+use super::token::{Format, Output};
 use crate::certificates::kubeconfig::{self, Target};
 use crate::certificates::pki::{self, Leaf, Policy, Subject};
 use crate::host::{access, certs};
-use crate::io::files;
+use crate::io::{files, yaml};
 use crate::model::configuration;
 use crate::model::settings::Settings;
 
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
     /// Show when this node's certificates expire
-    CheckExpiration(LayoutArgs),
+    CheckExpiration {
+        #[command(flatten)]
+        location: Location,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Renew certificates now, with new keys
     Renew {
         /// A name from check-expiration, or 'all'
         name: String,
         #[command(flatten)]
-        paths: LayoutArgs,
+        location: Location,
     },
     /// Replace the CAs and the service account key on all nodes, or resume doing so
     RotateCa(super::rollout::RotateArgs),
@@ -39,6 +45,28 @@ pub enum CertsCommand {
         #[arg(long)]
         kubeconfig_dir: Option<PathBuf>,
     },
+}
+
+/// Where the certificates are.
+#[derive(Args, Debug)]
+pub struct Location {
+    #[command(flatten)]
+    paths: LayoutArgs,
+    /// A kubeadm configuration file, of which only certificatesDir is used.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// No effect: the node's own files are used.
+    #[arg(long)]
+    kubeconfig: Option<PathBuf>,
+}
+
+impl Location {
+    fn paths(self) -> anyhow::Result<LayoutArgs> {
+        warn_without_effect(&[("kubeconfig", self.kubeconfig.is_some())]);
+        let (mut paths, file) = (self.paths, configuration::read(self.config.as_deref())?);
+        paths.cert_dir = paths.cert_dir.or(file.cluster.certificates_dir);
+        Ok(paths)
+    }
 }
 
 #[derive(Args, Debug)]
@@ -63,11 +91,16 @@ impl Source {
 
 pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
     match command {
-        CertsCommand::CheckExpiration(paths) => print!(
-            "{}",
-            certs::render_expiration(&paths.layout(), jiff::Timestamp::now())?
-        ),
-        CertsCommand::Renew { name, paths } => {
+        CertsCommand::CheckExpiration { location, format } => {
+            let (layout, now) = (location.paths()?.layout(), jiff::Timestamp::now());
+            match format.chosen() {
+                Output::Text => print!("{}", certs::render_expiration(&layout, now)?),
+                Output::Json => println!("{:#}", certs::describe_expiration(&layout, now)?),
+                Output::Yaml => print!("{}", yaml::render(&certs::describe_expiration(&layout, now)?)),
+            }
+        }
+        CertsCommand::Renew { name, location } => {
+            let paths = location.paths()?;
             let had_group = !certs::overprivileged(&paths.layout()).is_empty();
             let renewed = certs::renew(&paths.layout(), &name);
             if let Ok(Some(settings)) = paths.existing() {

@@ -2,12 +2,25 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::node::warn_without_effect;
 use crate::io::files;
 use crate::io::yaml::render_all as documents;
 use crate::model::configuration;
+
+#[derive(Args, Debug)]
+pub struct ConfigArgs {
+    #[command(subcommand)]
+    command: ConfigCommand,
+    /// No effect: these commands do not contact the cluster.
+    #[arg(long, global = true)]
+    kubeconfig: Option<PathBuf>,
+    /// No effect: there is no experimental API.
+    #[arg(long, global = true)]
+    allow_experimental_api: bool,
+}
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -42,15 +55,30 @@ pub enum ConfigCommand {
 #[derive(Debug, Subcommand)]
 pub enum PrintCommand {
     /// Print the default configuration for 'kubeadm init'
-    InitDefaults,
+    InitDefaults {
+        /// Also print an empty document of these kinds.
+        #[arg(long, value_delimiter = ',', value_parser = ["KubeletConfiguration", "KubeProxyConfiguration"])]
+        component_configs: Vec<String>,
+    },
     /// Print the default configuration for 'kubeadm join'
     JoinDefaults,
+    /// Print the default configuration for 'kubeadm reset'
+    ResetDefaults,
 }
 
 /// Runs the command.
-pub fn run(command: &ConfigCommand) -> anyhow::Result<()> {
-    match command {
-        ConfigCommand::Print(PrintCommand::InitDefaults) => print!("{}", documents(&init_defaults())),
+pub fn run(args: &ConfigArgs) -> anyhow::Result<()> {
+    warn_without_effect(&[
+        ("kubeconfig", args.kubeconfig.is_some()),
+        ("allow-experimental-api", args.allow_experimental_api),
+    ]);
+    match &args.command {
+        ConfigCommand::Print(PrintCommand::InitDefaults { component_configs }) => {
+            let mut all = init_defaults().to_vec();
+            all.extend(component_configs.iter().map(|kind| component_document(kind)));
+            print!("{}", documents(&all));
+        }
+        ConfigCommand::Print(PrintCommand::ResetDefaults) => print!("{}", documents(&[reset_defaults()])),
         ConfigCommand::Print(PrintCommand::JoinDefaults) => print!("{}", documents(&[join_defaults()])),
         ConfigCommand::Migrate {
             old_config,
@@ -98,6 +126,21 @@ fn init_defaults() -> [Value; 2] {
     ]
 }
 
+fn component_document(kind: &str) -> Value {
+    let version = match kind {
+        "KubeletConfiguration" => "kubelet.config.k8s.io/v1beta1",
+        _ => "kubeproxy.config.k8s.io/v1alpha1",
+    };
+    json!({"apiVersion": version, "kind": kind})
+}
+
+fn reset_defaults() -> Value {
+    json!({
+        "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ResetConfiguration",
+        "certificatesDir": "/etc/kubernetes/pki", "criSocket": "unix:///run/containerd/containerd.sock",
+    })
+}
+
 fn join_defaults() -> Value {
     json!({
         "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "JoinConfiguration",
@@ -122,5 +165,6 @@ mod tests {
         assert_eq!(all.init.local_api_endpoint.bind_port, Some(6443));
         let all = configuration::parse(&documents(&[join_defaults()])).unwrap();
         assert!(all.join.discovery.bootstrap_token.unsafe_skip_ca_verification);
+        configuration::parse(&documents(&[reset_defaults()])).unwrap();
     }
 }

@@ -8,6 +8,8 @@ use jiff::SignedDuration;
 use keelson_client::connect;
 use keelson_machinery::time::parse_signed_duration;
 
+use super::node::warn_without_effect;
+use crate::model::configuration;
 use crate::model::layout::Layout;
 use crate::model::token::{self, Terms, Token};
 use crate::operations::tokens;
@@ -21,9 +23,11 @@ pub enum TokenCommand {
     List {
         #[command(flatten)]
         admin: Admin,
-        /// Output format.
-        #[arg(short, long, value_enum, default_value = "text")]
-        output: Output,
+        #[command(flatten)]
+        format: Format,
+        /// No effect: this command changes nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete bootstrap tokens on the server
     Delete {
@@ -32,9 +36,46 @@ pub enum TokenCommand {
         tokens: Vec<String>,
         #[command(flatten)]
         admin: Admin,
+        /// Print what would be deleted.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Generate and print a bootstrap token, but do not create it on the server
-    Generate,
+    Generate {
+        /// No effect: this command does not contact the cluster.
+        #[arg(long)]
+        kubeconfig: Option<PathBuf>,
+        /// No effect: this command changes nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+/// Upstream's flags for the format of a command's output.
+#[derive(Args, Debug)]
+pub struct Format {
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: Output,
+    /// No effect: there are no template formats.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_missing_template_keys: Option<bool>,
+    /// No effect: the output has no managed fields.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    show_managed_fields: Option<bool>,
+}
+
+impl Format {
+    pub(super) fn chosen(&self) -> Output {
+        warn_without_effect(&[
+            (
+                "allow-missing-template-keys",
+                self.allow_missing_template_keys.is_some(),
+            ),
+            ("show-managed-fields", self.show_managed_fields.is_some()),
+        ]);
+        self.output
+    }
 }
 
 /// How a list is printed.
@@ -51,6 +92,12 @@ pub struct TokenCreate {
     token: Option<Token>,
     #[command(flatten)]
     admin: Admin,
+    /// Create the bootstrapTokens of this kubeadm configuration file.
+    #[arg(long, conflicts_with_all = ["token", "ttl", "usages", "groups", "description"])]
+    config: Option<PathBuf>,
+    /// Print the token without creating it.
+    #[arg(long)]
+    dry_run: bool,
     /// How long the token is valid; 0 means forever.
     #[arg(long, default_value = "24h", value_parser = parse_signed_duration)]
     ttl: SignedDuration,
@@ -109,9 +156,29 @@ impl Admin {
 /// Runs the command.
 pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
     match command {
-        TokenCommand::Generate => println!("{}", Token::generate().reveal()),
-        TokenCommand::List { admin, output } => print!("{}", list(&admin, output).await?),
-        TokenCommand::Delete { tokens, admin } => tokens::delete(&admin.client().await?, &tokens).await?,
+        TokenCommand::Generate { kubeconfig, dry_run } => {
+            warn_without_effect(&[("kubeconfig", kubeconfig.is_some()), ("dry-run", dry_run)]);
+            println!("{}", Token::generate().reveal());
+        }
+        TokenCommand::List {
+            admin,
+            format,
+            dry_run,
+        } => {
+            warn_without_effect(&[("dry-run", dry_run)]);
+            print!("{}", list(&admin, format.chosen()).await?);
+        }
+        TokenCommand::Delete {
+            tokens,
+            dry_run: true,
+            ..
+        } => {
+            for name in &tokens {
+                let id = name.split('.').next().unwrap_or_default();
+                println!("[dryrun] Would delete bootstrap token {id:?}");
+            }
+        }
+        TokenCommand::Delete { tokens, admin, .. } => tokens::delete(&admin.client().await?, &tokens).await?,
         TokenCommand::Create(create) => create_token(create).await?,
     }
     Ok(())
@@ -136,15 +203,31 @@ async fn list(admin: &Admin, output: Output) -> anyhow::Result<String> {
 }
 
 async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
-    let made = create.token.clone().unwrap_or_else(Token::generate);
+    let given = create.token.clone().unwrap_or_else(Token::generate);
     let terms = Terms {
         ttl: (!create.ttl.is_zero()).then_some(create.ttl),
         usages: create.usages,
         groups: create.groups,
         description: create.description,
     };
-    token::check(&terms)?;
-    tokens::create(&create.admin.client().await?, &made, &terms).await?;
+    let file = configuration::read(create.config.as_deref())?;
+    let configured = file.init.bootstrap_tokens.iter().map(token::from_configuration);
+    let mut all = configured.collect::<anyhow::Result<Vec<_>>>()?;
+    if all.is_empty() {
+        all.push((given, terms));
+    }
+    for (_, terms) in &all {
+        token::check(terms)?;
+    }
+    if create.dry_run {
+        eprintln!("[dryrun] No token is created");
+    } else {
+        let client = create.admin.client().await?;
+        for (token, terms) in &all {
+            tokens::create(&client, token, terms).await?;
+        }
+    }
+    let (made, _) = &all[0];
     if create.print_join_command {
         let endpoint = endpoint_of(&create.admin.conf())?;
         let ca = create.admin.layout().pki_file("ca.crt");

@@ -4,6 +4,7 @@
 //! The kubelet rotates its own certificate.
 
 pub(super) mod earlier_cas;
+mod expiration;
 
 use std::path::Path;
 
@@ -13,6 +14,7 @@ use keelson_base::kubeconfig::Kubeconfig;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+pub use self::expiration::describe_expiration;
 use crate::certificates::chain;
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
