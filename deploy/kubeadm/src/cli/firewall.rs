@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 
 use super::node::LayoutArgs;
-use crate::host::firewall::Survey;
+use crate::host::firewall::{Survey, strict_forwarding};
 use crate::io::output::table;
 use crate::model::firewall::{NODE_NETWORKS_MAX, Need, Permission, parse_network};
 use crate::model::layout::Layout;
@@ -123,6 +123,9 @@ fn print(survey: &Survey) -> anyhow::Result<()> {
         table(&rows),
         survey.remedy(firewall::REQUEST)
     );
+    if let Some(problem) = strict_forwarding() {
+        anyhow::bail!("{problem}");
+    }
     ensure!(
         !survey.lacks(Need::WithPeers),
         "the firewall blocks traffic that a cluster needs"

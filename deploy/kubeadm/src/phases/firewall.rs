@@ -2,7 +2,7 @@
 
 use super::Run;
 use super::preflight::{self, Failure};
-use crate::host::firewall::Survey;
+use crate::host::firewall::{Survey, strict_forwarding};
 use crate::io::output::warn;
 use crate::model::firewall::{Need, Permission};
 use crate::operations::firewall;
@@ -18,6 +18,16 @@ fn permission(run: &Run) -> anyhow::Result<Option<Permission>> {
 }
 
 pub(super) fn check(run: &Run) -> Vec<Failure> {
+    let mut failures = check_rules(run);
+    match strict_forwarding() {
+        Some(problem) if run.settings.layout.is_local() => warn(problem),
+        Some(problem) => failures.push(Failure::new("StrictForwardPorts", problem)),
+        None => {}
+    }
+    failures
+}
+
+fn check_rules(run: &Run) -> Vec<Failure> {
     let addons = super::addons::expected(run);
     let surveyed = permission(run).and_then(|permission| {
         Ok((

@@ -35,6 +35,26 @@ pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
     )
 }
 
+/// The problem and its remedy, if firewalld rejects all traffic whose destination another program has translated.
+pub fn strict_forwarding() -> Option<&'static str> {
+    const PROBLEM: &str = "firewalld's StrictForwardPorts=yes rejects traffic to Services and host ports: \
+                           set it to no in /etc/firewalld/firewalld.conf, and run 'firewall-cmd --reload'";
+    let settings = std::fs::read_to_string("/etc/firewalld/firewalld.conf").ok()?;
+    let is_active =
+        || run(&["systemctl", "is-active", "firewalld"]).is_ok_and(|state| state.trim() == "active");
+    (is_strict(&settings) && is_active()).then_some(PROBLEM)
+}
+
+fn is_strict(settings: &str) -> bool {
+    let mut pairs = settings.lines().filter_map(|line| line.split_once('='));
+    let value = pairs.find(|(key, _)| key.trim() == "StrictForwardPorts");
+    value.is_some_and(|(_, value)| {
+        ["yes", "true"]
+            .iter()
+            .any(|on| value.trim().eq_ignore_ascii_case(on))
+    })
+}
+
 pub fn networks(settings: &Settings, permission: &Permission) -> anyhow::Result<Networks> {
     let named = permission.node_networks.iter().map(|text| parse_network(text));
     let mut nodes: Vec<_> = named.collect::<Result<_, _>>().context("invalid node network")?;
@@ -297,5 +317,11 @@ mod tests {
         let survey = survey("-N ufw-user-input");
         assert_eq!(survey.remedy("ask"), "\n\tTo open ufw, ask.");
         assert!(survey.after_opening().remedy("ask").contains("iptables -I INPUT"));
+    }
+
+    #[test]
+    fn reads_strict_forward_ports() {
+        assert!(is_strict("DefaultZone=public\nStrictForwardPorts = Yes\n"));
+        assert!(!is_strict("# StrictForwardPorts=yes\nStrictForwardPorts=no\n"));
     }
 }

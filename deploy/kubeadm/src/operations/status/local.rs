@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Facts, Health, Published, Report, advice, causes};
 use crate::host::health::{self, Disk, Endpoint};
-use crate::host::{damage, orders, services};
+use crate::host::{damage, firewall, orders, services};
 use crate::io::text::describe;
 use crate::model::layout::Layout;
 use crate::model::settings::{Settings, is_assigned};
@@ -64,6 +64,9 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         };
         let step = known.map_or_else(|| format!("see {}", settings.log_of(&unit)), str::to_owned);
         report.fail(&unit, Health::Unhealthy, format!("{cause}; {step}"));
+    }
+    if let Some(problem) = tokio::task::spawn_blocking(firewall::strict_forwarding).await? {
+        facts.notices.insert("kube-proxy".to_owned(), problem.to_owned());
     }
     let address = settings.node.address;
     if !is_assigned(address) {
