@@ -9,7 +9,9 @@ Summary: Kubernetes control plane and node, run as systemd units
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= %{keelson_glibc}, libgcc, systemd, kmod, util-linux, iproute, nftables, conntrack-tools, tar, gzip
-Requires: (containerd or containerd.io or cri-o), (containernetworking-plugins or kubernetes-cni)
+Requires: (containerd or containerd.io or cri-o)
+# Version 10 of the RHEL family has neither. Preflight checks for the plugins.
+Recommends: (containernetworking-plugins or kubernetes-cni)
 Requires: ((container-selinux and policycoreutils) if selinux-policy)
 Recommends: ca-certificates, iptables-nft
 Suggests: nfs-utils, iscsi-initiator-utils, e2fsprogs

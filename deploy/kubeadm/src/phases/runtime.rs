@@ -128,7 +128,9 @@ fn missing_plugins(cni: &Value) -> Option<String> {
     let fix = if packaged.join(missing).exists() {
         format!("run 'mkdir -p {first} && ln -s {}/* {first}'", packaged.display())
     } else {
-        Distribution::observe().install("containernetworking-plugins", "containernetworking-plugins")
+        let install =
+            Distribution::observe().install("containernetworking-plugins", "containernetworking-plugins");
+        format!("{install}, or unpack a release of github.com/containernetworking/plugins into {first}")
     };
     Some(format!(
         "the runtime looks for CNI plugins in {first}, which has no {missing}: {fix}"
