@@ -28,7 +28,7 @@ fail() { echo "error: $*" >&2; exit 1; }
 
 required=(download upgrade first-steps)
 all_tests=("${required[@]}" swaps upgrade-older restore stock-host rollouts minor-upgrade offsite adopt edge endurance)
-tests=("${required[@]}") since=() advisories=() cross='' bin=() pgo=() out=$target/dist publish=() resume=no is_partial=no
+tests=("${required[@]}") since=() advisories=() cross='' bin=() pgo=() out=$target/dist publish=() signing_key=() resume=no is_partial=no
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
@@ -38,7 +38,8 @@ while [ $# -gt 0 ]; do
         --advisories) advisories=("$(realpath -e "${2:?--advisories needs a directory}")"); shift ;;
         --pgo) pgo=(--pgo) ;;
         --cross) cross=${2:?--cross needs an architecture}; shift ;;
-        --url | --key | --valid-days) publish+=("$1" "${2:?$1 needs a value}"); shift ;;
+        --key) signing_key=(--key "${2:?--key needs a value}"); publish+=("${signing_key[@]}"); shift ;;
+        --url | --valid-days) publish+=("$1" "${2:?$1 needs a value}"); shift ;;
         --site) publish+=(--site "$(realpath -m "${2:?--site needs a directory}")"); shift ;;
         --bin-dir) bin=(--bin-dir "$(realpath -e "${2:?--bin-dir needs a directory}")"); shift ;;
         --out) out=$(realpath -m "${2:?--out needs a directory}"); shift ;;
@@ -106,8 +107,8 @@ list_dependencies() {
 
 build_packages() (
     name_the_build
-    deploy/package/build.sh --portable --out "$out" "${bin[@]}" "${pgo[@]}"
-    [ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross"
+    deploy/package/build.sh --portable --out "$out" "${bin[@]}" "${pgo[@]}" "${signing_key[@]}"
+    [ -z "$cross" ] || deploy/package/build.sh --portable --out "$out" --arch "$cross" "${signing_key[@]}"
     list_dependencies > "$out/dependencies.tsv"
     unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
     [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"

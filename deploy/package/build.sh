@@ -7,6 +7,7 @@
 #     --format FORMAT        deb, rpm, tar or all (default: all, which has the RPM only if rpmbuild is installed)
 #     --portable             fail, instead of warning, if the programs need a glibc newer than RHEL 9's
 #     --pgo                  optimize the API server and the store with a profile; needs root (see docs/internals/release.md)
+#     --key KEY              include the repository's public key, from GnuPG's keyring
 #     --no-compress          faster, for tests
 #     --no-kubectl           leave out kubectl, which is otherwise downloaded once
 # The packages include the crates' licence texts and an SBOM if cargo and jq are installed.
@@ -25,7 +26,7 @@ export CARGO_TARGET_DIR=$target
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
-arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no pgo=no
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no pgo=no key=''
 glibc_floor=2.34
 while [ $# -gt 0 ]; do
     case $1 in
@@ -37,8 +38,9 @@ while [ $# -gt 0 ]; do
         --no-compress) compression=none tar_suffix='' ;;
         --portable) portable=yes ;;
         --pgo) pgo=yes ;;
+        --key) key=${2:?--key needs a fingerprint}; shift ;;
         --no-kubectl) kubectl=no ;;
-        -h | --help) sed -n '2,12s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,13s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -110,6 +112,18 @@ stage_programs() {
     install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"
     install -D -m 644 "$here/networkmanager.conf" "$root/usr/lib/NetworkManager/conf.d/60-keelson.conf"
     install -m 644 "$here/keelson.cil" "$lib/"
+    [ -z "$key" ] || stage_key
+}
+
+# The record has the fingerprint, and the time at which the key was last extended or changed.
+stage_key() {
+    local dir=$lib/repository export=(gpg --batch --export-options export-minimal --export)
+    mkdir "$dir"
+    "${export[@]}" -- "$key" > "$dir/keelson.gpg"
+    [ -s "$dir/keelson.gpg" ] || fail "GnuPG has no key $key"
+    "${export[@]}" --armor -- "$key" > "$dir/keelson.asc"
+    gpg --batch --with-colons --with-sig-list --show-keys "$dir/keelson.gpg" |
+        awk -F: '$1 == "fpr" && !id { id = $10 } $1 == "sig" && $6 > time { time = $6 } END { print id, time + 0 }' > "$dir/record"
 }
 
 check_glibc() {
