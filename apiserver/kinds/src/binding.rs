@@ -11,6 +11,10 @@ const PODS: GroupResource = GroupResource::new("", "pods/binding");
 /// Errors of the Binding itself.
 pub fn validate(binding: &Value) -> FieldErrors {
     let mut e = FieldErrors::default();
+    // Both are copied into the pod.
+    let metadata = Cursor::root(binding).child("metadata");
+    check::labels(&mut e, &metadata.child("labels"));
+    check::annotations(&mut e, &metadata.child("annotations"));
     let target = Cursor::root(binding).child("target");
     if !["", "Node"].contains(&target.child("kind").str()) {
         e.not_supported(
@@ -62,7 +66,18 @@ pub fn bind(pod: &Value, binding: &Value, now: &str) -> Result<Value, Status> {
     {
         return conflict(format!("pod {name} has non-empty .spec.schedulingGates"));
     }
-    Ok(bound(pod, binding, node, now))
+    let (pod, mut errors) = (bound(pod, binding, node, now), FieldErrors::default());
+    // Together with the pod's own, the annotations may be too large.
+    if !set::is_zero(&binding["metadata"]["annotations"]) {
+        check::annotations(
+            &mut errors,
+            &Cursor::root(&pod).child("metadata").child("annotations"),
+        );
+    }
+    if !errors.is_empty() {
+        return Err(Status::invalid(&GroupKind::new("", "Binding"), name, &errors));
+    }
+    Ok(pod)
 }
 
 fn bound(pod: &Value, binding: &Value, node: &str, now: &str) -> Value {
@@ -127,5 +142,22 @@ mod tests {
         };
         assert_eq!(at("6").unwrap_err().code, 409);
         assert!(at("7").is_ok());
+    }
+
+    #[test]
+    fn refuses_metadata_that_would_make_the_pod_invalid() {
+        let large = "x".repeat(200 << 10);
+        let pod = json!({"metadata": {"name": "p", "annotations": {"own": large}}, "spec": {}});
+        for metadata in [
+            json!({"labels": {"bad key": "x"}}),
+            json!({"annotations": {"bad key": "x"}}),
+            json!({"annotations": {"more": large}}),
+        ] {
+            let binding = json!({"metadata": metadata, "target": {"name": "n1"}});
+            assert_eq!(
+                bind(&pod, &binding, "2026-01-01T00:00:00Z").unwrap_err().code,
+                422
+            );
+        }
     }
 }
