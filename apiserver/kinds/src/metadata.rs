@@ -69,11 +69,16 @@ pub(crate) fn mask_trailing_dash(prefix: &str) -> String {
 }
 
 fn validate_common(e: &mut FieldErrors, meta: &Cursor) {
+    validate_collections(e, meta);
+    managed_fields(e, &meta.child("managedFields"));
+}
+
+/// The maps and lists that a client sets.
+pub(crate) fn validate_collections(e: &mut FieldErrors, meta: &Cursor) {
     check::labels(e, &meta.child("labels"));
     check::annotations(e, &meta.child("annotations"));
     owner_references(e, &meta.child("ownerReferences"));
     finalizers(e, &meta.child("finalizers"));
-    managed_fields(e, &meta.child("managedFields"));
 }
 
 /// Errors stand at the list, not at the item: upstream's path.

@@ -75,6 +75,13 @@ pub fn validate(scale: &Value) -> FieldErrors {
     e
 }
 
+/// Errors of the metadata that is sent with a built-in kind's Scale. It is not stored.
+pub fn validate_metadata(scale: &Value) -> FieldErrors {
+    let mut e = FieldErrors::default();
+    crate::metadata::validate_collections(&mut e, &Cursor::root(scale).child("metadata"));
+    e
+}
+
 /// The object with the Scale's replicas; where the Scale carries a resourceVersion the update is bound to it.
 pub fn apply_scale(obj: &Value, scale: &Value) -> Value {
     let mut obj = obj.clone();
@@ -114,5 +121,11 @@ mod tests {
             validate(&scale).to_string(),
             "spec.replicas: Invalid value: -1: must be greater than or equal to 0"
         );
+    }
+
+    #[test]
+    fn refuses_an_invalid_label() {
+        assert!(!validate_metadata(&json!({"metadata": {"labels": {"bad key": "x"}}})).is_empty());
+        assert!(validate_metadata(&json!({"metadata": {"labels": {"key": "x"}}})).is_empty());
     }
 }

@@ -146,7 +146,10 @@ fn patched(
 }
 
 fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Status> {
-    let errors = scale::validate(wanted);
+    let mut errors = scale::validate(wanted);
+    if errors.is_empty() && types::of_kind(&target.served.gvk).is_some() {
+        errors = scale::validate_metadata(wanted);
+    }
     if !errors.is_empty() {
         return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
     }
