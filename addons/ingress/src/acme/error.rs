@@ -44,7 +44,9 @@ pub enum OrderError {
     Refused(String),
     #[error("the CA has not signed it yet")]
     Processing { wait: Duration, is_resumed: bool },
-    #[error("cannot read or write Secret kube-system/{}: {}", PENDING_SECRET, chain(.0))]
+    #[error("cannot read Secret kube-system/{}: {}", PENDING_SECRET, chain(.0))]
+    LedgerUnread(Box<kube::Error>),
+    #[error("cannot write Secret kube-system/{}: {}", PENDING_SECRET, chain(.0))]
     Ledger(Box<kube::Error>),
     #[error("the order's URL is too long")]
     LongUrl,
@@ -73,7 +75,8 @@ impl OrderError {
     pub fn is_outage(&self) -> bool {
         match self {
             Self::AccountSecret(_) | Self::AccountKey | Self::Tls(_) | Self::Account(_) => true,
-            Self::Publication(_) | Self::ExternalAccount(_) | Self::NoProfile(_) | Self::Ledger(_) => true,
+            Self::Publication(_) | Self::ExternalAccount(_) | Self::NoProfile(_) => true,
+            Self::Ledger(_) | Self::LedgerUnread(_) => true,
             Self::Placement(error) | Self::Order(error) => match error.as_ref() {
                 instant_acme::Error::Api(problem) => {
                     let is_bad_nonce = problem.r#type.as_ref().is_some_and(|t| t.ends_with(":badNonce"));

@@ -66,7 +66,7 @@ impl Orders {
         issuer: &Issuer,
         transport: &ToDirectory,
     ) -> Result<Issued, OrderError> {
-        let outcome = self.issue(request, issuer, transport).await;
+        let outcome = Box::pin(self.issue(request, issuer, transport)).await;
         if !outcome.as_ref().is_err_and(OrderError::is_resumable) {
             let (client, name) = (
                 self.watches.informers.client(),
@@ -160,21 +160,20 @@ impl Orders {
             pending::entry_name(request, issuer),
         );
         let is_resumed = kept.is_some();
-        let entry = match kept.take() {
-            Some(entry) => entry,
-            None => {
-                self.validate(order, request).await?;
-                let key = rcgen::KeyPair::generate().map_err(|_| OrderError::SigningRequest)?;
-                let entry = Pending::new(
-                    request,
-                    order.url().to_owned(),
-                    key.serialize_pem(),
-                    Timestamp::now(),
-                );
-                // First, so that no certificate is ever signed for a key that a restart would lose.
-                pending::save(client, &name, &entry).await?;
-                entry
-            }
+        let entry = if let Some(entry) = kept.take() {
+            entry
+        } else {
+            self.validate(order, request).await?;
+            let key = rcgen::KeyPair::generate().map_err(|_| OrderError::SigningRequest)?;
+            let entry = Pending::new(
+                request,
+                order.url().to_owned(),
+                key.serialize_pem(),
+                Timestamp::now(),
+            );
+            // First, so that no certificate is ever signed for a key that a restart would lose.
+            pending::save(client, &name, &entry).await?;
+            entry
         };
         let entry = kept.insert(entry);
         let mut patience = Duration::ZERO;

@@ -74,7 +74,11 @@ pub struct Ledger {
 impl Ledger {
     pub async fn fetch(client: &Client) -> Result<Self, OrderError> {
         let only = ListParams::default().fields(&format!("metadata.name={SECRET}"));
-        let found = secrets(client).list(&only).await.map_err(failed)?.items.pop();
+        let found = secrets(client).list(&only).await;
+        let found = found
+            .map_err(|error| OrderError::LedgerUnread(Box::new(error)))?
+            .items
+            .pop();
         Ok(found.map_or_else(Self::default, |secret| Self::parse(secret, Timestamp::now())))
     }
 
