@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use futures::stream::SelectAll;
+use futures::stream::{LocalBoxStream, SelectAll};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::watch_object;
@@ -31,7 +31,8 @@ pub(super) async fn follow(client: &Client, settings: &Settings) -> anyhow::Resu
         return std::future::pending().await;
     }
     let mut lists = watch_object(cluster::config_maps(client), CONTROL_NODES);
-    let (mut nodes, mut roster, mut version) = (SelectAll::new(), Roster::default(), None);
+    let mut nodes = SelectAll::<LocalBoxStream<'static, anyhow::Result<(String, bool)>>>::new();
+    let (mut roster, mut version) = (Roster::default(), None::<String>);
     loop {
         tokio::select! {
             next = lists.try_next() => {
@@ -44,7 +45,8 @@ pub(super) async fn follow(client: &Client, settings: &Settings) -> anyhow::Resu
                 nodes.clear();
                 for name in listed.into_keys() {
                     let versions = watch_object(Api::<Node>::all(client.clone()), &name);
-                    nodes.push(versions.map_ok(move |node| (name.clone(), node.is_some())).boxed_local());
+                    let presence = versions.map(move |node| anyhow::Ok((name.clone(), node?.is_some())));
+                    nodes.push(presence.boxed_local());
                 }
             }
             Some(seen) = nodes.next() => {
