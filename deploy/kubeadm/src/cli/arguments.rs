@@ -2,30 +2,53 @@
 
 use std::ffi::OsString;
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// Moves the flags that precede a required subcommand behind it. The first word is the program.
 pub(super) fn reorder(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let (mut ordered, mut moved) = (Vec::from_iter(words.next()), Vec::new());
-    let (mut command, mut may_be_value) = (root, false);
+    let mut command = root;
     while command.is_subcommand_required_set()
-        && let Some(word) = words.peek()
+        && let Some(text) = words.peek().map(|word| word.to_string_lossy().into_owned())
     {
-        let text = word.to_string_lossy();
-        if let Some(subcommand) = command.find_subcommand(&*text) {
-            (command, may_be_value) = (subcommand, false);
+        let flag = text.split('=').next().unwrap_or_default();
+        let is_own = command
+            .get_arguments()
+            .any(|arg| !arg.is_global_set() && is_named(arg, flag));
+        if let Some(subcommand) = command.find_subcommand(&text) {
+            command = subcommand;
             ordered.extend(words.next());
-        } else if text.starts_with('-') && !["--", "-h", "--help", "-V", "--version"].contains(&&*text) {
-            may_be_value = !text.contains('=') && (text.starts_with("--") || text.len() == 2);
+        } else if text.starts_with('-')
+            && !is_own
+            && !["--", "-h", "--help", "-V", "--version"].contains(&flag)
+        {
             moved.extend(words.next());
-        } else if std::mem::take(&mut may_be_value) && !text.starts_with('-') {
-            moved.extend(words.next());
+            if takes_value(root, &text) {
+                moved.extend(words.next());
+            }
         } else {
             break;
         }
     }
     ordered.into_iter().chain(moved).chain(words).collect()
+}
+
+fn is_named(arg: &Arg, flag: &str) -> bool {
+    arg.get_long()
+        .is_some_and(|long| flag.strip_prefix("--") == Some(long))
+        || arg.get_short().is_some_and(|short| flag == format!("-{short}"))
+}
+
+/// Whether some command takes the next word as this flag's value.
+fn takes_value(command: &Command, flag: &str) -> bool {
+    let has_value = |arg: &Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
+    command
+        .get_arguments()
+        .any(|arg| is_named(arg, flag) && has_value(arg))
+        || command
+            .get_subcommands()
+            .any(|subcommand| takes_value(subcommand, flag))
 }
 
 #[cfg(test)]
@@ -39,8 +62,8 @@ mod tests {
     fn accepts_flags_before_their_subcommand() {
         for (line, expected) in [
             (
-                "--kubeconfig a token create --ttl 0",
-                "token create --kubeconfig a --ttl 0",
+                "--kubeconfig config token create --ttl 0",
+                "token create --kubeconfig config --ttl 0",
             ),
             (
                 "token --dry-run --kubeconfig=a delete b",
