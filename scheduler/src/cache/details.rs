@@ -1,6 +1,6 @@
 //! Watched state for which the released `Observed` and `Objects` have no place.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use keelson_rules::kinds::DeviceTaintRule;
@@ -9,6 +9,7 @@ use super::objects::Objects;
 use super::set;
 use crate::model::ObjectKey;
 use crate::model::hint::Change;
+use crate::model::pod::Uid;
 
 /// A watch event; `None` is a deletion.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(crate) struct Details {
     pub required_drivers: HashMap<Box<str>, ()>,
     pub free_storage_bytes: HashMap<ObjectKey, i64>,
     pub claim_controllers: HashMap<ObjectKey, Box<str>>,
+    /// The pods that terminate because a scheduler preempted them.
+    pub preempted: HashSet<Uid>,
 }
 
 impl Detail {

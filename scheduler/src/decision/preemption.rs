@@ -5,6 +5,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1 as api;
+
 use crate::cache::cluster::NodeIndex;
 use crate::cache::objects::{Budget, ObjectKey, Objects};
 use crate::decision::diagnosis::{Diagnosis, histogram};
@@ -22,6 +24,9 @@ pub struct Candidate {
     /// Victims whose disruption a budget does not allow.
     pub violations: usize,
 }
+
+/// The reason in a victim's `DisruptionTarget` condition.
+pub(crate) const DISRUPTION_REASON: &str = "PreemptionByScheduler";
 
 const NOT_HELPFUL: Reason = Reason::Borrowed("Preemption is not helpful for scheduling");
 const NO_VICTIMS: Reason = Reason::Borrowed("No preemption victims found for incoming pod");
@@ -66,20 +71,29 @@ pub fn preempt(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Result<Candida
     })
 }
 
-/// The pod has made room on its nominated node already and the victims are still ending.
+/// Whether a pod terminates because a scheduler preempted it.
+pub(crate) fn is_preempted(pod: &api::Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
+    pod.metadata.deletion_timestamp.is_some()
+        && conditions.into_iter().flatten().any(|condition| {
+            condition.type_ == "DisruptionTarget"
+                && condition.status == "True"
+                && condition.reason.as_deref() == Some(DISRUPTION_REASON)
+        })
+}
+
+/// The pod has made room on its nominated node already and the victims are still ending. A pod that terminates for
+/// another reason does not count: it may be stuck, and says nothing about the room that was made.
 fn waits_for_victims(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> bool {
-    let nominated = pod
-        .nominated_node
-        .as_deref()
+    let nominated = input
+        .nominations
+        .node_of(&pod.uid)
         .and_then(|name| input.cluster.find(name));
+    let preempted = &input.cluster.details.preempted;
     nominated.is_some_and(|index| {
-        let node = input.cluster.node(index);
-        let helps = diagnosis.helpable().contains(&index);
-        helps
-            && node
-                .pods
-                .iter()
-                .any(|p| p.deleting && p.class.priority < pod.class.priority)
+        let mut pods = input.cluster.node(index).pods.iter();
+        diagnosis.helpable().contains(&index)
+            && pods.any(|p| p.class.priority < pod.class.priority && preempted.contains(&p.uid))
     })
 }
 

@@ -164,7 +164,13 @@ impl Scheduler {
     }
 
     fn pod_changed(&mut self, pod: &k8s_openapi::api::core::v1::Pod, now: Millis) {
+        let is_preempted = preemption::is_preempted(pod);
         let pod = Arc::new(Pod::new(pod, &mut self.classes));
+        if is_preempted {
+            self.cluster.details.preempted.insert(pod.uid.clone());
+        } else {
+            self.cluster.details.preempted.remove(&pod.uid);
+        }
         let wanted = pod
             .class
             .affinity
@@ -240,6 +246,7 @@ impl Scheduler {
         self.queue.remove(uid);
         self.end_nomination(uid, None, now);
         self.assumed.remove(uid);
+        self.cluster.details.preempted.remove(uid);
         if self.cluster.objects.devices.release_planned(&uid.0) {
             self.queue.notice(Change::Devices, now);
         }

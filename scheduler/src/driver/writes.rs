@@ -9,6 +9,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
+use crate::decision::preemption::DISRUPTION_REASON;
 use crate::decision::scheduler::Nomination;
 use crate::driver::prebind::{PrebindError, extended};
 use crate::extenders::ExtenderError;
@@ -115,7 +116,7 @@ fn preemption_patch(preemptor: &Pod, victim: &Pod, now: Timestamp) -> Value {
         preemptor.class.scheduler_name
     );
     let condition = json!({
-        "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
+        "type": "DisruptionTarget", "status": "True", "reason": DISRUPTION_REASON, "message": message,
         "lastProbeTime": null, "lastTransitionTime": Time(now), "observedGeneration": victim.generation,
     });
     json!({"metadata": {"uid": victim.uid.0}, "status": {"conditions": [condition]}})

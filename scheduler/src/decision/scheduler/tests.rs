@@ -1,6 +1,7 @@
 //! Scheduling decisions for sequences of events.
 
 mod devices;
+mod nominations;
 mod storage;
 
 use serde_json::{Value, json};
