@@ -232,14 +232,26 @@ impl Scheduler {
             self.end_nomination(&pod.uid, None, now);
             return;
         }
-        // A nomination of our own that the API does not show yet stays.
-        if pod.nominated_node.is_some() || self.nominations.node_of(&pod.uid).is_none() {
-            self.nominations.set(&pod, pod.nominated_node.as_deref());
-        }
         let awaits_claim = pod.class.device_claims.contains(&ClaimRef::Pending)
             && profile.has_cluster_filter(dynamic_resources::ROW.name);
         let gated = awaits_claim || (profile.gates && !pod.gates.is_empty());
+        let nominated = self.nominated_node(&pod);
+        self.end_nomination(&pod.uid, nominated.as_deref(), now);
+        self.nominations.set(&pod, nominated.as_deref());
         self.queue.upsert(pod, gated, now);
+    }
+
+    /// Where a pod is nominated to, given its new version. Our own nomination stays while the API does not show it yet.
+    fn nominated_node(&self, pod: &Pod) -> Option<Box<str>> {
+        let own = self.nominations.node_of(&pod.uid);
+        let before = self
+            .queue
+            .get(&pod.uid)
+            .and_then(|old| old.nominated_node.as_deref());
+        let shown = pod.nominated_node.as_deref();
+        let keeps_own = own.is_some() && (shown == before || (shown.is_none() && own != before));
+        let node = if keeps_own { own } else { shown };
+        node.map(Box::from)
     }
 
     fn pod_gone(&mut self, uid: &Uid, now: Millis) {
@@ -411,7 +423,7 @@ impl Scheduler {
                 let node = self.cluster.node(candidate.node).name.clone();
                 // Pods of lower priority that hoped for this node look for another one.
                 for other in self.nominations.below(pod.class.priority, &node) {
-                    self.nominations.remove(&other.uid);
+                    self.end_nomination(&other.uid, None, now);
                     self.queue.activate(&other.uid, now);
                 }
                 self.end_nomination(&pod.uid, Some(&node), now);

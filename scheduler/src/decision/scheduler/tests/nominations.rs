@@ -35,3 +35,29 @@ fn preemptor_waits_only_for_preempted_pods() {
         assert!(world.scheduler.cluster.details.preempted.is_empty());
     }
 }
+
+#[test]
+fn cleared_or_moved_nomination_wakes_a_waiting_pod() {
+    for nominated in [None, Some("n2")] {
+        let mut world = World::new(&[node("n1", "{}")]);
+        world.pod("victim", json!({}), with(cpu("2"), "nodeName", json!("n1")));
+        world.urgent(None);
+        assert!(world.decide().unwrap().ends_with("from n1"));
+        world.pod("waiting", json!({}), cpu("2"));
+        assert!(world.decide().unwrap().contains("Insufficient cpu"));
+        for shown in [None, Some("n1")] {
+            world.urgent(shown);
+            assert_eq!(
+                world.scheduler.nominations.node_of(&Uid("urgent".into())),
+                Some("n1")
+            );
+            assert_eq!(world.decide(), None);
+        }
+        world.urgent(nominated);
+        assert_eq!(
+            world.scheduler.nominations.node_of(&Uid("urgent".into())),
+            nominated
+        );
+        assert_eq!(world.scheduler.queue.depths().unschedulable, 0);
+    }
+}
