@@ -10,7 +10,7 @@ pub(super) mod waits;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use keelson_client::changes::{changes, namespaced_key};
 use kube::runtime::watcher;
@@ -47,9 +47,12 @@ pub async fn run(client: &Client, pod: &Pod, reservation: &Reservation) -> Resul
     let volumes =
         signal_changes::<PersistentVolumeClaim>(Api::namespaced(client.clone(), namespace), &signals);
     let devices = signal_changes::<ResourceClaim>(Api::namespaced(client.clone(), namespace), &signals);
+    let chosen = signal_changes::<PersistentVolume>(Api::all(client.clone()), &signals);
+    let has_chosen = reservation.volumes.iter().any(|choice| choice.volume.is_some());
     tokio::select! {
         result = prepare(client, pod, reservation, &mut waiter) => result,
         never = volumes, if !reservation.volumes.is_empty() => match never {},
+        never = chosen, if has_chosen => match never {},
         never = devices, if !reservation.devices.is_empty() => match never {},
     }
 }

@@ -27,7 +27,7 @@ pub(super) async fn bind(
     }
     let all_bound = async {
         for choice in &reservation.volumes {
-            let name = bound_volume(&claims, choice, waiter).await?;
+            let name = bound_volume(&claims, &volumes, choice, &reservation.node, waiter).await?;
             let volume = volumes.get(&path_segment(&name)).await?;
             if !BoundVolume::new(&volume).is_reachable(&reservation.node, &reservation.node_labels) {
                 return Err(PrebindError::Unreachable(choice.claim.name_any()));
@@ -77,19 +77,93 @@ async fn select_node(
     Ok(())
 }
 
-/// Waits for the name of the claim's volume. Fails if the claim is deleted or its provisioner rejects the node.
+/// Waits for the name of the claim's volume. Fails if the claim is deleted or the choice is undone: the claim no longer
+/// selects the node, or the volume is no longer reserved for it.
 async fn bound_volume(
-    api: &Objects<PersistentVolumeClaim>,
+    claims: &Objects<PersistentVolumeClaim>,
+    volumes: &Objects<PersistentVolume>,
     choice: &VolumeChoice,
+    node: &str,
     waiter: &mut Waiter,
 ) -> Result<Box<str>, PrebindError> {
     let name = choice.claim.name_any();
-    let is_settled = |claim: &PersistentVolumeClaim| {
-        let is_rejected = choice.volume.is_none() && !claim.annotations().contains_key(SELECTED_NODE);
-        is_rejected || Claim::new(claim).bound
-    };
-    let claim = waiter.settled_claim(api, &name, is_settled).await?;
-    claim
-        .and_then(|claim| Claim::new(&claim).volume_name)
-        .ok_or(PrebindError::ProvisioningFailed(name))
+    loop {
+        let Some(claim) = claims.get_opt(&name).await? else {
+            return Err(PrebindError::ProvisioningFailed(name));
+        };
+        let state = Claim::new(&claim);
+        if state.bound
+            && let Some(volume) = state.volume_name
+        {
+            return Ok(volume);
+        }
+        if let Some(chosen) = choice.volume.as_deref() {
+            let volume = volumes.get(chosen).await?;
+            if !volumes::names(&volume, &claim) {
+                return Err(PrebindError::Changed("PersistentVolume", chosen.to_owned()));
+            }
+        } else if claim.annotations().get(SELECTED_NODE).map(String::as_str) != Some(node) {
+            return Err(PrebindError::ProvisioningFailed(name));
+        }
+        waiter.wait_for_change().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use serde_json::{Value, json};
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::model::labels::Labels;
+    use crate::testing::object;
+
+    /// Why the binding of claim `data` on node `a` fails when the API server gives these objects in order.
+    async fn failure(volume: Option<&str>, responses: Vec<Value>) -> String {
+        let mut responses = responses.into_iter();
+        let server = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let body = kube::client::Body::from(responses.next().unwrap().to_string().into_bytes());
+            std::future::ready(http::Response::builder().body(body))
+        });
+        let choice = VolumeChoice {
+            claim: Arc::new(object(claim("a"))),
+            volume: volume.map(Box::from),
+        };
+        let reservation = Reservation {
+            node: "a".into(),
+            node_labels: Labels::default(),
+            volumes: vec![choice],
+            devices: Vec::new(),
+            volume_timeout: Duration::from_secs(60),
+            device_timeout: Duration::ZERO,
+        };
+        let mut waiter = Waiter::new(Arc::new(Semaphore::new(1)));
+        let client = Client::new(server, "default");
+        let bound = bind(&client, "default", &reservation, &mut waiter).await;
+        bound.unwrap_err().to_string()
+    }
+
+    fn claim(node: &str) -> Value {
+        json!({"metadata": {"name": "data", "annotations": {SELECTED_NODE: node}}})
+    }
+
+    #[tokio::test]
+    async fn fails_when_the_claim_selects_another_node() {
+        let why = failure(None, vec![claim("a"), claim("b")]).await;
+        assert_eq!(why, r#"provisioning failed for PVC "data""#);
+    }
+
+    #[tokio::test]
+    async fn fails_when_the_volume_loses_its_claim_reference() {
+        let reserved = json!({"metadata": {}, "spec": {"claimRef": {"name": "data"}}});
+        let reset = json!({"metadata": {}, "spec": {}});
+        let why = failure(Some("disk"), vec![reserved, claim("a"), reset]).await;
+        assert_eq!(
+            why,
+            r#"PersistentVolume "disk" changed after the node was chosen"#
+        );
+    }
 }

@@ -19,6 +19,7 @@ use crate::requests::Objects;
 pub(crate) struct Waits {
     pods: HashMap<Uid, (Vec<ObjectKey>, Arc<Signals>)>,
     /// PersistentVolumeClaims and ResourceClaims. A name that both kinds use only causes an extra read.
+    /// Chosen PersistentVolumes are here too, under the empty namespace.
     by_claim: HashMap<ObjectKey, HashSet<Uid>>,
 }
 
@@ -40,9 +41,14 @@ impl Waits {
     pub(crate) fn add(&mut self, pod: &Pod, reservation: &Reservation, permits: Arc<Semaphore>) -> Waiter {
         let volumes = reservation.volumes.iter().map(|choice| choice.claim.name_any());
         let devices = reservation.devices.iter().map(|wanted| wanted.claim.name_any());
+        let chosen = reservation
+            .volumes
+            .iter()
+            .filter_map(|choice| choice.volume.as_deref());
         let claims: Vec<ObjectKey> = volumes
             .chain(devices)
             .map(|name| (pod.class.namespace.clone(), name.into()))
+            .chain(chosen.map(volume_key))
             .collect();
         for claim in &claims {
             self.by_claim
@@ -84,14 +90,22 @@ impl Waits {
             Observed::PodGone(uid) => signals(uid).into_iter().for_each(|pod| pod.pod_gone.notify_one()),
             Observed::Object(
                 ObjectChange::Claim(key, _) | ObjectChange::Devices(DeviceChange::Claim(key, _)),
-            ) => {
-                let pods = self.by_claim.get(key).into_iter().flatten();
-                pods.filter_map(signals)
-                    .for_each(|pod| pod.claim_changed.notify_one());
-            }
+            ) => self.wake(key),
+            Observed::Object(ObjectChange::Volume(name, _)) => self.wake(&volume_key(name)),
             _ => {}
         }
     }
+
+    fn wake(&self, key: &ObjectKey) {
+        let uids = self.by_claim.get(key).into_iter().flatten();
+        for (_, signals) in uids.filter_map(|uid| self.pods.get(uid)) {
+            signals.claim_changed.notify_one();
+        }
+    }
+}
+
+fn volume_key(name: &str) -> ObjectKey {
+    ("".into(), name.into())
 }
 
 impl Waiter {
@@ -128,7 +142,8 @@ impl Waiter {
         }
     }
 
-    async fn wait_for_change(&mut self) {
+    /// Returns after a change of one of the pod's claims or chosen volumes.
+    pub(super) async fn wait_for_change(&mut self) {
         self.permit = None;
         self.signals.claim_changed.notified().await;
         self.acquire().await;
@@ -153,7 +168,10 @@ mod tests {
         let reservation = Reservation {
             node: "node".into(),
             node_labels: Labels::default(),
-            volumes: vec![VolumeChoice { claim, volume: None }],
+            volumes: vec![VolumeChoice {
+                claim,
+                volume: Some("disk".into()),
+            }],
             devices: Vec::new(),
             volume_timeout: Duration::MAX,
             device_timeout: Duration::MAX,
@@ -184,6 +202,16 @@ mod tests {
         assert!(!is_ready(waiting.as_mut()));
         waits.observe(&claim_event("slow"));
         assert!(is_ready(waiting));
+    }
+
+    #[test]
+    fn a_change_of_the_chosen_volume_wakes_the_pod() {
+        let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
+        let mut waiter = add(&mut waits, "a", "data", &permits);
+        for (volume, wakes) in [("other", false), ("disk", true)] {
+            waits.observe(&Observed::Object(ObjectChange::Volume(volume.into(), None)));
+            assert_eq!(is_ready(pin!(waiter.wait_for_change())), wakes, "{volume}");
+        }
     }
 
     #[test]
