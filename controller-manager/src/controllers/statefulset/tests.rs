@@ -426,3 +426,30 @@ fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
         assert_eq!(retention::has_stale_claim(&seen, spec, 0), kind == "Pod");
     }
 }
+
+#[test]
+fn waits_for_an_earlier_pods_claim_only_if_scaling_deletes_claims() {
+    for (when_scaled, waits) in [("Retain", false), ("Delete", true)] {
+        let mut set = set(1, "OrderedReady");
+        set.spec
+            .as_mut()
+            .unwrap()
+            .persistent_volume_claim_retention_policy = object(json!({"whenScaled": when_scaled}));
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "old", "controller": true});
+        let seen = Observed {
+            set: &set,
+            pods: &[],
+            revisions: &[],
+            name_taken: &|_| false,
+            claim: &|_| {
+                Some(Arc::new(object(
+                    json!({"metadata": {"ownerReferences": [owner]}}),
+                )))
+            },
+            pod_exists: &|_| false,
+        };
+        let spec = set.spec.as_ref().unwrap();
+        assert_eq!(retention::has_stale_claim(&seen, spec, 0), waits, "{when_scaled}");
+    }
+}
