@@ -124,32 +124,70 @@ fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>)
 }
 
 fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
-    let mut groups: Vec<EndpointSlice> = Vec::new();
-    for subset in endpoints.subsets.iter().flatten() {
-        let ports = ports_of(subset);
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let unready = subset
-            .not_ready_addresses
-            .iter()
-            .flatten()
-            .map(|address| (address, false));
-        for (address, ready) in ready.chain(unready).take(MIRRORED_ADDRESSES_MAX) {
-            let Ok(ip) = address.ip.parse::<IpAddr>() else {
-                continue;
-            };
+    let mut slices = Vec::new();
+    for subsets in by_ports(endpoints) {
+        let mut families: Vec<EndpointSlice> = Vec::new();
+        for (ip, address, ready) in distinct_addresses(&subsets)
+            .into_iter()
+            .take(MIRRORED_ADDRESSES_MAX)
+        {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-            let known = groups
-                .iter()
-                .position(|slice| slice.address_type == family && slice.ports == ports);
+            let known = families.iter().position(|slice| slice.address_type == family);
             let at = known.unwrap_or_else(|| {
-                groups.push(empty(endpoints, family, ports.clone()));
-                groups.len() - 1
+                families.push(empty(endpoints, family, ports_of(subsets[0])));
+                families.len() - 1
             });
-            let list = groups[at].endpoints.get_or_insert_default();
+            let list = families[at].endpoints.get_or_insert_default();
             list.push(endpoint(address, ready));
         }
+        slices.extend(families);
     }
-    merge_ports(groups)
+    merge_ports(slices)
+}
+
+/// Groups the subsets that have the same ports, in any order. No group is empty.
+fn by_ports(endpoints: &Endpoints) -> Vec<Vec<&EndpointSubset>> {
+    let mut groups: Vec<Vec<&EndpointSubset>> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        let ports = ports_of(subset).into_iter().flatten();
+        let key: BTreeSet<_> = ports
+            .map(|port| (port.name, port.port, port.protocol, port.app_protocol))
+            .collect();
+        let at = *positions.entry(key).or_insert_with(|| {
+            groups.push(Vec::new());
+            groups.len() - 1
+        });
+        groups[at].push(subset);
+    }
+    groups
+}
+
+/// Each valid address once per target, with its readiness, ready ones first. One that is listed both ways is not ready.
+fn distinct_addresses<'a>(subsets: &[&'a EndpointSubset]) -> Vec<(IpAddr, &'a EndpointAddress, bool)> {
+    let (mut seen, mut distinct) = (BTreeSet::new(), Vec::new());
+    for ready in [false, true] {
+        for &subset in subsets {
+            let listed = if ready {
+                &subset.addresses
+            } else {
+                &subset.not_ready_addresses
+            };
+            for address in listed.iter().flatten() {
+                let target = address
+                    .target_ref
+                    .as_ref()
+                    .and_then(|target| target.uid.as_deref());
+                if let Ok(ip) = address.ip.parse::<IpAddr>()
+                    && seen.insert((ip, target))
+                {
+                    distinct.push((ip, address, ready));
+                }
+            }
+        }
+    }
+    distinct.sort_by_key(|&(_, _, ready)| !ready);
+    distinct
 }
 
 /// Joins slices that have the same endpoints. Port names must stay unique within a slice.
@@ -312,11 +350,32 @@ mod tests {
     }
 
     #[test]
+    fn repeated_address_is_mirrored_once_and_not_ready_wins() {
+        let (sql, web) = (
+            json!({"name": "sql", "port": 1}),
+            json!({"name": "web", "port": 2}),
+        );
+        let (one, two) = (json!({"ip": "10.0.0.1"}), json!({"ip": "10.0.0.2"}));
+        let other_pod = json!({"ip": "10.0.0.2", "targetRef": {"uid": "p"}});
+        let slices = slices_of(&endpoints(json!([
+            {"addresses": [one, two, two, other_pod], "ports": [sql, web]},
+            {"notReadyAddresses": [one], "ports": [web, sql]},
+        ])));
+        let wanted = [(two, true), (other_pod, true), (one, false)]
+            .map(|(address, ready)| endpoint(&crate::testing::object(address), ready));
+        assert_eq!(slices.len(), 1);
+        assert_eq!(slices[0].endpoints, Some(wanted.to_vec()));
+    }
+
+    #[test]
     fn a_slice_is_bounded() {
         let many: Vec<Value> = (0..=MIRRORED_ADDRESSES_MAX)
             .map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}))
             .collect();
-        let slices = slices_of(&endpoints(json!([{"addresses": many, "ports": [{"port": 1}]}])));
+        let slices = slices_of(&endpoints(json!([
+            {"addresses": many, "ports": [{"port": 1}]},
+            {"addresses": [{"ip": "10.1.0.1"}], "ports": [{"port": 1}]},
+        ])));
         assert_eq!(
             slices[0].endpoints.iter().flatten().count(),
             MIRRORED_ADDRESSES_MAX
