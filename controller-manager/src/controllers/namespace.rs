@@ -205,9 +205,7 @@ impl Worker {
             .filter(|version| !version.starts_with("metrics.k8s.io/"));
         remains.undiscovered.extend(failed.cloned());
         let deletable = |r: &&Resource| {
-            r.namespaced
-                && r.can(&["delete", "list"])
-                && !(r.group == "events.k8s.io" && r.plural == "events")
+            r.namespaced && r.can(&["delete"]) && !(r.group == "events.k8s.io" && r.plural == "events")
         };
         // Pods go first, as upstream since 1.33, so that their Secrets and policies exist while they terminate.
         let (pods, others): (Vec<_>, Vec<_>) = found
@@ -218,7 +216,7 @@ impl Worker {
         for phase in [pods, others] {
             let mut deletions = Vec::with_capacity(phase.len());
             for resource in phase {
-                deletions.push(self.delete_collection(resource, namespace));
+                deletions.push(delete_collection(&self.client, resource, namespace));
             }
             let done: Vec<_> = futures::stream::iter(deletions)
                 .buffer_unordered(NAMESPACE_DELETIONS_MAX)
@@ -238,66 +236,6 @@ impl Worker {
             }
         }
         remains
-    }
-
-    async fn delete_collection(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-    ) -> (String, Result<Vec<Partial>, kube::Error>) {
-        let name = match resource.group.as_str() {
-            "" => format!("{}.", resource.plural),
-            group => format!("{}.{group}", resource.plural),
-        };
-        let outcome = async {
-            // Most resources have no objects in a namespace, so listing first saves most deletions.
-            let left = self.list(resource, namespace).await?;
-            let undeleted: Vec<_> = left
-                .iter()
-                .filter(|object| object.metadata.deletion_timestamp.is_none())
-                .collect();
-            if undeleted.is_empty() {
-                return Ok(left);
-            }
-            let collection = resource.path(Some(namespace));
-            if !resource.can(&["deletecollection"]) || !self.delete(&collection).await? {
-                for object in undeleted {
-                    self.delete(&format!("{collection}/{}", path_segment(&object.metadata.name)))
-                        .await?;
-                }
-            }
-            self.list(resource, namespace).await
-        };
-        (name, missing_is_empty(outcome.await))
-    }
-
-    /// Returns false if the path does not exist or does not support deletion.
-    async fn delete(&self, path: &str) -> Result<bool, kube::Error> {
-        let options = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
-        let request = http::Request::delete(path)
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(options.to_vec())
-            .map_err(kube::Error::HttpError)?;
-        match self.client.request_text(request).await {
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(false),
-            outcome => outcome.map(|_| true),
-        }
-    }
-
-    async fn list(&self, resource: &Resource, namespace: &str) -> Result<Vec<Partial>, kube::Error> {
-        let request = http::Request::get(resource.path(Some(namespace)))
-            .header(
-                http::header::ACCEPT,
-                "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
-            )
-            .body(Vec::new())
-            .map_err(kube::Error::HttpError)?;
-        Ok(self
-            .client
-            .request::<Partials>(request)
-            .await?
-            .items
-            .unwrap_or_default())
     }
 
     async fn record(
@@ -349,6 +287,78 @@ impl Remains {
                 *self.finalizers.entry(finalizer.clone()).or_default() += 1;
             }
         }
+    }
+}
+
+/// Deletes the objects of a resource. Returns its name, and the objects that are known to remain.
+async fn delete_collection(
+    client: &Client,
+    resource: &Resource,
+    namespace: &str,
+) -> (String, Result<Vec<Partial>, kube::Error>) {
+    let name = match resource.group.as_str() {
+        "" => format!("{}.", resource.plural),
+        group => format!("{}.{group}", resource.plural),
+    };
+    let outcome = async {
+        let collection = resource.path(Some(namespace));
+        // Most resources have no objects in a namespace, so listing first saves most deletions.
+        let Some(left) = list(client, resource, namespace).await? else {
+            if resource.can(&["deletecollection"]) {
+                delete(client, &collection).await?;
+            }
+            return Ok(Vec::new());
+        };
+        let undeleted: Vec<_> = left
+            .iter()
+            .filter(|object| object.metadata.deletion_timestamp.is_none())
+            .collect();
+        if undeleted.is_empty() {
+            return Ok(left);
+        }
+        if !resource.can(&["deletecollection"]) || !delete(client, &collection).await? {
+            for object in undeleted {
+                let path = format!("{collection}/{}", path_segment(&object.metadata.name));
+                delete(client, &path).await?;
+            }
+        }
+        Ok(list(client, resource, namespace).await?.unwrap_or_default())
+    };
+    (name, missing_is_empty(outcome.await))
+}
+
+/// Returns false if the path does not exist or does not support deletion.
+async fn delete(client: &Client, path: &str) -> Result<bool, kube::Error> {
+    let options = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
+    let request = http::Request::delete(path)
+        .header(http::header::CONTENT_TYPE, "application/json")
+        .body(options.to_vec())
+        .map_err(kube::Error::HttpError)?;
+    match client.request_text(request).await {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(false),
+        outcome => outcome.map(|_| true),
+    }
+}
+
+/// `None` if the resource cannot be listed.
+async fn list(
+    client: &Client,
+    resource: &Resource,
+    namespace: &str,
+) -> Result<Option<Vec<Partial>>, kube::Error> {
+    if !resource.can(&["list"]) {
+        return Ok(None);
+    }
+    let request = http::Request::get(resource.path(Some(namespace)))
+        .header(
+            http::header::ACCEPT,
+            "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
+        )
+        .body(Vec::new())
+        .map_err(kube::Error::HttpError)?;
+    match client.request::<Partials>(request).await {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(None),
+        outcome => outcome.map(|list| Some(list.items.unwrap_or_default())),
     }
 }
 
@@ -534,6 +544,30 @@ mod tests {
             .filter(|c| c.last_transition_time == Some(Time(at(9))))
             .count();
         assert_eq!(changed, 2);
+    }
+
+    #[tokio::test]
+    async fn resource_without_list_is_deleted_as_a_collection() {
+        let requests = Arc::new(Mutex::new(Vec::<String>::new()));
+        let seen = requests.clone();
+        let client = crate::testing::client(move |request| {
+            seen.lock().push(request);
+            std::future::ready(serde_json::json!({}))
+        });
+        let resource = Resource {
+            group: "example.com".into(),
+            version: "v1".into(),
+            plural: "keys".into(),
+            kind: "Key".into(),
+            namespaced: true,
+            verbs: vec!["delete".into(), "deletecollection".into()],
+        };
+        let (_, left) = delete_collection(&client, &resource, "n").await;
+        assert!(left.unwrap().is_empty());
+        assert_eq!(
+            *requests.lock(),
+            ["DELETE /apis/example.com/v1/namespaces/n/keys"]
+        );
     }
 
     #[test]
