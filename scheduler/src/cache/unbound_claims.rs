@@ -1,6 +1,6 @@
 //! Chooses storage for `WaitForFirstConsumer` claims: an existing volume that the node reaches, or else provisioning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -41,7 +41,7 @@ struct Unbound<'a> {
     segments: Option<Vec<(&'a ObjectKey, &'a Capacity)>>,
 }
 
-/// The unbound claims of one pod with their candidates, smallest claim first.
+/// The unbound claims of one pod with their candidates, smallest claim first and otherwise in the pod's order.
 #[derive(Default)]
 pub struct UnboundClaims<'a>(Vec<Unbound<'a>>);
 
@@ -52,8 +52,9 @@ impl<'a> UnboundClaims<'a> {
             .claims_of(pod)
             .filter_map(|(_, claim)| claim?.unbound.as_ref())
             .collect();
-        claims.sort_by_key(|claim| (volumes::requested(claim), &claim.metadata.name));
-        claims.dedup();
+        let mut names = BTreeSet::new();
+        claims.retain(|claim| names.insert(claim.metadata.name.clone()));
+        claims.sort_by_key(|claim| volumes::requested(claim));
         Self(
             claims
                 .into_iter()

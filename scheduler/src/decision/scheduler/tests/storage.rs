@@ -188,3 +188,21 @@ fn ephemeral_volume_needs_the_claim_of_its_own_pod() {
         assert_eq!(message.contains(reason), is_refused, "{message}");
     }
 }
+
+#[test]
+fn first_of_a_pods_equal_claims_gets_the_existing_volume() {
+    let mut world = World::with_class(json!({"provisioner": "csi"}));
+    let spec = json!({"storageClassName": "s", "capacity": {"storage": "2Gi"}});
+    world.volume("disk", json!({"spec": spec, "status": {"phase": "Available"}}));
+    world.claim("z", json!({}), "");
+    world.claim("a", json!({}), "");
+    let volumes = ["z", "a", "z"].map(|name| json!({"persistentVolumeClaim": {"claimName": name}}));
+    world.pod("p", json!({}), with(cpu("1"), "volumes", json!(volumes)));
+    world.decide().unwrap();
+    let reservation = &world.scheduler.cluster.objects.reservations[&Uid("p".into())];
+    let choices = reservation.volumes.iter();
+    let chosen: Vec<_> = choices
+        .map(|choice| (choice.claim.metadata.name.as_deref(), choice.volume.as_deref()))
+        .collect();
+    assert_eq!(chosen, [(Some("z"), Some("disk")), (Some("a"), None)]);
+}
