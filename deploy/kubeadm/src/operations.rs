@@ -5,6 +5,7 @@ pub mod api;
 pub mod backup;
 pub mod cluster;
 pub(crate) mod compression;
+pub(crate) mod defaults;
 pub(crate) mod diagnose;
 pub mod discovery;
 pub(crate) mod dns_pods;

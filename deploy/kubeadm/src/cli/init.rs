@@ -89,6 +89,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         false => paths.existing()?,
     };
     let is_new = whole || base.is_none();
+    if base.is_none() {
+        crate::operations::defaults::fill_in(&paths.layout(), &mut file)?;
+    }
     let mut settings = control_settings(&args.node, &args.cluster, &mut file, base.clone())?;
     if base.is_none() {
         init::default_ranges(&mut settings);
