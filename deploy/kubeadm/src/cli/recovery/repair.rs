@@ -90,6 +90,9 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
         },
         goal,
     };
+    if matches!(goal, Goal::Address(_)) {
+        repair::address::follow_second_address(&mut repair.settings);
+    }
     engine.run(&mut repair).await?;
     if !engine.is_dry_run() {
         repair.report(&Machine);

@@ -9,7 +9,9 @@ use crate::engine::{Host, Plan};
 use crate::host::store_client::Store;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
-use crate::model::settings::{Settings, default_address, is_assigned, source_towards_endpoint};
+use crate::model::settings::{
+    Settings, default_address, is_assigned, source_towards, source_towards_endpoint,
+};
 use crate::operations::machine::Machine;
 use crate::render::units;
 
@@ -79,6 +81,27 @@ pub(crate) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
         return Ok(settings.node.address);
     }
     Servers::source_address(settings).map_or_else(default_address, Ok)
+}
+
+/// If `--node-ip` names a lost address of the other family, takes the one that the machine now has on that network.
+pub(crate) fn follow_second_address(settings: &mut Settings) {
+    replace_second_address(settings, |old| source_towards(old).filter(|_| !is_assigned(old)));
+}
+
+fn replace_second_address(settings: &mut Settings, successor: impl Fn(IpAddr) -> Option<IpAddr>) {
+    let is_ipv4 = settings.node.address.is_ipv4();
+    let replace = |part: &str| {
+        let second = part.parse::<IpAddr>().ok().filter(|ip| ip.is_ipv4() != is_ipv4);
+        second
+            .and_then(&successor)
+            .map_or_else(|| part.to_owned(), |new| new.to_string())
+    };
+    for argument in &mut settings.node.kubelet_extra_args {
+        if argument.name == "node-ip" && argument.value.contains(',') {
+            let parts: Vec<String> = argument.value.split(',').map(replace).collect();
+            argument.value = parts.join(",");
+        }
+    }
 }
 
 /// Replaces the node's address wherever its settings name it.
@@ -170,6 +193,22 @@ mod tests {
             "{text}"
         );
         assert_eq!(settings.endpoint(), "192.0.2.8:6443");
+    }
+
+    #[test]
+    fn follows_the_second_address_of_a_dual_stack_node() {
+        for (successor, expected) in [
+            (Some("fd00::8"), "192.0.2.7,fd00::8"),
+            (None, "192.0.2.7,fd00::7"),
+        ] {
+            let mut settings = crate::testing::sample();
+            settings.node.kubelet_extra_args = vec![Arg {
+                name: "node-ip".to_owned(),
+                value: "192.0.2.7,fd00::7".to_owned(),
+            }];
+            replace_second_address(&mut settings, |_| successor.map(|text| text.parse().unwrap()));
+            assert_eq!(settings.node.kubelet_extra_args[0].value, expected);
+        }
     }
 
     #[tokio::test]
