@@ -34,6 +34,7 @@ references_of() {
         acme) echo pebble ;;
         adopt | adopt-* | file-access) echo coredns ;;
         node-containerd2 | setups) echo containerd ;;
+        kind) echo kind ;;
         offsite) echo age seaweedfs ;;
         programs) echo postgresql programs prometheus-full ;;
         opensearch | upgrade | upgrade-older) [ -n "${OPENSEARCH:-}" ] || echo opensearch ;;
@@ -47,6 +48,7 @@ packages_of() {
         adopt-ipvs) echo ipset ;;
         download) echo apt-utils createrepo-c gnupg gpgv rpm ;;
         hosts) echo rpm ;;
+        kind) echo aardvark-dns iptables netavark podman ;;
         programs) echo libicu72 libpq5 libxml2 libxslt1.1 ;;
         release-site) echo apt-utils createrepo-c dnf gnupg gpgv rpm ;;
         wireguard | wireguard-throughput) echo iperf3 wireguard-tools ;;

@@ -13,6 +13,7 @@
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
 #   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
+#   fetch.sh kind         kind from conda-forge                        -> target/reference/kind/bin
 #   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
 #   fetch.sh coredns      CoreDNS from conda-forge                     -> target/reference/coredns/bin
 #   fetch.sh prometheus-full  Prometheus with every discovery, from conda-forge -> target/reference/prometheus-full/bin
@@ -24,7 +25,7 @@
 #   fetch.sh cargo-deny   cargo-deny from conda-forge                  -> target/reference/cargo-deny/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age|mdbook|actionlint|cargo-deny|prometheus-full|postgresql|programs}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|kind|seaweedfs|coredns|pebble|age|mdbook|actionlint|cargo-deny|prometheus-full|postgresql|programs}
 root=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 programs=usr/bin
@@ -45,7 +46,7 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full)
+    traefik | kind | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full)
         exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256"
         ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;

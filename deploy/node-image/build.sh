@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Builds the node image for kind, Docker and podman from a Keelson package and Debian 12's packages. Needs root.
+#   deploy/node-image/build.sh [OPTION...]
+#     --package FILE         the Debian package (default: build one with deploy/package/build.sh)
+#     --out DIR              output directory (default: target/packages)
+#     --cache DIR            keep Debian's root file system here; delete it to get Debian's updates
+#     --no-compress          faster, for tests
+# Another architecture than this machine's needs qemu-user-static in binfmt_misc.
+set -euo pipefail
+umask 022
+here=$(cd "$(dirname "$0")" && pwd)
+repo=$(cd "$here/../.." && pwd)
+fail() { echo "error: $*" >&2; exit 1; }
+
+package='' out=${CARGO_TARGET_DIR:-$repo/target}/packages cache='' compress=yes
+compressed_bytes_max=200000000
+while [ $# -gt 0 ]; do
+    case $1 in
+        --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
+        --package) package=${2:?--package needs a file}; shift ;;
+        --out) out=${2:?--out needs a directory}; shift ;;
+        --cache) cache=${2:?--cache needs a directory}; shift ;;
+        --no-compress) compress=no ;;
+        -h | --help) sed -n '2,8s/^# //p' "$0"; exit 0 ;;
+        *) fail "unknown option $1 (see --help)" ;;
+    esac
+    shift
+done
+[ "$(id -u)" = 0 ] || fail "run this as root: it installs packages in a chroot"
+
+# These would change the host, which shares its kernel with the node, or have no use in a container.
+masked=(systemd-{sysctl,modules-load,binfmt,pstore,random-seed,remount-fs,logind,firstboot}.service
+    proc-sys-fs-binfmt_misc.{automount,mount} sys-kernel-{config,debug,tracing}.mount kmod-static-nodes.service
+    getty.target console-getty.service {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer e2scrub_reap.service)
+
+install_package() {
+    cp "$package" "$root/keelson.deb"
+    chroot "$root" dpkg --force-unsafe-io --install /keelson.deb > "$work/dpkg.log" 2>&1 || fail "dpkg failed: $(tail "$work/dpkg.log")"
+    rm "$root/keelson.deb"
+    [ -x "$root/usr/lib/keelson/bin/kubectl" ] || fail "$package has no kubectl, which kind runs on the node"
+    # Outside the package's directory kubeadm runs the programs in place. Otherwise each node would copy them.
+    mv "$root/usr/lib/keelson/bin" "$root/usr/lib/keelson/in-place"
+    ln -s in-place "$root/usr/lib/keelson/bin"
+}
+
+configure() {
+    local unit
+    cp -r --no-preserve=ownership,mode "$here/files/." "$root/"
+    install -m 755 -D -t "$root/usr/lib/keelson-node" "$here"/bin/{entrypoint,create-cluster,follow-address}
+    install -m 755 -t "$root/usr/local/bin" "$here"/bin/{crictl,kubeconfig}
+    chroot "$root" /usr/bin/kubeadm version -o short > "$root/kind/version"
+    for unit in "${masked[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
+    chroot "$root" systemctl --quiet enable keelson-node-{pause,address,cluster}.service
+    chroot "$root" systemctl --quiet set-default multi-user.target
+}
+
+# Licences stay.
+trim() {
+    find "$root/usr/share/doc" ! -type d ! -name copyright ! -path '*/doc/keelson/*' -delete
+    rm -rf "$root"/usr/share/{man,info,locale}/* "$root"/var/{cache/apt,lib/apt/lists,log}/* "$root"/dev/* "$root/.packages" \
+        "$root"/etc/{hostname,resolv.conf} "$root/var/lib/dbus/machine-id"
+    : > "$root/etc/machine-id"
+    printf 'deb http://deb.debian.org/debian bookworm main\n' > "$root/etc/apt/sources.list"
+}
+
+# A docker archive with one layer. Unlike deploy/images/archive.sh it keeps owners, and sets a volume and a stop signal.
+pack() {
+    local dir=$work/archive layer config
+    mkdir "$dir"
+    tar --sort=name --numeric-owner -C "$root" -cf "$dir/layer.tar" .
+    layer=$(sha256sum "$dir/layer.tar" | cut -d' ' -f1)
+    sed "s/@ARCH@/$arch/; s/@VERSION@/$version/; s/@LAYER@/$layer/; s/@CREATED@/$(date -u -r "$package" +%FT%TZ)/" \
+        "$here/config.json" > "$work/config.json"
+    config=$(sha256sum "$work/config.json" | cut -d' ' -f1).json
+    mv "$work/config.json" "$dir/$config"
+    printf '[{"Config":"%s","RepoTags":["keelson.local/node:%s"],"Layers":["layer.tar"]}]' "$config" "$version" > "$dir/manifest.json"
+    tar --owner=0 --group=0 -C "$dir" -cf - manifest.json "$config" layer.tar
+}
+
+mkdir -p "$out"
+work=$(mktemp -d -p /var/tmp)
+trap 'rm -rf --one-file-system "$work"' EXIT
+[ -n "$package" ] || package=$("$repo/deploy/package/build.sh" --format deb --no-compress --out "$work" | tail -n 1)
+version=$(dpkg-deb --field "$package" Version)
+arch=$(dpkg-deb --field "$package" Architecture)
+root=$work/root debian=${cache:-$work}/debian-$arch file=$out/keelson-node-$version-linux-$arch.tar
+ARCH=$arch SUITE=bookworm "$repo/tests/system/machines/debian.sh" "$debian" ca-certificates curl iptables jq
+cp -a "$debian" "$root"
+install_package
+configure
+trim
+if [ $compress = yes ]; then
+    file+=.gz
+    pack | "$(command -v pigz || echo gzip)" -n > "$work/image"
+    bytes=$(stat -c %s "$work/image")
+    [ "$bytes" -le $compressed_bytes_max ] || fail "the image has $bytes bytes, and at most $compressed_bytes_max are allowed"
+else
+    pack > "$work/image"
+fi
+mv "$work/image" "$file"
+echo "$file"

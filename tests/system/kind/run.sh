@@ -1,0 +1,57 @@
+#!/usr/bin/env bash
+# Builds the node image and runs it under unmodified kind, and alone, on an isolated host.
+#   tests/system/kind/run.sh BIN_DIR
+# STEPS="a b" runs only those steps; each makes its own cluster. They reuse the image of an earlier run: STEPS=image rebuilds it.
+# ENGINE=docker uses the dockerd on the PATH instead of podman. KIND names kind's program.
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+repo=$(realpath "$here/../../..")
+bin=$(realpath "${1:?usage: run.sh BIN_DIR}")
+state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
+kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=0.5
+image=keelson.local/node:$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
+steps=(one_node three_nodes configured without_network restart lone_container)
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/../machines/assert.sh"
+# shellcheck source=tests/system/kind/engine.sh
+. "$here/engine.sh"
+# shellcheck source=tests/system/kind/steps.sh
+. "$here/steps.sh"
+
+build_image() {
+    local package
+    rm -rf "$kept/packages" "$kept/engine"
+    package=$("$repo/deploy/package/build.sh" --bin-dir "$bin" --format deb --no-compress --out "$kept/packages")
+    "$repo/deploy/node-image/build.sh" --package "$package" --cache "$state/node-image" --out "$kept/packages" --no-compress
+    "$repo/deploy/images/build.sh" "$kept/images"
+    rm "$package"
+}
+
+finish() {
+    local code=$? node
+    for node in $($engine ps --quiet); do
+        [ $code = 0 ] || on "$node" journalctl --no-pager -o short-precise -n 60 || true
+    done
+    [ $code = 0 ] || k get nodes,pods -A -o wide --request-timeout=5s || true
+    remove_containers
+    stop_engine
+    exit $code
+}
+
+if [ "${2:-}" != --isolated ]; then
+    [[ -n ${STEPS:-} && " $STEPS " != *" image "* ]] && compgen -G "$kept/packages/*.tar" > /dev/null || build_image
+    KIND=${KIND:-$("$repo/tests/harness/reference/fetch.sh" kind)/kind} exec "$repo/tests/harness/isolated.sh" "$0" "$bin" --isolated
+fi
+
+rm -rf "$work" && mkdir -p "$work"
+export KUBECONFIG=$work/kubeconfig KIND_EXPERIMENTAL_PROVIDER=$engine
+unset {HTTP,HTTPS,NO}_PROXY {http,https,no}_proxy
+start_engine
+trap finish EXIT
+for step in ${STEPS:-${steps[*]}}; do
+    [ "$step" != image ] || continue
+    say "== $step"
+    "$step"
+    remove_containers
+done
+say "kind: passed"

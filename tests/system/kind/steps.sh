@@ -1,0 +1,138 @@
+# shellcheck shell=bash disable=SC2154
+# The steps of run.sh; sourced, not run.
+control=kind-control-plane
+
+k() { kubectl "$@"; }
+
+# create_cluster [FIELDS]: the fields are those of kind's configuration.
+create_cluster() {
+    printf 'apiVersion: kind.x-k8s.io/v1alpha4\nkind: Cluster\n%s\n' "${1:-}" > "$work/cluster.yaml"
+    "$KIND" create cluster --image "$image" --config "$work/cluster.yaml" --retain > "$work/kind.log" 2>&1 ||
+        { tail -40 "$work/kind.log"; return 1; }
+    say "kind has created the cluster"
+}
+
+load_web() { "$KIND" load image-archive "$kept/images/web.tar" 2> /dev/null; }
+
+# run_pod NAME [SPEC]
+run_pod() {
+    until_true 30 "$1 is created" k run "$1" --image keelson.local/web:1 --overrides "{\"spec\": {${2:-}}}"
+    k wait --for=condition=Ready --timeout=90s "pod/$1" > /dev/null
+    say "$1 is ready"
+}
+
+fetch() { curl --silent --show-error --fail --max-time 3 "$@"; }
+
+# reaches POD SERVICE
+reaches() { until_true 90 "$1 reaches $2 by name" shows "Hello from $2" k exec "$1" -- fetch "$2"; }
+
+is_healthy() { until_true 120 "kubeadm reports a healthy cluster" on "$1" kubeadm status; }
+
+one_node() {
+    local began=${EPOCHREALTIME/./} file
+    create_cluster
+    load_web
+    run_pod web
+    say "from the command to a ready pod took $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
+    k expose pod web --port 80 > /dev/null
+    reaches web web
+    is_healthy $control
+    equals standard k get storageclass -o \
+        jsonpath='{.items[?(@.metadata.annotations.storageclass\.kubernetes\.io/is-default-class=="true")].metadata.name}'
+    fails_with NotFound k get apiservice v1beta1.metrics.k8s.io
+    equals '' on $control systemctl --failed --no-legend
+
+    "$KIND" export logs "$work/logs" > /dev/null
+    for file in kubelet.log containerd.log journal.log images.log; do test -s "$work/logs/$control/$file"; done
+    shows default_web_ ls "$work/logs/$control/pods"
+    say "kind exports the logs"
+}
+
+three_nodes() {
+    create_cluster 'nodes: [{role: control-plane}, {role: worker, extraPortMappings: [{containerPort: 80, hostPort: 8080}]}, {role: worker}]'
+    load_web
+    on $control kubeadm addon enable ingress > /dev/null
+    k apply -f "$here/application.yaml" > /dev/null
+    k rollout status deployment/shop --timeout=120s > /dev/null
+    equals 'standard Bound' k get pvc shop -o jsonpath='{.spec.storageClassName} {.status.phase}'
+    k exec deployment/shop -- sh -c 'echo stored > /www/order'
+    until_true 90 "a mapped port leads through the Ingress to the claim" equals stored fetch -H 'Host: shop.test' 127.0.0.1:8080/order
+    k delete pod -l app=shop > /dev/null
+    until_true 90 "the data outlives the pod" equals stored fetch -H 'Host: shop.test' 127.0.0.1:8080/order
+    is_healthy $control
+}
+
+configured() {
+    mkdir "$work/mounted" && echo outside > "$work/mounted/file"
+    create_cluster "$(sed "s|@MOUNTED@|$work/mounted|" "$here/configured.yaml")"
+    load_web
+    run_pod web
+    k create service nodeport web --tcp 80 --node-port 30080 > /dev/null
+    k label pod web app=web > /dev/null
+    until_true 60 "a mapped port reaches a NodePort" equals 'Hello from web' fetch 127.0.0.1:8080
+    equals outside on $control cat /mnt/mounted/file
+    equals '77 patched' k get node $control -o jsonpath='{.status.capacity.pods} {.metadata.labels.made}'
+    shows event-ttl=7m on $control systemctl cat kube-apiserver
+    # The running daemon logs its configuration.
+    shows MaxConcurrentDownloads:7 on $control journalctl -u containerd
+    shows 'search corp.test' on $control cat /etc/resolv.conf
+    say "mounts and patches have their effect"
+}
+
+# The replacement is the ptp plugin.
+without_network() {
+    create_cluster 'networking: {disableDefaultCNI: true}'
+    load_web
+    equals False k get node $control -o jsonpath='{.status.conditions[-1].status}'
+    on $control test ! -e /etc/systemd/system/keelson-network.service
+    jq -n '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
+        ipam: {type: "host-local", subnet: "10.244.0.0/24", routes: [{dst: "0.0.0.0/0"}]}}]}' |
+        $engine exec --interactive $control install -D -m 644 /dev/stdin /etc/cni/net.d/20-other.conflist
+    run_pod web
+    k expose pod web --port 80 > /dev/null
+    reaches web web
+}
+
+node_has_address() { equals "$(address_of "$1")" k get node "$1" -o jsonpath='{.status.addresses[?(@.type=="InternalIP")].address}'; }
+
+# restart_elsewhere NETWORK NODE...: starts the nodes in this order, while other containers hold their addresses.
+restart_elsewhere() {
+    local node
+    local -A old
+    for node in "${@:2}"; do old[$node]=$(address_of "$node"); done
+    $engine stop --time 30 "${@:2}" > /dev/null
+    say "the containers have stopped"
+    for node in "${@:2}"; do $engine run --detach --network "$1" --stop-signal KILL --entrypoint sleep "$image" infinity > /dev/null; done
+    for node in "${@:2}"; do
+        $engine start "$node" > /dev/null
+        [ "$(address_of "$node")" != "${old[$node]}" ] || { echo "$node has kept its address" >&2; return 1; }
+    done
+    for node in "${@:2}"; do until_true 120 "$node has its new address" node_has_address "$node"; done
+}
+
+restart() {
+    create_cluster 'nodes: [{role: control-plane}, {role: worker}]'
+    load_web
+    run_pod client "\"nodeName\": \"$control\""
+    run_pod web '"nodeName": "kind-worker"'
+    k expose pod web --port 80 > /dev/null
+    restart_elsewhere kind kind-worker $control
+    reaches client web
+    is_healthy $control
+}
+
+lone_container() {
+    fails_with 'add --privileged' "$engine" run --rm "$image"
+    $engine network inspect lone > /dev/null 2>&1 || $engine network create lone > /dev/null
+    $engine run --detach --privileged --name lone --hostname lone --network lone --publish 127.0.0.1:7443:6443 "$image" > /dev/null
+    on lone kubeconfig https://127.0.0.1:7443 > "$KUBECONFIG" || { $engine logs lone; return 1; }
+    say "the container hands out its kubeconfig"
+    $engine exec --interactive lone ctr --namespace k8s.io images import - < "$kept/images/web.tar" > /dev/null
+    run_pod web
+    k expose pod web --port 80 > /dev/null
+    reaches web web
+    shows 'kubeconfig > kubeconfig' "$engine" logs lone
+    restart_elsewhere lone lone
+    reaches web web
+    is_healthy lone
+}
