@@ -139,7 +139,8 @@ pub fn parse() -> Result<Cli, clap::Error> {
 /// Runs the command and prints any error.
 pub fn run(cli: Cli) -> ExitCode {
     keelson_base::logging::init(&keelson_base::logging::Options {
-        verbosity: cli.verbosity,
+        // kind passes 6, at which upstream lists requests. Here that level would add a trace of each TLS record.
+        verbosity: if cli.verbosity == 6 { 5 } else { cli.verbosity },
         ..Default::default()
     });
     keelson_base::tls::install_provider();
