@@ -44,10 +44,10 @@ install_package() {
 }
 
 configure() {
-    local unit
+    local name unit
     cp -r --no-preserve=ownership,mode "$here/files/." "$root/"
-    install -m 755 -D -t "$root/usr/lib/keelson-node" "$here"/bin/{entrypoint,create-cluster,follow-address}
-    install -m 755 -t "$root/usr/local/bin" "$here"/bin/{crictl,kubeconfig}
+    for name in entrypoint create-cluster follow-address; do install -D "$here/bin/$name.sh" "$root/usr/lib/keelson-node/$name"; done
+    for name in crictl kubeconfig; do install "$here/bin/$name.sh" "$root/usr/local/bin/$name"; done
     chroot "$root" /usr/bin/kubeadm version -o short > "$root/kind/version"
     for unit in "${masked[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
     chroot "$root" systemctl --quiet enable keelson-node-{pause,address,cluster}.service

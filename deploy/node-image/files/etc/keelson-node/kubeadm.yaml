@@ -1,4 +1,4 @@
-# The configuration of a lone container's cluster. KEELSON_ADDONS selects the add-ons.
+# The configuration of a lone container's cluster.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 nodeRegistration:
@@ -11,10 +11,6 @@ kind: ClusterConfiguration
 clusterName: keelson
 apiServer:
   certSANs: [localhost, 127.0.0.1]
----
-apiVersion: kubeadm.keelson.io/v1alpha1
-kind: KeelsonConfiguration
-network: {disabled: false}
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration

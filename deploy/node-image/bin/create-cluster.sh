@@ -10,6 +10,7 @@ unfinished=absent
 if [ -n "$unfinished" ]; then
     # The address may have changed since the interrupted attempt, which handed out no kubeconfig.
     [ "$unfinished" != init ] || kubeadm reset --force
-    kubeadm init --config $config --addons "$(< /run/keelson-node/create-cluster)" --skip-token-print --skip-phases show-join-command
+    addons=$(< /run/keelson-node/create-cluster)
+    kubeadm init --config $config ${addons:+"--addons=$addons"} --skip-token-print --skip-phases show-join-command
 fi
 echo "To use the cluster, run: docker exec $HOSTNAME kubeconfig > kubeconfig"

@@ -32,6 +32,20 @@ mount_cgroups() {
     done <<< "$(findmnt -rn -t cgroup,cgroup2 -o TARGET,FSTYPE,FS-OPTIONS)"
 }
 
+# With cgroup v2, a group hands controllers to its children only while it has no process. Once it does so, the engine
+# puts the processes of 'exec' beside process 1. Until then, each of them lands in the root and has to be moved.
+delegate_controllers() {
+    local root=/sys/fs/cgroup pid controllers _
+    [ -e $root/cgroup.controllers ] || return 0
+    read -ra controllers < $root/cgroup.controllers || true
+    mkdir -p $root/init.scope
+    for _ in {1..50}; do
+        while read -r pid; do { echo "$pid" > $root/init.scope/cgroup.procs; } 2> /dev/null || true; done < $root/cgroup.procs
+        ! { echo "${controllers[@]/#/+}" > $root/cgroup.subtree_control; } 2> /dev/null || return 0
+    done
+    warn "cannot enable the cgroup controllers ${controllers[*]}"
+}
+
 # A kubelet sets these, and no namespace covers them. A node must not decide whether its host panics.
 shield_host() {
     local path
@@ -119,12 +133,14 @@ pass_environment() {
 
 # kind sets no variable on every node, but it names them CLUSTER-control-plane, CLUSTER-worker2 and so on.
 choose_role() {
-    local role=cluster
-    [[ ! $HOSTNAME =~ -(control-plane|worker)[0-9]*$ ]] || role=node
+    local role=cluster defaults=/etc/kubernetes/keelson-defaults.yaml
+    [[ ! $HOSTNAME =~ -(control-plane|worker)[0-9]*$ ]] || role=kind
     case ${KEELSON_ROLE:-$role} in
         node) ;;
-        cluster) printf '%s' "${KEELSON_ADDONS:-default}" > "$run/create-cluster" ;;
-        *) fail "KEELSON_ROLE must be node or cluster" ;;
+        # The user may have mounted other defaults.
+        kind) [ -e $defaults ] || install -D -m 644 /kind/keelson-defaults.yaml $defaults ;;
+        cluster) printf '%s' "${KEELSON_ADDONS:-}" > "$run/create-cluster" ;;
+        *) fail "KEELSON_ROLE must be cluster, kind or node" ;;
     esac
 }
 
@@ -138,6 +154,7 @@ mount_memory 2> /dev/null || fail "a node needs a privileged container: add --pr
 rm -rf "$run"
 mkdir -p "$run" /var/lib/keelson-node
 [ -z "${KEELSON_OWN_CGROUPS:-}" ] || mount_cgroups
+delegate_controllers
 [ -s /etc/machine-id ] || tr -d - < /proc/sys/kernel/random/uuid > /etc/machine-id
 shield_host
 prepare_network
