@@ -7,8 +7,8 @@ pub const DEFAULT_WORKERS_MAX: usize = 4;
 pub const LISTEN_BACKLOG: i32 = 4096;
 /// The request or response head, and with it the HTTP/1 buffers of a connection.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// In an HTTP/1 request or response.
-pub const HEADERS_MAX: usize = 1024;
+/// In an HTTP/1 request or response. hyper allocates 64 bytes times this number for each head that it parses.
+pub const HEADERS_MAX: usize = 256;
 /// How long input is discarded after the last response of a connection: in all, and without any arriving.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 pub const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
