@@ -42,6 +42,8 @@ pub const RESUMPTION_INTERVAL_BOUNDS: (Duration, Duration) =
 pub const PENDING_LIFETIME: Duration = HOUR.saturating_mul(7 * 24);
 pub const PENDING_MAX: usize = 200;
 pub const PENDING_BYTES_MAX: usize = 4096;
+/// How long a CA may reuse the validations of an order that was never finished.
+pub const VALIDATION_LIFETIME: Duration = HOUR.saturating_mul(31 * 24);
 
 /// How long an order waits for nodes that do not give its answers.
 pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);

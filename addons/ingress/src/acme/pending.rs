@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::error::{OrderError, PENDING_SECRET as SECRET};
-use super::limits::{PENDING_BYTES_MAX, PENDING_LIFETIME, PENDING_MAX, RESUMPTION_INTERVAL_BOUNDS};
+use super::limits::{
+    PENDING_BYTES_MAX, PENDING_LIFETIME, PENDING_MAX, RESUMPTION_INTERVAL_BOUNDS, VALIDATION_LIFETIME,
+};
 use super::requests::Request;
 use super::secret::digest;
 use crate::routing::settings::acme::{DIGEST_ANNOTATION, Issuer};
@@ -67,7 +69,9 @@ impl Pending {
 pub struct Ledger {
     exists: bool,
     orders: BTreeMap<String, Pending>,
-    /// The names of expired and damaged entries.
+    /// Too old to resume, but the CA may still honour their validations.
+    expired: BTreeMap<String, Pending>,
+    /// The names of damaged entries, and of those whose validations have lapsed.
     obsolete: Vec<String>,
 }
 
@@ -83,16 +87,18 @@ impl Ledger {
     }
 
     pub fn parse(secret: Secret, now: Timestamp) -> Self {
-        let (mut orders, mut obsolete) = (BTreeMap::new(), Vec::new());
+        let (mut orders, mut expired, mut obsolete) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for (name, bytes) in secret.data.unwrap_or_default() {
             match serde_json::from_slice::<Pending>(&bytes.0) {
                 Ok(order) if order.age(now) < PENDING_LIFETIME => _ = orders.insert(name, order),
+                Ok(order) if order.age(now) < VALIDATION_LIFETIME => _ = expired.insert(name, order),
                 _ => obsolete.push(name),
             }
         }
         Self {
             exists: true,
             orders,
+            expired,
             obsolete,
         }
     }
@@ -104,13 +110,13 @@ impl Ledger {
     /// Whether another namespace's order keeps a validation of one of the hosts alive.
     pub fn contests(&self, request: &Request) -> bool {
         let hosts: BTreeSet<_> = request.hosts.iter().map(|host| short_digest(host)).collect();
-        let mut orders = self.orders.values();
+        let mut orders = self.orders.values().chain(self.expired.values());
         orders.any(|order| order.namespace != request.secret.namespace && !order.hosts.is_disjoint(&hosts))
     }
 
     /// The entries that a write removes: obsolete ones, and the oldest if there is no room.
     fn surplus(&self) -> Vec<&String> {
-        let mut newest = Vec::from_iter(&self.orders);
+        let mut newest = Vec::from_iter(self.orders.iter().chain(&self.expired));
         newest.sort_by_key(|(_, order)| std::cmp::Reverse(order.created_s));
         let oldest = newest.into_iter().skip(PENDING_MAX).map(|(name, _)| name);
         oldest.chain(&self.obsolete).collect()

@@ -456,5 +456,8 @@ fn kept_order_survives_a_restart_until_it_expires() {
     );
     assert!(ledger.get("damaged").is_none());
     assert!(ledger.contests(&other) && !ledger.contests(&own));
-    assert!(pending::Ledger::parse(secret, day(7)).get("own").is_none());
+    let expired = pending::Ledger::parse(secret.clone(), day(7));
+    assert!(expired.get("own").is_none());
+    assert!(expired.contests(&other), "its validation outlives it");
+    assert!(!pending::Ledger::parse(secret, day(31)).contests(&other));
 }
