@@ -61,7 +61,7 @@ shield_host() {
 
 prepare_network() {
     [ -d /proc/sys/net/bridge ] || modprobe br_netfilter 2> /dev/null ||
-        warn "the pod network needs br_netfilter: run 'modprobe br_netfilter' on the host"
+        warn "br_netfilter is missing: if the node stays NotReady, run 'modprobe br_netfilter' on the host"
     sysctl -q -p /usr/lib/sysctl.d/60-keelson.conf 2> /dev/null || warn "cannot enable IP forwarding"
 }
 

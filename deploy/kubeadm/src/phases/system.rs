@@ -23,7 +23,7 @@ fn modules(cluster: &Cluster) -> Vec<(&'static str, &'static str, bool)> {
         all.extend(["nf_tables", "nf_conntrack", "nf_nat"].map(|name| (name, "address translation", true)));
     }
     if !cluster.keelson.network.disabled {
-        all.extend(["veth", "br_netfilter"].map(|name| (name, "the pod network", true)));
+        all.extend(["veth", "bridge", "br_netfilter"].map(|name| (name, "the pod network", true)));
         all.push(("vxlan", "the tunnel between nodes", false));
     }
     all
@@ -62,10 +62,13 @@ fn judge(cluster: &Cluster, facts: &Facts, labels_containers: Option<bool>) -> V
     for (name, user, is_fatal) in modules(cluster) {
         if let Some(absence) = facts.missing_modules.get(name) {
             let remedy = provide_module(facts, name, *absence);
-            findings.push(finding(
-                is_fatal,
-                format!("{user} needs the kernel module {name}: {remedy}"),
-            ));
+            findings.push(if name == "br_netfilter" && facts.has_bridge_rules {
+                Finding::Warn(format!(
+                    "without the kernel module {name}, multicast and broadcast between pods are dropped: {remedy}"
+                ))
+            } else {
+                finding(is_fatal, format!("{user} needs the kernel module {name}: {remedy}"))
+            });
         }
     }
     findings.extend(security_modules(facts, labels_containers));
@@ -200,6 +203,7 @@ mod tests {
                 },
                 "1.0.1 or later",
             ),
+            (without("bridge"), "module bridge"),
             (without_container_policy(), "dnf install container-selinux"),
         ] {
             let found = judge(&Cluster::default(), &facts, Some(true));
@@ -227,7 +231,11 @@ mod tests {
     #[test]
     fn refuses_nothing_that_the_node_can_do_without() {
         let mut cluster = Cluster::default();
-        for facts in [without("vxlan"), without_container_policy()] {
+        let routed = Facts {
+            has_bridge_rules: true,
+            ..without("br_netfilter")
+        };
+        for facts in [without("vxlan"), routed, without_container_policy()] {
             assert!(matches!(
                 judge(&cluster, &facts, Some(false))[..],
                 [Finding::Warn(_)]

@@ -1,4 +1,4 @@
-//! Observes the kernel and the distribution. Nothing is loaded or changed.
+//! Observes the kernel and the distribution. Nothing is changed, but the kernel may load nftables' modules.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,6 +11,9 @@ use super::selinux;
 use crate::io::process;
 
 pub(crate) const CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "cpuset"];
+/// Needs what the pod network uses in place of `br_netfilter`.
+const BRIDGE_RULES: &str = "table bridge keelson-check { chain probe { \
+    type filter hook prerouting priority dstnat; meta pkttype set host; }; }";
 
 #[derive(Default)]
 pub struct Facts {
@@ -23,6 +26,8 @@ pub struct Facts {
     /// A Raspberry Pi's file with the kernel's command line.
     pub command_line_file: Option<&'static str>,
     pub missing_modules: BTreeMap<&'static str, Absence>,
+    /// Whether the kernel accepts rules in nftables' `bridge` family. Tried only if `br_netfilter` is missing.
+    pub has_bridge_rules: bool,
     pub selinux: Option<selinux::Enforcing>,
     /// AppArmor is on, but the program with which runtimes load their profile is missing.
     pub lacks_apparmor_parser: bool,
@@ -93,24 +98,30 @@ impl Distribution {
 impl Facts {
     pub fn observe(modules: impl Iterator<Item = &'static str>) -> Self {
         let kernel = read("/proc/sys/kernel/osrelease");
-        let nft =
-            process::find("nft").and_then(|nft| process::output(Command::new(nft).arg("--version")).ok());
+        let missing_modules: BTreeMap<_, _> = modules
+            .filter_map(|name| Some((name, absence(name, &kernel)?)))
+            .collect();
         Self {
             distribution: Distribution::observe(),
-            nft: nft.unwrap_or_default(),
+            nft: nft(&["--version"]).unwrap_or_default(),
             missing_controllers: missing_controllers(),
             command_line_file: ["/boot/firmware/cmdline.txt", "/boot/cmdline.txt"]
                 .into_iter()
                 .find(|file| exists(file)),
-            missing_modules: modules
-                .filter_map(|name| Some((name, absence(name, &kernel)?)))
-                .collect(),
+            has_bridge_rules: missing_modules.contains_key("br_netfilter")
+                && nft(&["--check", BRIDGE_RULES]).is_some(),
+            missing_modules,
             selinux: selinux::Enforcing::observe(),
             lacks_apparmor_parser: read("/sys/module/apparmor/parameters/enabled") == "Y"
                 && process::find("apparmor_parser").is_none(),
             kernel,
         }
     }
+}
+
+/// The output of `nft`. `None` if it is missing or fails.
+fn nft(arguments: &[&str]) -> Option<String> {
+    process::output(Command::new(process::find("nft")?).args(arguments)).ok()
 }
 
 fn missing_controllers() -> Vec<&'static str> {
