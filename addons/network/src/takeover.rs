@@ -4,12 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use ipnet::IpNet;
 use keelson_base::health::Condition;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use crate::cni::{bridge_ranges, configured_ranges, file_names, items};
+use crate::cni::{bridge_ranges, file_names, items, read_conf};
 use crate::directory_watch::DirectoryWatch;
 use crate::flags::Flags;
 use crate::render::{CONF_FILE, NETWORK};
@@ -30,10 +29,10 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
     loop {
         watch.follow(dir)?;
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-        let own_ranges = configured_ranges(dir);
+        let own = read_conf(dir);
         let first = file_names(dir)
             .into_iter()
-            .filter(|name| supersedes(name, &read(name), &own_ranges))
+            .filter(|name| supersedes(name, &read(name), &own))
             .min();
         let mut problem = None;
         if let Some(name) = first {
@@ -68,19 +67,27 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
 
 /// Runtimes use the first file by name. Multus, other plugins that name our network or file, and copies of our
 /// configuration under any name still depend on us.
-fn supersedes(name: &str, text: &str, own_ranges: &[IpNet]) -> bool {
+fn supersedes(name: &str, text: &str, own: &Value) -> bool {
     let is_conf = [".conf", ".conflist", ".json"]
         .iter()
         .any(|suffix| name.ends_with(suffix));
-    let is_copy = |conf: &Value| {
-        let mut plugins = items(&conf["plugins"]).iter();
-        plugins.any(|plugin| plugin["type"] == "bridge")
-            && !own_ranges.is_empty()
-            && bridge_ranges(conf) == own_ranges
-    };
     let is_other =
-        serde_json::from_str::<Value>(text).is_ok_and(|conf| !is_copy(&conf) && !names_ours(&conf));
+        serde_json::from_str::<Value>(text).is_ok_and(|conf| !is_copy(&conf, own) && !names_ours(&conf));
     is_conf && name < CONF_FILE && is_other && !text.contains("\"multus")
+}
+
+/// The same ranges are not enough, because an independent bridge network also takes them from the Node.
+fn is_copy(conf: &Value, own: &Value) -> bool {
+    let settings = |list: &Value| {
+        let bridge = items(&list["plugins"])
+            .iter()
+            .find(|plugin| plugin["type"] == "bridge")?;
+        let mut fields = bridge.as_object()?.clone();
+        // These change while the network runs.
+        fields.retain(|key, _| key != "mtu" && key != "ipam");
+        Some((fields, bridge_ranges(list)))
+    };
+    own["name"] == NETWORK && settings(own).is_some_and(|ours| settings(conf) == Some(ours))
 }
 
 /// Whether a configuration, or one that is nested in it, has our network's name or refers to our file.
@@ -138,9 +145,14 @@ mod tests {
             r#"{"name": "a", "plugins": [{"type": "bridge", "ipam": {"ranges": [[{"subnet": "RANGE"}]]}}]}"#;
         let [same_range, other_range] =
             ["10.244.1.0/24", "10.88.0.0/16"].map(|range| copy.replace("RANGE", range));
-        let own_ranges: [IpNet; 1] = ["10.244.1.0/24".parse().unwrap()];
+        let [other_mtu, masquerading] = [r#""mtu": 1400, "ipam""#, r#""ipMasq": true, "ipam""#]
+            .map(|to| same_range.replace(r#""ipam""#, to));
+        let mut own: Value = serde_json::from_str(&same_range).unwrap();
+        own["name"] = NETWORK.into();
         for (name, text, expected) in [
             ("01-renamed.conflist", same_range.as_str(), false),
+            ("01-renamed.conflist", other_mtu.as_str(), false),
+            ("10-containerd-net.conflist", masquerading.as_str(), true),
             ("01-bridge.conflist", other_range.as_str(), true),
             (
                 "00-meta.conf",
@@ -160,7 +172,7 @@ mod tests {
             ("00-multus.conf", r#"{"type": "multus-shim"}"#, false),
             ("02-mesh.conflist", r#"{"name": "keelson"}"#, false),
         ] {
-            assert_eq!(supersedes(name, text, &own_ranges), expected, "{name}");
+            assert_eq!(supersedes(name, text, &own), expected, "{name}");
         }
     }
 
