@@ -96,11 +96,9 @@ impl Addon {
             ensure(client, &objects::dns_service(settings)?).await?;
         }
         if self == NETWORK {
-            ensure_all(
-                client,
-                &rbac::network_policy_rules(!settings.cluster.keelson.network_policy.disabled),
-            )
-            .await?;
+            let enforced = !settings.cluster.keelson.network_policy.disabled;
+            ensure_all(client, &rbac::network_policy_rules(enforced)).await?;
+            ensure_all(client, &rbac::network_policy_dns_rules(enforced)).await?;
         }
         ensure_all(client, &rbac::addon_rules(self, shared)).await
     }

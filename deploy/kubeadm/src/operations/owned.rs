@@ -70,6 +70,7 @@ fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
             all.extend(rbac::dns_policy());
         } else if addon == addons::NETWORK {
             all.extend(rbac::network_policy_rules(true));
+            all.extend(rbac::network_policy_dns_rules(true));
         }
     }
     for addon in &optional::ALL {

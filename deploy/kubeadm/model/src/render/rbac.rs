@@ -189,18 +189,27 @@ pub fn addon_rules(addon: Addon, shared: bool) -> Vec<Value> {
     }
 }
 
-/// Enforcing NetworkPolicy needs the labels and addresses of all pods, and the endpoints of DNS. It can be turned off.
+/// Enforcing NetworkPolicy needs the labels and addresses of all pods. A cluster can do without both.
 pub fn network_policy_rules(enforced: bool) -> [Value; 2] {
     let rules = [
         rule("", &["pods", "namespaces"], &["list", "watch"]),
         rule("networking.k8s.io", &["networkpolicies"], &["list", "watch"]),
-        rule("discovery.k8s.io", &["endpointslices"], &["list", "watch"]),
     ];
+    grant_to_enforcer(None, &rules, enforced)
+}
+
+/// Enforcing a rule for DNS needs the endpoints of its Service.
+pub fn network_policy_dns_rules(enforced: bool) -> [Value; 2] {
+    let slices = rule("discovery.k8s.io", &["endpointslices"], &["list", "watch"]);
+    grant_to_enforcer(SYSTEM, &[slices], enforced)
+}
+
+fn grant_to_enforcer(namespace: Option<&str>, rules: &[Value], enforced: bool) -> [Value; 2] {
     let to = [("User", addons::NETWORK.user), ("Group", addons::NETWORK.group)];
     grant(
-        None,
+        namespace,
         "keelson:network-policy",
-        &rules,
+        rules,
         if enforced { &to } else { &[] },
     )
 }
