@@ -52,6 +52,7 @@ fn deletion() -> String {
 }
 
 /// The hooks serve every bridge, and not every kernel can match one by name. So the rules name addresses and ports.
+/// Either port suffices for a drop, because a new pod's is not listed yet.
 fn render<'a>(pod_cidrs: &[IpNet], mac: &[u8], ports: impl Iterator<Item = &'a str>) -> String {
     let mac = Vec::from_iter(mac.iter().map(|octet| format!("{octet:02x}"))).join(":");
     let to_host = pod_cidrs.iter().map(|cidr| {
@@ -87,6 +88,7 @@ table bridge {TABLE} {{
     type filter hook forward priority filter; policy accept;
     ether type arp accept
     {NEIGHBOURS}
+    iifname {{ {ports} }} counter drop
     oifname {{ {ports} }} counter drop
   }}
 }}
