@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kube::ResourceExt;
 
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -49,7 +49,18 @@ fn has_ready_pod(slice: &EndpointSlice) -> bool {
         .labels()
         .get(MANAGED_BY)
         .is_some_and(|manager| manager == CONTROLLER)
-        && endpoints.any(|endpoint| endpoint.conditions.as_ref().and_then(|state| state.ready) != Some(false))
+        && endpoints.any(|endpoint| is_ready(endpoint) && !is_unit_pod(endpoint))
+}
+
+fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint.conditions.as_ref().and_then(|state| state.ready) != Some(false)
+}
+
+/// The pod that shows a node's own server. A new selector matches it until its kubelet deletes it.
+fn is_unit_pod(endpoint: &Endpoint) -> bool {
+    let pod = endpoint.target_ref.as_ref().and_then(|pod| pod.name.as_deref());
+    let node = pod.and_then(|name| name.strip_prefix("coredns-"));
+    node.is_some() && node == endpoint.node_name.as_deref()
 }
 
 #[cfg(test)]
@@ -58,8 +69,8 @@ mod tests {
 
     use super::*;
 
-    fn slice(manager: &str, is_ready: bool) -> EndpointSlice {
-        let endpoint = json!({"addresses": ["10.244.0.2"], "conditions": {"ready": is_ready}});
+    fn slice(manager: &str, ready: bool) -> EndpointSlice {
+        let endpoint = json!({"addresses": ["10.244.0.2"], "conditions": {"ready": ready}});
         let metadata = json!({"labels": {MANAGED_BY: manager}});
         from_value(json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [endpoint]})).unwrap()
     }
@@ -76,5 +87,15 @@ mod tests {
         assert!(standby.set_service(Some(&Service::default())) && !standby.is_active());
         assert!(standby.set_service(Some(&service)));
         assert!(standby.set_slice("pods", None) && !standby.is_active());
+    }
+
+    #[test]
+    fn the_pod_of_a_nodes_own_server_does_not_count() {
+        for (pod, expected) in [("coredns-one", false), ("coredns-5d78c9869d-x7k2p", true)] {
+            let mut found = json!(slice(CONTROLLER, true));
+            found["endpoints"][0]["nodeName"] = "one".into();
+            found["endpoints"][0]["targetRef"] = json!({"kind": "Pod", "name": pod});
+            assert_eq!(has_ready_pod(&from_value(found).unwrap()), expected, "{pod}");
+        }
     }
 }
