@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
@@ -38,15 +38,21 @@ pub(crate) async fn install(client: &Client, cluster: &Cluster) -> anyhow::Resul
 
 /// Brings existing pods in line with the cluster's stored settings.
 pub(crate) async fn update(client: &Client) -> anyhow::Result<()> {
-    let Some(found) = deployments(client).get_opt(NAME).await? else {
+    let found = deployments(client).get_opt(NAME).await?;
+    // Deleting the Deployment by hand leaves the selector and the rights.
+    let accounts = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE);
+    if found.is_none() && accounts.get_opt(NAME).await?.is_none() {
         return Ok(());
-    };
+    }
     let cluster = Cluster::fetch(client).await?;
     // A lost document is no choice of a network.
     cluster.require_all_documents(true)?;
     if !dns_pods::apply_to(&cluster) {
         return remove(client, &cluster).await;
     }
+    let Some(found) = found else {
+        return Ok(());
+    };
     let mut wanted = json!(found);
     dns_pods::configure(&mut wanted, &cluster)?;
     let wanted: Deployment = serde_json::from_value(wanted)?;
@@ -65,7 +71,7 @@ pub(crate) async fn restart_for(client: &Client, release: &str) -> anyhow::Resul
     patch(client, json!({"template": template})).await
 }
 
-/// The Deployment goes last, so that an interruption repeats this.
+/// The ServiceAccount and the Deployment go last, so that an interruption repeats this.
 async fn remove(client: &Client, cluster: &Cluster) -> anyhow::Result<()> {
     // The endpoints must be unready before the selector goes, because nothing updates them afterwards.
     patch(client, json!({"replicas": 0})).await?;
@@ -88,8 +94,8 @@ async fn remove(client: &Client, cluster: &Cluster) -> anyhow::Result<()> {
             .delete_collection(&delete, &ListParams::default().labels(CONTROLLER_SLICES))
             .await?;
     }
-    for object in dns_pods::rights() {
-        let objects = api::api_of(client, &object)?;
+    for object in dns_pods::rights().iter().rev() {
+        let objects = api::api_of(client, object)?;
         api::is_found(objects.delete(NAME, &delete).await)?;
     }
     api::is_found(deployments(client).delete(NAME, &delete).await)?;
