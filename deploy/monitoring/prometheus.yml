@@ -61,6 +61,18 @@ scrape_configs:
   - job_name: kube-dns
     kubernetes_sd_configs: *nodes
     relabel_configs: [*node, {<<: *port, replacement: "$1:9153"}]
+  # These exist only under another pod network.
+  - job_name: kube-dns-pods
+    kubernetes_sd_configs:
+      - role: pod
+        kubeconfig_file: kubeconfig
+        namespaces: {names: [kube-system]}
+        selectors: [{role: pod, label: app.kubernetes.io/name=keelson-dns, field: status.phase=Running}]
+    relabel_configs:
+      - {action: keep, source_labels: [__meta_kubernetes_pod_container_port_name], regex: metrics}
+      - {source_labels: [__meta_kubernetes_pod_node_name], target_label: node}
+      - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+      - {target_label: job, replacement: kube-dns}
   - job_name: keelson-agent
     kubernetes_sd_configs: *nodes
     relabel_configs: [*node, {<<: *port, replacement: "$1:10269"}]

@@ -1,4 +1,4 @@
-# An identity that can list nodes and read metrics, with a token for a Prometheus outside the cluster.
+# An identity that can list nodes and the pods of kube-system and read metrics, with a token for a Prometheus outside the cluster.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: keelson-prometheus, namespace: kube-system}
@@ -23,4 +23,15 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: "keelson:prometheus"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "keelson:prometheus"}
+subjects: [{kind: ServiceAccount, name: keelson-prometheus, namespace: kube-system}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "keelson:prometheus", namespace: kube-system}
+rules: [{apiGroups: [""], resources: [pods], verbs: [list, watch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:prometheus", namespace: kube-system}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:prometheus"}
 subjects: [{kind: ServiceAccount, name: keelson-prometheus, namespace: kube-system}]
