@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Three control nodes and two workers, installed from the Debian package: refused joins, add-ons, the virtual IP,
-# loss of quorum, key rotation, replacing control nodes, a restore onto a new address, and an external etcd.
+# Three control nodes and two workers, installed from the Debian package: refused joins, DNS after a power loss,
+# add-ons, the virtual IP, loss of quorum, key rotation, replacing control nodes, a restore onto a new address, and an
+# external etcd.
 # Times are printed, not asserted. The failover of the other components is part of tests/system/campaign.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
@@ -35,9 +36,40 @@ refuse_bad_joins() {
     unchanged c2 "refused joins and a dry run changed nothing"
 }
 
-join_nodes() {
+join_control_nodes() {
     local name
     for name in c2 c3; do timed "join of $name" join_control $name $vip; done
+    healthy c1
+}
+
+# dns_endpoints_answer COUNT: asks every ready endpoint of the Service, like a proxy that ignores hints.
+dns_endpoints_answer() {
+    local addresses address
+    mapfile -t addresses < <(k get endpointslices -n kube-system -l kubernetes.io/service-name=kube-dns -o json |
+        jq -r '.items[].endpoints[]? | select(.conditions.ready != false) | .addresses[0]')
+    equals "$1" echo ${#addresses[@]} || return
+    for address in "${addresses[@]}"; do
+        shows 'Address: 10.96.0.1' machine c1 busybox nslookup -type=a kubernetes.default.svc.cluster.local "$address" || return
+    done
+}
+
+dns_survives_power_loss() {
+    until_true 60 "three DNS endpoints answer" dns_endpoints_answer 3
+    machine_off c3
+    until_true 180 "c3 is NotReady" shows NotReady k get node c3
+    until_true 10 "its DNS endpoint is unready" dns_endpoints_answer 2
+    for _ in {1..20}; do
+        dns_endpoints_answer 2
+        sleep 0.5
+    done
+    say "no query failed"
+    machine_boot c3
+    until_true 120 "its DNS endpoint answers again" dns_endpoints_answer 3
+    healthy c3
+}
+
+join_workers() {
+    local name
     for name in w1 w2; do timed "join of $name" join $name $vip; done
     healthy c1
     equals 3 voters c1
@@ -217,6 +249,6 @@ external_etcd_is_used() {
     test -s "$work/w2/var/log/api audit/audit.log"
 }
 
-run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal addons_are_switched \
-    virtual_ip_moves quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored failed_join_is_undone \
-    external_etcd_is_used
+run_steps install_machines init_cluster refuse_bad_joins join_control_nodes dns_survives_power_loss join_workers \
+    rights_are_minimal addons_are_switched virtual_ip_moves quorum_is_lost key_is_rotated control_node_is_replaced \
+    cluster_is_restored failed_join_is_undone external_etcd_is_used
