@@ -30,6 +30,10 @@ const HANDLED_KEY: &str = "network.switch";
 #[error("ConfigMap {CONFIG_MAP} must have 'state: enabled' as its only data: correct or delete it")]
 struct InvalidSwitch;
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("the list of add-ons is missing: run 'kubeadm init phase addon optional' on a control node")]
+struct MissingAddons;
+
 pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
     // It restarts the agent when it finishes.
     if adoption::is_unfinished(&settings.layout) {
@@ -67,6 +71,14 @@ fn handled(addons: Option<ConfigMap>) -> Option<String> {
     addons?.data?.remove(HANDLED_KEY)
 }
 
+/// Recording the UID must not create the add-ons' ConfigMap, which would then count as a choice of no add-ons.
+fn is_pending(uid: &str, addons: Option<ConfigMap>) -> Result<bool, MissingAddons> {
+    if addons.is_none() {
+        return Err(MissingAddons);
+    }
+    Ok(handled(addons).as_deref() != Some(uid))
+}
+
 async fn switch_cluster(
     client: &Client,
     settings: &Settings,
@@ -75,7 +87,8 @@ async fn switch_cluster(
     let Some(uid) = request(found)? else {
         return Ok(());
     };
-    if handled(cluster::config_maps(client).get_opt(optional::CONFIG_MAP).await?).as_ref() == Some(&uid) {
+    let addons = cluster::config_maps(client).get_opt(optional::CONFIG_MAP).await?;
+    if !is_pending(&uid, addons)? {
         return Ok(());
     }
     let mut stored = Cluster::fetch(client).await?;
@@ -174,6 +187,14 @@ mod tests {
         ] {
             assert_eq!(switch(data), Err(InvalidSwitch));
         }
+    }
+
+    #[test]
+    fn a_switch_waits_for_the_list_of_add_ons_and_acts_once() {
+        let addons: ConfigMap = serde_json::from_value(json!({"data": {HANDLED_KEY: "one"}})).unwrap();
+        assert_eq!(is_pending("one", None), Err(MissingAddons));
+        assert_eq!(is_pending("one", Some(addons.clone())), Ok(false));
+        assert_eq!(is_pending("two", Some(addons)), Ok(true));
     }
 
     #[test]
