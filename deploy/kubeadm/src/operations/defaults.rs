@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use crate::io::output::say;
-use crate::model::configuration::{self, Configuration, KeelsonConfiguration, validate};
+use crate::model::configuration::{self, Configuration, validate};
 use crate::model::layout::Layout;
 
 const FILE: &str = "keelson-defaults.yaml";
@@ -30,6 +30,8 @@ pub(crate) fn fill_in(layout: &Layout, file: &mut Configuration) -> anyhow::Resu
             path.display()
         )
     })?;
+    file.inherit_shorthands(&defaults);
+    let defaults = defaults.keelson.unwrap_or_default();
     let mut merged = file.keelson.clone().unwrap_or_else(|| defaults.clone());
     file.merge(KIND, &defaults, &mut merged)?;
     file.keelson = Some(merged);
@@ -43,20 +45,20 @@ pub(crate) fn fill_in(layout: &Layout, file: &mut Configuration) -> anyhow::Resu
     Ok(())
 }
 
-fn read(path: &Path) -> anyhow::Result<KeelsonConfiguration> {
+fn read(path: &Path) -> anyhow::Result<Configuration> {
     let documents = configuration::read_documents(path)?;
     ensure!(
         matches!(documents.as_slice(), [only] if only["kind"] == KIND),
         "it must hold one {KIND} and nothing else"
     );
-    Ok(configuration::from_documents(documents)?
-        .keelson
-        .unwrap_or_default())
+    configuration::from_documents(documents)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::cluster::Cluster;
+    use crate::model::configuration::KeelsonConfiguration;
 
     const HEADER: &str = "apiVersion: kubeadm.keelson.io/v1alpha1\nkind: KeelsonConfiguration\n";
     const DEFAULTS: &str =
@@ -66,10 +68,7 @@ mod tests {
         configuration::parse(&format!("{HEADER}{fields}")).unwrap()
     }
 
-    fn filled(
-        defaults: Option<&str>,
-        mut file: Configuration,
-    ) -> anyhow::Result<Option<KeelsonConfiguration>> {
+    fn filled(defaults: Option<&str>, mut file: Configuration) -> anyhow::Result<Configuration> {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(Some(dir.path().into()), None);
         std::fs::create_dir_all(layout.conf_dir()).unwrap();
@@ -77,18 +76,19 @@ mod tests {
             std::fs::write(layout.conf_dir().join(FILE), text).unwrap();
         }
         fill_in(&layout, &mut file)?;
-        Ok(file.keelson)
+        Ok(file)
     }
 
     fn over_defaults(file: Configuration) -> KeelsonConfiguration {
         filled(Some(&format!("{HEADER}{DEFAULTS}")), file)
             .unwrap()
+            .keelson
             .unwrap()
     }
 
     #[test]
     fn changes_nothing_without_the_file() {
-        assert!(filled(None, Configuration::default()).unwrap().is_none());
+        assert!(filled(None, Configuration::default()).unwrap().keelson.is_none());
     }
 
     #[test]
@@ -111,6 +111,35 @@ mod tests {
     fn replacing_document_ignores_defaults() {
         let settings = over_defaults(own("network: {disabled: false}").replacing(true));
         assert!(!settings.backup.disabled);
+    }
+
+    #[test]
+    fn opens_the_metrics_ports_that_the_configuration_leaves_unset() {
+        let addresses = |open: bool, file: Configuration| {
+            let defaults = format!("{HEADER}openMetricsPorts: {open}");
+            let mut cluster = Cluster::default();
+            cluster.update(&filled(Some(&defaults), file).unwrap());
+            [
+                cluster.config.scheduler.extra_args,
+                cluster.config.controller_manager.extra_args,
+            ]
+            .map(|args| args.into_iter().map(|arg| arg.value).collect::<String>())
+        };
+        let scheduler_at = |address: &str| {
+            configuration::parse(&format!(
+                "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n\
+                 scheduler: {{extraArgs: [{{name: bind-address, value: {address}}}]}}"
+            ))
+            .unwrap()
+        };
+        assert_eq!(addresses(true, Configuration::default()), ["0.0.0.0", "0.0.0.0"]);
+        assert_eq!(addresses(true, own("openMetricsPorts: false")), ["", ""]);
+        assert_eq!(addresses(true, own("").replacing(true)), ["", ""]);
+        assert_eq!(
+            addresses(true, scheduler_at("127.0.0.1")),
+            ["127.0.0.1", "0.0.0.0"]
+        );
+        assert_eq!(addresses(false, scheduler_at("0.0.0.0")), ["0.0.0.0", ""]);
     }
 
     #[test]

@@ -54,6 +54,8 @@ impl Cluster {
     fn expand_shorthands(&mut self, file: &Configuration) {
         if let Some(open) = file.open_metrics_ports {
             super::metrics_ports::set(self, open);
+        } else if file.opens_metrics_ports_by_default {
+            super::metrics_ports::open_unset(self);
         }
     }
 

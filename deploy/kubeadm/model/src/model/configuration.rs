@@ -66,6 +66,8 @@ pub struct Configuration {
     without_effect: Vec<String>,
     /// `openMetricsPorts` of the KeelsonConfiguration, which is not stored under that name.
     pub(crate) open_metrics_ports: Option<bool>,
+    /// The machine's defaults have `openMetricsPorts: true`.
+    pub(crate) opens_metrics_ports_by_default: bool,
 }
 
 impl Configuration {
@@ -81,6 +83,12 @@ impl Configuration {
 
     pub fn replaces(&self) -> bool {
         self.replaces
+    }
+
+    /// Takes the shorthands of a machine's defaults, which [`Self::merge`] does not see.
+    pub fn inherit_shorthands(&mut self, defaults: &Self) {
+        let is_replaced = self.replaces && self.has("KeelsonConfiguration");
+        self.opens_metrics_ports_by_default = !is_replaced && defaults.open_metrics_ports == Some(true);
     }
 
     /// Sets `target` to the stored document with the file's merged in, unless the file has none or replaces it.

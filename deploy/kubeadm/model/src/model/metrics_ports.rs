@@ -11,6 +11,15 @@ const PROXY_ADDRESS: &str = "0.0.0.0:10249";
 
 /// Opens the ports to other hosts, or returns them to loopback. An address that is open already is kept.
 pub(crate) fn set(cluster: &mut Cluster, open: bool) {
+    change(cluster, open, |address| open && exposed(address).is_some());
+}
+
+/// Opens the ports for which the settings name no address.
+pub(crate) fn open_unset(cluster: &mut Cluster) {
+    change(cluster, true, |address| !address.is_empty());
+}
+
+fn change(cluster: &mut Cluster, open: bool, is_kept: impl Fn(&str) -> bool) {
     let has_store = cluster.is_stacked();
     let config = &mut cluster.config;
     let flags = [
@@ -36,7 +45,7 @@ pub(crate) fn set(cluster: &mut Cluster, open: bool) {
         ),
     ];
     for (args, name, value, is_wanted) in flags {
-        args.retain(|arg| arg.name != name || (open && exposed(&arg.value).is_some()));
+        args.retain(|arg| arg.name != name || is_kept(&arg.value));
         if is_wanted && args.iter().all(|arg| arg.name != name) {
             args.push(Arg {
                 name: name.to_owned(),
@@ -47,7 +56,7 @@ pub(crate) fn set(cluster: &mut Cluster, open: bool) {
     if let Some(file) = cluster.proxy.as_mut().filter(|file| file.is_object()) {
         if !open {
             take(file, &format!("/{PROXY_FIELD}"));
-        } else if file[PROXY_FIELD].as_str().and_then(exposed).is_none() {
+        } else if !file[PROXY_FIELD].as_str().is_some_and(is_kept) {
             file[PROXY_FIELD] = json!(PROXY_ADDRESS);
         }
     }
