@@ -160,6 +160,16 @@ impl Requirements {
         }
     }
 
+    /// Whether pods of this class are the kubelet's mirrors of systemd units. Annotations are not decoded here.
+    pub(crate) fn stands_for_unit(&self) -> bool {
+        &*self.namespace == "kube-system"
+            && self
+                .controller
+                .as_ref()
+                .is_some_and(|(kind, _)| &**kind == "Node")
+            && matches!(&*self.images, [only] if only.starts_with("keelson.local/"))
+    }
+
     /// Whether pods of this class say anything about pods near them.
     pub fn has_pod_affinity(&self) -> bool {
         !self.affinity.is_empty()

@@ -54,10 +54,22 @@ struct Lack {
     never: bool,
 }
 
+/// The pods of units take no place, as in the kubelet's admission.
+fn is_full(node: &Node) -> bool {
+    let fills = |count: usize| count as i64 >= node.pods_allowed;
+    fills(node.pods.len())
+        && fills(
+            node.pods
+                .iter()
+                .filter(|pod| !pod.class.stands_for_unit())
+                .count(),
+        )
+}
+
 /// Everything the node lacks for the pod.
 fn insufficient(pod: &Requirements, node: &Node, ignored: impl Fn(&str) -> bool) -> Vec<Lack> {
     let mut lacks = Vec::new();
-    if node.pods.len() as i64 + 1 > node.pods_allowed {
+    if is_full(node) {
         lacks.push(Lack {
             reason: "Too many pods".into(),
             never: false,
@@ -212,7 +224,7 @@ mod tests {
     use crate::cache::cluster::Cluster;
     use crate::framework::args::Args;
     use crate::framework::columns::Columns;
-    use crate::testing::{node_with, placed, pod};
+    use crate::testing::{node_with, placed, pod, pod_with};
 
     const CPU3: &str = r#"{"containers":[{"name":"c","resources":{"requests":{"cpu":"3","memory":"1Gi"}}}]}"#;
 
@@ -265,6 +277,26 @@ mod tests {
         ];
         for (request, used, expected) in cases {
             assert_eq!(verdict(request, used), expected, "{request} {used:?}");
+        }
+    }
+
+    #[test]
+    fn pods_of_units_take_no_place() {
+        let owner = serde_json::json!({
+            "apiVersion": "v1", "kind": "Node", "name": "n", "uid": "n", "controller": true,
+        });
+        for (namespace, image, expected) in [
+            ("kube-system", "keelson.local/kube-proxy:1", false),
+            ("kube-system", "example.com/static:1", true),
+            ("default", "keelson.local/kube-proxy:1", true),
+        ] {
+            let mut node = node_with("n", serde_json::json!({"status": {"allocatable": {"pods": "1"}}}));
+            let fields = serde_json::json!({
+                "metadata": {"namespace": namespace, "ownerReferences": [owner]},
+                "spec": {"containers": [{"name": "c", "image": image}]},
+            });
+            node.add_pod(pod_with("mirror", "{}", fields).into());
+            assert_eq!(is_full(&node), expected, "{namespace} {image}");
         }
     }
 
