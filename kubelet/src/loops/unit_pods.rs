@@ -8,6 +8,7 @@ use crate::pods::{ListPods, static_pods};
 use crate::resources::units;
 use crate::rules::pod;
 use crate::rules::status::patch;
+use crate::rules::units::pace::Pace;
 use crate::rules::units::stand_in::{self, DNS_SERVICE, NAMESPACE, StandIn};
 use crate::rules::units::state::Unit;
 use crate::rules::units::status;
@@ -18,6 +19,7 @@ use keelson_base::error::chain;
 use keelson_client::Informer;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::{Notify, watch};
 
 /// What the loop reads of the node.
@@ -68,13 +70,14 @@ pub(crate) async fn run(
     // The sender lives as long as the loop, so `changed` cannot fail.
     let source = units::follow();
     let (mut units, mut pause) = (source.subscribe(), limits::UNIT_PAUSE_MIN);
+    let mut pace = Pace::default();
     loop {
         let found = units.borrow_and_update().clone();
         let is_done = match found {
-            Some(found) => publisher.sync(&found).await,
+            Some(found) => publisher.sync(&found, &mut pace).await,
             None => true,
         };
-        // This also bounds the rate of writes, if someone keeps undoing them.
+        // This lets the watch catch up with the writes.
         tokio::time::sleep(limits::UNIT_PAUSE_MIN).await;
         tokio::select! {
             () = changed.notified() => {}
@@ -89,8 +92,8 @@ pub(crate) async fn run(
 }
 
 impl Publisher {
-    /// Returns whether every request succeeded.
-    async fn sync(&self, units: &[Unit]) -> bool {
+    /// Returns whether no request failed or was put off.
+    async fn sync(&self, units: &[Unit], pace: &mut Pace) -> bool {
         let Inputs {
             node_name,
             node,
@@ -129,7 +132,8 @@ impl Publisher {
             }
         }
         for one in &wanted {
-            is_done &= succeeds(&one.pod, self.publish(one, &node_uid)).await;
+            is_done &= pace.allows(pod::name(&one.pod), Instant::now())
+                && succeeds(&one.pod, self.publish(one, &node_uid, pace)).await;
         }
         is_done
     }
@@ -151,13 +155,15 @@ impl Publisher {
     }
 
     /// Creates a missing mirror, and updates the status. The deletion of any other object of its name is awaited.
-    async fn publish(&self, one: &StandIn, node_uid: &str) -> kube::Result<()> {
+    async fn publish(&self, one: &StandIn, node_uid: &str, pace: &mut Pace) -> kube::Result<()> {
         let name = pod::name(&one.pod);
         let mirror = match self.watched.get(NAMESPACE, name) {
             Some(existing) => existing,
             None => {
                 let new = static_pods::mirror(&one.pod, Some(node_uid.to_owned()));
-                Arc::new(self.api.create(&PostParams::default(), &new).await?)
+                let created = self.api.create(&PostParams::default(), &new).await?;
+                pace.count(name, Instant::now());
+                Arc::new(created)
             }
         };
         if !stand_in::is_mirror(&mirror) || stand_in::is_outdated(&mirror, Some(&one.pod), node_uid) {
@@ -168,6 +174,7 @@ impl Publisher {
         if let Some(patch) = patch::render(pod::uid(&mirror), &old, &new) {
             let (params, patch) = (PatchParams::default(), Patch::Strategic(patch));
             self.api.patch_status(name, &params, &patch).await?;
+            pace.count(name, Instant::now());
         }
         Ok(())
     }

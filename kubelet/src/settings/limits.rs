@@ -102,6 +102,9 @@ pub(crate) const UNIT_PAUSE_MIN: Duration = Duration::from_millis(500);
 pub(crate) const UNIT_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How often ready units are read without a reason, because systemd does not promise the links that are watched.
 pub(crate) const UNIT_RESYNC: Duration = Duration::from_secs(300);
+/// The writes to one unit's pod that are sent at once, and the time between further ones.
+pub(crate) const UNIT_WRITES_BURST: u32 = 20;
+pub(crate) const UNIT_WRITE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const UNIT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const UNIT_DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Readers of the units' logs. Each has a `journalctl` process.
