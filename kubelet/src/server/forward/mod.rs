@@ -120,6 +120,13 @@ fn switching(asked: &http::HeaderMap) -> Option<(bool, Answer)> {
     Some((is_websocket, answer))
 }
 
+/// Queues a frame's bytes for a unit in chunks, so that the queue is bounded in bytes too.
+async fn enqueue(input: &mpsc::Sender<Vec<u8>>, bytes: &[u8]) {
+    for chunk in bytes.chunks(CHUNK_BYTES) {
+        _ = input.send(chunk.to_vec()).await;
+    }
+}
+
 impl Target {
     async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let mut error = io::Error::other(format!(
@@ -199,6 +206,14 @@ mod tests {
             ports: vec![port],
         };
         (Arc::new(target), port)
+    }
+
+    #[test]
+    fn large_frame_waits_for_the_unit() {
+        let (input, mut queued) = mpsc::channel(CHUNKS_QUEUED);
+        let frame = vec![0; limits::FORWARD_FRAME_BYTES_MAX];
+        assert!(futures::FutureExt::now_or_never(enqueue(&input, &frame)).is_none());
+        assert_eq!(queued.try_recv().unwrap().len(), CHUNK_BYTES);
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //! As in upstream's server there is no flow control, so a connection that stalls holds up the session's others.
 
 use super::frames::{self, Codec, Frame, Opening};
-use super::{CHUNKS_QUEUED, Target};
+use super::{CHUNKS_QUEUED, Target, enqueue};
 use crate::settings::limits;
 use std::collections::HashMap;
 use std::io;
@@ -69,7 +69,7 @@ impl Session {
                     stream,
                     is_last,
                     bytes,
-                } => self.pass(stream, is_last, bytes).await,
+                } => self.pass(stream, is_last, &bytes).await,
                 Frame::Reset(stream) => self.reset(stream).await,
                 Frame::Ping(id) => self.send(frames::ping(id)).await,
                 Frame::GoAway => return Ok(()),
@@ -119,12 +119,12 @@ impl Session {
         self.connections.insert(stream, connection);
     }
 
-    async fn pass(&mut self, stream: u32, is_last: bool, bytes: Vec<u8>) {
+    async fn pass(&mut self, stream: u32, is_last: bool, bytes: &[u8]) {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
         if let Some(input) = &connection.input {
-            _ = input.send(bytes).await;
+            enqueue(input, bytes).await;
         }
         if is_last {
             connection.input = None;

@@ -3,7 +3,7 @@
 //! A message's first byte is its channel: 2N for the data of the Nth port, and 2N+1 for its error. Each channel opens
 //! with the port's number.
 
-use super::{CHUNKS_QUEUED, Target};
+use super::{CHUNKS_QUEUED, Target, enqueue};
 use crate::settings::limits;
 use futures::{SinkExt, StreamExt};
 use std::io;
@@ -51,7 +51,7 @@ where
                 && channel & 1 == 0
                 && let Some(input) = inputs.get(usize::from(channel / 2))
             {
-                _ = input.send(payload.to_vec()).await;
+                enqueue(input, payload).await;
             }
         }
     };
