@@ -57,8 +57,11 @@ configure() {
 # Licences stay.
 trim() {
     find "$root/usr/share/doc" ! -type d ! -name copyright ! -path '*/doc/keelson/*' -delete
-    rm -rf "$root"/usr/share/{man,info,locale}/* "$root"/var/{cache/apt,lib/apt/lists,log}/* "$root"/dev/* "$root/.packages" \
+    rm -rf "$root"/usr/share/{man,info,locale}/* "$root"/var/{cache/apt,lib/apt/lists,log}/* "${root:?}"/dev/* "$root/.packages" \
         "$root"/etc/{hostname,resolv.conf} "$root/var/lib/dbus/machine-id"
+    # Shims that containerd no longer selects, plugins for physical networks, and converters for legacy character sets.
+    rm -rf "$root"/usr/bin/containerd-shim{,-runc-v1} "$root"/usr/lib/*/gconv \
+        "$root"/usr/lib/cni/{dhcp,firewall,host-device,ipvlan,macvlan,sbr,static,vlan,vrf}
     : > "$root/etc/machine-id"
     printf 'deb http://deb.debian.org/debian bookworm main\n' > "$root/etc/apt/sources.list"
 }

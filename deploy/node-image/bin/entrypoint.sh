@@ -144,10 +144,11 @@ choose_role() {
     esac
 }
 
-# systemd closes its standard output, and there is a console only with --tty. Our units write to this pipe.
+# systemd closes its standard output, and there is a console only with --tty. Our units write to this file.
+# The reader needs a session of its own, or it would be hung up when systemd releases the terminal.
 relay_log() {
-    mkfifo -m 600 "$run/log"
-    cat <> "$run/log" &
+    install -m 600 /dev/null "$run/log"
+    (trap '' HUP && exec setsid tail --follow --lines=+1 "$run/log") &
 }
 
 mount_memory 2> /dev/null || fail "a node needs a privileged container: add --privileged"

@@ -39,7 +39,7 @@ finish() {
 }
 
 if [ "${2:-}" != --isolated ]; then
-    [[ -n ${STEPS:-} && " $STEPS " != *" image "* ]] && compgen -G "$kept/packages/*.tar" > /dev/null || build_image
+    if [[ " ${STEPS:-image} " = *" image "* ]] || ! compgen -G "$kept/packages/*.tar" > /dev/null; then build_image; fi
     KIND=${KIND:-$("$repo/tests/harness/reference/fetch.sh" kind)/kind} exec "$repo/tests/harness/isolated.sh" "$0" "$bin" --isolated
 fi
 
