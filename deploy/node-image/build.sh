@@ -50,7 +50,7 @@ configure() {
     for name in crictl kubeconfig; do install "$here/bin/$name.sh" "$root/usr/local/bin/$name"; done
     chroot "$root" /usr/bin/kubeadm version -o short > "$root/kind/version"
     for unit in "${masked[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
-    chroot "$root" systemctl --quiet enable keelson-node-{pause,address,cluster}.service
+    chroot "$root" systemctl --quiet enable keelson-node-{pause,cluster}.service
     chroot "$root" systemctl --quiet set-default multi-user.target
 }
 

@@ -164,5 +164,7 @@ configure_containerd
 pass_environment
 choose_role
 relay_log
+target=multi-user.target
+! /usr/lib/keelson-node/follow-address --needed || target=keelson-node-address.service
 # kind waits for the status line of multi-user.target.
-container=${container:-docker} exec /lib/systemd/systemd --show-status=true
+container=${container:-docker} exec /lib/systemd/systemd --show-status=true --unit=$target

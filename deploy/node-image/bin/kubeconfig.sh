@@ -7,9 +7,8 @@ export KUBECONFIG=/etc/kubernetes/admin.conf
 [[ $# -le 1 && $server = https://?* ]] || { echo "usage: kubeconfig [https://HOST:PORT]" >&2; exit 2; }
 
 is_set_up() {
-    # Before systemd runs, the entry point is still at work.
+    # The entry point, or a move to a new address, comes before this target.
     systemctl --quiet is-active multi-user.target &&
-        [ "$(systemctl show --value -p ActiveState keelson-node-address)" != activating ] &&
         [ -z "$(jq -r '.unfinished // empty' /etc/kubernetes/keelson-node.json || echo absent)" ]
 }
 

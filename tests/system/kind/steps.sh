@@ -131,6 +131,8 @@ lone_container() {
     run_pod web
     k expose pod web --port 80 > /dev/null
     reaches web web
+    run_pod outer '"dnsPolicy": "Default"'
+    until_true 30 "a pod reaches the engine's resolver" shows "$(address_of lone)" k exec outer -- getent ahostsv4 lone
     shows 'kubeconfig > kubeconfig' "$engine" logs lone
     restart_elsewhere lone lone
     reaches web web
