@@ -1,9 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # A container engine with storage of its own; sourced, not run. Expects: engine, kept, work, image.
 
-# The isolated host. The engines would replace its loopback resolver with public ones.
-resolver=198.51.100.2
-
 configure_podman() {
     export CONTAINERS_CONF=$work/containers.conf CONTAINERS_STORAGE_CONF=$work/storage.conf
     printf '[storage]\ndriver = "overlay"\nrunroot = "/run/containers"\ngraphroot = "%s"\n' "$kept/engine/podman" > "$CONTAINERS_STORAGE_CONF"
@@ -11,7 +8,6 @@ configure_podman() {
     cat > "$CONTAINERS_CONF" << CONFIG
 [containers]
 default_ulimits = ["nofile=$(ulimit -Hn):$(ulimit -Hn)", "nproc=$(ulimit -Hu | sed s/unlimited/-1/):$(ulimit -Hu | sed s/unlimited/-1/)"]
-dns_servers = ["$resolver"]
 log_driver = "k8s-file"
 pids_limit = 0
 [engine]
@@ -28,7 +24,7 @@ CONFIG
 start_docker() {
     export DOCKER_HOST=unix:///run/docker.sock DOCKER_CONFIG=$work/docker
     echo '{}' > "$work/daemon.json"
-    dockerd --config-file "$work/daemon.json" --data-root "$kept/engine/docker" --dns $resolver --oom-score-adjust 0 \
+    dockerd --config-file "$work/daemon.json" --data-root "$kept/engine/docker" --oom-score-adjust 0 \
         > "$work/dockerd.log" 2>&1 &
     dockerd=$!
     until_true 60 "Docker runs" docker info
@@ -37,6 +33,8 @@ start_docker() {
 start_engine() {
     # kind mounts it, and a host with a monolithic kernel has none.
     mkdir -p /lib/modules
+    # This is the isolated host's own file and address. The engines would replace a loopback resolver with public ones.
+    echo 'nameserver 198.51.100.2' > /etc/resolv.conf
     if [ "$engine" = podman ]; then configure_podman; else start_docker; fi
     remove_containers
     $engine image inspect "$image" > /dev/null 2>&1 || $engine load --quiet --input "$kept"/packages/*.tar
