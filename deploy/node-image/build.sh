@@ -76,7 +76,8 @@ pack() {
         "$here/config.json" > "$work/config.json"
     config=$(sha256sum "$work/config.json" | cut -d' ' -f1).json
     mv "$work/config.json" "$dir/$config"
-    printf '[{"Config":"%s","RepoTags":["keelson.local/node:%s"],"Layers":["layer.tar"]}]' "$config" "$version" > "$dir/manifest.json"
+    printf '[{"Config":"%s","RepoTags":["keelson.local/node:%s","keelson.local/node:latest"],"Layers":["layer.tar"]}]' \
+        "$config" "$version" > "$dir/manifest.json"
     tar --owner=0 --group=0 -C "$dir" -cf - manifest.json "$config" layer.tar
 }
 

@@ -24,8 +24,7 @@ CONFIG
 start_docker() {
     export DOCKER_HOST=unix:///run/docker.sock DOCKER_CONFIG=$work/docker
     echo '{}' > "$work/daemon.json"
-    dockerd --config-file "$work/daemon.json" --data-root "$kept/engine/docker" --oom-score-adjust 0 \
-        > "$work/dockerd.log" 2>&1 &
+    dockerd --config-file "$work/daemon.json" --data-root "$kept/engine/docker" > "$work/dockerd.log" 2>&1 &
     dockerd=$!
     until_true 60 "Docker runs" docker info
 }

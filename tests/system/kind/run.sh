@@ -9,7 +9,7 @@ repo=$(realpath "$here/../../..")
 bin=$(realpath "${1:?usage: run.sh BIN_DIR}")
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=0.5
-image=keelson.local/node:$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
+image=keelson.local/node
 steps=(one_node three_nodes configured without_network restart lone_container)
 # shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
