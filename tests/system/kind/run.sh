@@ -2,7 +2,8 @@
 # Builds the node image and runs it under unmodified kind, and alone, on an isolated host.
 #   tests/system/kind/run.sh BIN_DIR
 # STEPS="a b" runs only those steps; each makes its own cluster. They reuse the image of an earlier run: STEPS=image rebuilds it.
-# ENGINE=docker uses the dockerd on the PATH instead of podman. KIND names kind's program.
+# ENGINE=docker uses the dockerd on the PATH instead of podman; Docker 20.10 needs a host with every capability.
+# KIND names kind's program.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../../..")
