@@ -160,8 +160,9 @@ fn find(
 ) -> Result<std::sync::Arc<Pod>, Refusal> {
     if let Some(stand_in) = server.find_stand_in(namespace, name, uid) {
         let (unit, node) = (&stand_in.unit.name, &server.inputs.settings.node_name);
+        // kubectl tries to read the text as YAML, and shows nothing if a colon makes it a mapping.
         let why = format!(
-            "pod {name} stands for the systemd unit {unit}.service and has no container to enter: \
+            "pod {name} stands for the systemd unit {unit}.service and has no container to enter; \
              use kubectl logs or kubectl port-forward, or log in to the node {node}"
         );
         return Err((StatusCode::BAD_REQUEST, why));
