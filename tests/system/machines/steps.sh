@@ -181,9 +181,9 @@ components_show_as_pods() {
         pod/{etcd,kube-{apiserver,controller-manager,scheduler}}-one pod/{kube-proxy,coredns}-{one,two} > /dev/null
     test -n "$(k logs -n kube-system etcd-one --tail 1)"
     fails_with 'stands for the systemd unit' k exec -n kube-system etcd-one -- true
-    k port-forward -n kube-system etcd-one :2381 > "$work/forward" 2>&1 & forward=$!
-    until_true 10 "port-forward listens" grep -q 'Forwarding from 127.0.0.1' "$work/forward"
-    shows HTTP/1. fetch_outside 127.0.0.1 "$(sed -n 's/Forwarding from 127.0.0.1:\([0-9]*\) .*/\1/p' "$work/forward")"
+    k port-forward -n kube-system etcd-one :2381 > "$work/unit-forward" 2>&1 & forward=$!
+    until_true 10 "port-forward listens" grep -q 'Forwarding from 127.0.0.1' "$work/unit-forward"
+    shows HTTP/1. fetch_outside 127.0.0.1 "$(sed -n 's/Forwarding from 127.0.0.1:\([0-9]*\) .*/\1/p' "$work/unit-forward")"
     kill $forward
     count=$(component kube-proxy-two "{$status.restartCount}") uid=$(component kube-proxy-two '{.metadata.uid}')
     machine two systemctl kill --signal KILL kube-proxy
