@@ -59,21 +59,7 @@ pub async fn handle(
         ),
     };
     add_warnings(&context, &mut response);
-    if !context.info.is_resource {
-        let uncached = HeaderValue::from_static("no-cache, private");
-        response
-            .headers_mut()
-            .entry(header::CACHE_CONTROL)
-            .or_insert(uncached);
-    }
-    if let Some(class) = &context.flow_class {
-        class.add_headers(response.headers_mut());
-    }
-    if let Some(directives) = &server.strict_transport_security {
-        response
-            .headers_mut()
-            .insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
-    }
+    add_headers(&server, &context, response.headers_mut());
     if context.parts.method == Method::HEAD {
         *response.body_mut() = Body::Empty;
     }
@@ -104,6 +90,20 @@ pub async fn handle(
         &mut context,
         &server.api.metrics.requests,
     ))
+}
+
+/// Adds the headers that do not depend on the outcome.
+fn add_headers(server: &Server, context: &Context, headers: &mut http::HeaderMap) {
+    if !context.info.is_resource {
+        let uncached = HeaderValue::from_static("no-cache, private");
+        headers.entry(header::CACHE_CONTROL).or_insert(uncached);
+    }
+    if let Some(class) = &context.flow_class {
+        class.add_headers(headers);
+    }
+    if let Some(directives) = &server.strict_transport_security {
+        headers.insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
+    }
 }
 
 /// Refuses what is asked on a connection for which there is no room.

@@ -80,63 +80,17 @@ mod tests {
 
     #[test]
     fn finds_a_sandbox_under_any_network_name() {
+        let (own, other) = ("10.244.1.2", "10.244.2.2");
+        let (delegated, second) = ("multus/results/keelson-a-eth0", "multus/results/second-a-net1");
+        let multus = "results/multus-cni-network-a-eth0";
         for (file, bridge, network, holder, ip, is_found) in [
-            (
-                "results/keelson-a-eth0",
-                "cni0",
-                "keelson",
-                "a",
-                "10.244.1.2",
-                true,
-            ),
-            (
-                "results/multus-cni-network-a-eth0",
-                "cni0",
-                "keelson",
-                "a",
-                "10.244.1.2",
-                true,
-            ),
-            (
-                "multus/results/keelson-a-eth0",
-                "cni0",
-                "keelson",
-                "a",
-                "10.244.1.2",
-                true,
-            ),
-            (
-                "results/renamed-a-eth0",
-                "cni0",
-                "renamed",
-                "a",
-                "10.244.1.2",
-                true,
-            ),
-            (
-                "results/renamed-a-eth0",
-                "cni0",
-                "keelson",
-                "later",
-                "10.244.1.2",
-                false,
-            ),
-            (
-                "multus/results/second-a-net1",
-                "cni0",
-                "second",
-                "a",
-                "10.244.2.2",
-                false,
-            ),
-            (
-                "multus/results/second-a-net1",
-                "br1",
-                "second",
-                "a",
-                "10.244.1.2",
-                false,
-            ),
+            ("results/keelson-a-eth0", "cni0", "keelson", "a", own, true),
+            (multus, "cni0", "keelson", "a", own, true),
+            (delegated, "cni0", "keelson", "a", own, true),
+            ("results/renamed-a-eth0", "cni0", "renamed", "a", own, true),
+            ("results/renamed-a-eth0", "cni0", "keelson", "later", own, false),
+            (second, "cni0", "second", "a", other, false),
+            (second, "br1", "second", "a", own, false),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let write = |name: &str, text: String| {

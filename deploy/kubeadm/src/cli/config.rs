@@ -53,6 +53,7 @@ pub enum ConfigCommand {
 }
 
 #[derive(Debug, Subcommand)]
+#[expect(clippy::enum_variant_names, reason = "the names are the subcommands")]
 pub enum PrintCommand {
     /// Print the default configuration for 'kubeadm init'
     InitDefaults {

@@ -97,13 +97,8 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
             "failed to complete an interrupted renewal"
         );
     }
-    let client = &api::connect(
-        &settings
-            .layout
-            .conf(if control_plane { "admin" } else { "kubelet" }),
-        Some(&settings.node_server()),
-    )
-    .await?;
+    let identity = if control_plane { "admin" } else { "kubelet" };
+    let client = &api::connect(&settings.layout.conf(identity), Some(&settings.node_server())).await?;
     let problems = &watch::Sender::new(Problems::new());
     let (failures, findings) = (&Failures::default(), &Findings::default());
     let (inbox, addons) = (&orders::Inbox::default(), &firewall::Enabled::default());
