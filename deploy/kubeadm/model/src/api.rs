@@ -1,16 +1,23 @@
 //! Reads the cluster's settings and writes rendered objects through the API.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::model::addons::{Addon, DNS, NETWORK};
 use crate::model::cluster::Cluster;
+use crate::model::owned;
 use crate::model::settings::Settings;
+use crate::render::withdrawals::{self, Write};
 use crate::render::{objects, rbac};
+
+/// How often a role or binding is read again, if someone else writes it at the same time.
+const CONFLICTS_MAX: u32 = 5;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -84,6 +91,107 @@ pub async fn ensure_all(client: &Client, objects: &[Value]) -> anyhow::Result<()
     Ok(())
 }
 
+/// Creates or updates objects that kubeadm owns. Unlike [`ensure_all`], it undoes no operator's withdrawal.
+pub async fn maintain(client: &Client, wanted: &[Value]) -> anyhow::Result<()> {
+    let never_restored = never_restored(client).await?;
+    for object in wanted {
+        maintain_one(client, object, &never_restored)
+            .await
+            .with_context(|| {
+                let kind = object["kind"].as_str().unwrap_or_default();
+                format!("update {kind} {}", owned::name(object))
+            })?;
+        if withdrawals::is_switch(object) {
+            set_never_restored(client, object, true).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn maintain_one(
+    client: &Client,
+    wanted: &Value,
+    never_restored: &BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let (api, name) = (api_of(client, wanted)?, owned::name(wanted));
+    for _ in 0..CONFLICTS_MAX {
+        let found = api.get_opt(name).await?.map(|found| json!(found));
+        let outcome = match withdrawals::plan(wanted, found.as_ref(), never_restored) {
+            Write::Nothing => return Ok(()),
+            Write::Create(object) => return ensure(client, &object).await,
+            Write::Patch(patch) => {
+                api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
+                    .await
+            }
+        };
+        match outcome {
+            Ok(_) => return Ok(()),
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    anyhow::bail!("another client keeps changing it")
+}
+
+/// Whether the cluster's record says that a deleted object stays deleted.
+pub async fn is_never_restored(client: &Client, object: &Value) -> anyhow::Result<bool> {
+    let keys = recorded_keys(client).await?;
+    Ok(keys.is_some_and(|keys| keys.contains(&withdrawals::key(object))))
+}
+
+/// Adds an object to that record, or removes it.
+pub async fn set_never_restored(client: &Client, object: &Value, is_listed: bool) -> anyhow::Result<()> {
+    let (key, recorded) = (withdrawals::key(object), recorded_keys(client).await?);
+    if recorded.as_ref().is_some_and(|keys| keys.contains(&key)) == is_listed {
+        return Ok(());
+    }
+    // Other agents change other keys of an existing record.
+    let first = match recorded {
+        Some(_) => BTreeSet::new(),
+        None => never_restored(client).await?,
+    };
+    let mut data: Value = first.into_iter().map(|key| (key, "true")).collect();
+    data[key] = json!(is_listed.then_some("true"));
+    if is_listed {
+        return ensure(client, &objects::config_map(withdrawals::CONFIG_MAP, &data)).await;
+    }
+    let patch = Patch::Merge(json!({"data": data}));
+    config_maps(client)
+        .patch(withdrawals::CONFIG_MAP, &PatchParams::default(), &patch)
+        .await?;
+    Ok(())
+}
+
+async fn recorded_keys(client: &Client) -> anyhow::Result<Option<BTreeSet<String>>> {
+    let found = config_maps(client)
+        .get_opt(withdrawals::CONFIG_MAP)
+        .await
+        .with_context(|| format!("read ConfigMap {}", withdrawals::CONFIG_MAP))?;
+    Ok(found.map(|map| map.data.unwrap_or_default().into_keys().collect()))
+}
+
+/// A cluster that an earlier release or upstream's kubeadm has set up has no record. What it lacks was deleted.
+async fn never_restored(client: &Client) -> anyhow::Result<BTreeSet<String>> {
+    if let Some(keys) = recorded_keys(client).await? {
+        return Ok(keys);
+    }
+    let mut keys = BTreeSet::new();
+    let configuration = objects::config_map("kubeadm-config", &Value::Null);
+    if exists(client, &configuration).await? || exists(client, &rbac::kubelet_client()).await? {
+        for rule in withdrawals::entry_rules() {
+            if withdrawals::is_switch(&rule) || !exists(client, &rule).await? {
+                keys.insert(withdrawals::key(&rule));
+            }
+        }
+    }
+    Ok(keys)
+}
+
+async fn exists(client: &Client, object: &Value) -> anyhow::Result<bool> {
+    let api = api_of(client, object)?;
+    Ok(api.get_opt(owned::name(object)).await?.is_some())
+}
+
 /// An existing Service with a fixed cluster IP is reported as invalid (422), not as a conflict.
 fn may_exist(code: u16) -> bool {
     matches!(code, 409 | 422)
@@ -93,13 +201,13 @@ impl Addon {
     /// Creates the add-on's API objects. See [`rbac::addon_rules`] for `shared`.
     pub async fn install(self, client: &Client, settings: &Settings, shared: bool) -> anyhow::Result<()> {
         if self == DNS {
-            ensure(client, &objects::dns_service(settings)?).await?;
+            maintain(client, &[objects::dns_service(settings)?]).await?;
         }
         if self == NETWORK {
             let enforced = !settings.cluster.keelson.network_policy.disabled;
-            ensure_all(client, &rbac::network_policy_rules(enforced)).await?;
-            ensure_all(client, &rbac::network_policy_dns_rules(enforced)).await?;
+            maintain(client, &rbac::network_policy_rules(enforced)).await?;
+            maintain(client, &rbac::network_policy_dns_rules(enforced)).await?;
         }
-        ensure_all(client, &rbac::addon_rules(self, shared)).await
+        maintain(client, &rbac::addon_rules(self, shared)).await
     }
 }

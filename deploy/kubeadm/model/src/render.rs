@@ -9,3 +9,4 @@ pub mod rbac;
 pub mod registries;
 pub mod units;
 mod wildcard;
+pub mod withdrawals;

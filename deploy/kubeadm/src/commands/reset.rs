@@ -33,7 +33,7 @@ use crate::render::units::ALL as UNITS;
 pub use mounts::remove_dir;
 
 /// A node's kubeconfigs, without extension.
-const CONFS: [&str; 9] = [
+const CONFS: [&str; 10] = [
     "admin",
     "super-admin",
     "kubelet",
@@ -43,6 +43,7 @@ const CONFS: [&str; 9] = [
     "kube-proxy",
     "cluster-dns",
     "network",
+    crate::certificates::kubeconfig::AGENT_CONF,
 ];
 
 /// How long killed processes may take to leave their cgroups.

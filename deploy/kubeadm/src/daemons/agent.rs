@@ -49,7 +49,7 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
-use crate::operations::{api, cluster, encryption, legacy, versions};
+use crate::operations::{cluster, encryption, identity, legacy, versions};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is not healthy, which usually means that it is starting.
@@ -97,8 +97,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
             "failed to complete an interrupted renewal"
         );
     }
-    let identity = if control_plane { "admin" } else { "kubelet" };
-    let client = &api::connect(&settings.layout.conf(identity), Some(&settings.node_server())).await?;
+    let client = &identity::agent_client(settings).await?;
     let problems = &watch::Sender::new(Problems::new());
     let (failures, findings) = (&Failures::default(), &Findings::default());
     let (inbox, addons) = (&orders::Inbox::default(), &firewall::Enabled::default());
@@ -346,11 +345,13 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
     }
     let settings = settings.clone();
     spawn_blocking(move || {
+        let issued = identity::issue(&settings);
         // `kubeadm certs renew` replaces keys; it must not interleave with this.
         let _lock = certs::lock(&settings.layout)?;
         let now = Timestamp::now();
         certs::renew_due(&settings.layout, Policy::of(&settings.cluster), now)
             .and(kubelet_certificate::renew_if_expired(&settings, now))
+            .and(issued)
     })
     .await?
 }

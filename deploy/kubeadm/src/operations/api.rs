@@ -1,14 +1,20 @@
 //! Connections to the API server, and bounded waits.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
+pub(crate) use kubeadm_model::api::maintain;
 pub use kubeadm_model::api::{api_of, ensure, ensure_all};
 use tokio::time::timeout;
 
+use crate::certificates::kubeconfig::AGENT_CONF;
+use crate::certificates::{chain, pki};
+use crate::host::certs;
+use crate::io::files;
+use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 
@@ -21,20 +27,46 @@ pub async fn connect(kubeconfig: &Path, server: Option<&str>) -> anyhow::Result<
     Ok(keelson_client::connect_config(config, "kubeadm")?)
 }
 
-/// Connects to this control node's API server as an administrator. The endpoint may not be reachable yet.
-pub async fn admin(settings: &Settings) -> anyhow::Result<Client> {
-    let layout = &settings.layout;
-    let name = if layout.conf("super-admin").exists() {
-        "super-admin"
-    } else {
-        "admin"
+/// Whether this control node has a valid kubeconfig of its own. A rollback to a release that does not know the file
+/// can leave one that has expired, or whose CA has been replaced.
+pub(crate) fn has_identity(layout: &Layout) -> bool {
+    let Ok(pem) = certs::embedded_certificate(&layout.conf(AGENT_CONF)) else {
+        return false;
     };
-    connect(&layout.conf(name), Some(&settings.local_server())).await
+    let now = jiff::Timestamp::now();
+    let is_signed = |bundle: String| chain::is_signed_by(&pem, &bundle) == Some(true);
+    // An external CA may sign through an intermediate that this node does not have.
+    pki::Validity::of(&pem).is_ok_and(|validity| (validity.start..validity.end).contains(&now))
+        && (!layout.pki_file("ca.key").exists()
+            || files::read(&layout.pki_file("ca.crt")).is_ok_and(is_signed))
 }
 
-/// Connects to one control node with `admin.conf`.
+/// The kubeconfig of a control node's agent and commands: their own, or `admin.conf` until they have one.
+pub(crate) fn own_conf(layout: &Layout) -> PathBuf {
+    layout.conf(if has_identity(layout) { AGENT_CONF } else { "admin" })
+}
+
+/// The administrator's kubeconfig that is most likely to have its rights.
+pub(super) fn administrator_conf(layout: &Layout) -> PathBuf {
+    Some(layout.conf("super-admin"))
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| layout.conf("admin"))
+}
+
+/// Connects to this control node's API server with every right. The endpoint may not be reachable yet.
+pub async fn admin(settings: &Settings) -> anyhow::Result<Client> {
+    let layout = &settings.layout;
+    let conf = if has_identity(layout) {
+        layout.conf(AGENT_CONF)
+    } else {
+        administrator_conf(layout)
+    };
+    connect(&conf, Some(&settings.local_server())).await
+}
+
+/// Connects to one control node with every right.
 pub async fn admin_at(settings: &Settings, server: std::net::SocketAddr) -> anyhow::Result<Client> {
-    connect(&settings.layout.conf("admin"), Some(&format!("https://{server}"))).await
+    connect(&own_conf(&settings.layout), Some(&format!("https://{server}"))).await
 }
 
 /// Connects to the first other control node that is ready.

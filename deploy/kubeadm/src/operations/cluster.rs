@@ -13,7 +13,7 @@ use crate::host::store_client::{Member, Store};
 use crate::model::cluster::{CONTROL_NODES, ControlNodes};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::operations::api;
+use crate::operations::{api, repairs};
 use crate::render::objects;
 
 /// Parses the [`CONTROL_NODES`] ConfigMap.
@@ -75,6 +75,10 @@ pub(crate) async fn list_store_members(
         config_maps(client)
             .patch(CONTROL_NODES, &Default::default(), &patch)
             .await?;
+        let names = Vec::from_iter(added.into_keys()).join(", ");
+        let message = format!("Added missing store members to the list of control nodes: {names}");
+        let list = objects::config_map(CONTROL_NODES, &json!({}));
+        repairs::record(client, settings, &list, "Restored", &message).await;
     }
     Ok(())
 }

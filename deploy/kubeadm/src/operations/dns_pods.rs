@@ -29,7 +29,7 @@ pub(crate) fn deployments(client: &Client) -> Api<Deployment> {
 
 /// Creates what is missing. The Service must exist.
 pub(crate) async fn install(client: &Client, cluster: &Cluster) -> anyhow::Result<()> {
-    api::ensure_all(client, &dns_pods::rights()).await?;
+    api::maintain(client, &dns_pods::rights()).await?;
     if deployments(client).get_opt(NAME).await?.is_none() {
         api::ensure(client, &dns_pods::deployment(cluster)?).await?;
     }

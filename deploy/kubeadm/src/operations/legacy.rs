@@ -234,7 +234,7 @@ pub async fn revoke_when_unused(client: &Client, settings: &Settings) -> anyhow:
             {}
         }
         for addon in addons::ALL {
-            api::ensure_all(client, &rbac::addon_rules(addon, false)).await?;
+            api::maintain(client, &rbac::addon_rules(addon, false)).await?;
         }
         tracing::info!("all nodes are upgraded; revoked the add-ons' rights from kubelets");
     }

@@ -4,23 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use kube::Client;
+use kubeadm_model::api::{is_never_restored, set_never_restored};
 use serde_json::{Value, json};
 
-use crate::certificates::{kubeconfig, pki};
+use crate::certificates::pki;
 use crate::model::addons::{self, optional};
 use crate::model::cluster::CONTROL_NODES;
-use crate::model::owned::name;
+use crate::model::owned::{ANNOTATION, is_exempt, name};
 use crate::model::registries;
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection};
-use crate::operations::{api, backup};
-use crate::render::{objects, rbac};
-
-/// Deleting these is the usual way to turn off the approval of new nodes, and anonymous discovery.
-const SWITCHES: [&str; 2] = [
-    "kubeadm:node-autoapprove-bootstrap",
-    "kubeadm:bootstrap-signer-clusterinfo",
-];
+use crate::operations::{api, backup, identity, repairs};
+use crate::render::{objects, rbac, withdrawals};
 
 /// The owned objects of one kind in one namespace.
 pub(crate) struct Collection {
@@ -48,7 +43,7 @@ pub(crate) fn collections(settings: &Settings) -> anyhow::Result<BTreeMap<String
 fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
     let secret = json!({"name": registries::SECRET, "namespace": "kube-system"});
     let mut all = vec![
-        rbac::admins(),
+        rbac::agents(),
         rbac::kubelet_client(),
         objects::cluster_info(settings, ""),
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": secret}),
@@ -59,6 +54,7 @@ fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
         CONTROL_NODES,
         optional::CONFIG_MAP,
         backup::target::CONFIG_MAP,
+        withdrawals::CONFIG_MAP,
     ];
     all.extend(maps.map(|name| objects::config_map(name, &Value::Null)));
     all.extend(rbac::configuration_rules());
@@ -77,7 +73,7 @@ fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
         let objects = manifest::objects_of(addon)?.into_iter();
         all.extend(objects.filter(|object| object["apiVersion"] == "rbac.authorization.k8s.io/v1"));
     }
-    all.retain(|object| !SWITCHES.contains(&name(object)));
+    all.retain(|object| !withdrawals::is_switch(object));
     Ok(all)
 }
 
@@ -92,25 +88,39 @@ pub(crate) async fn is_wanted(client: &Client, copy: &Value) -> anyhow::Result<b
     Ok(enabled.iter().any(|addon| addon.name == owner))
 }
 
-pub(crate) fn is_admin_binding(object: &Value) -> bool {
-    name(object) == name(&rbac::admins())
+pub(crate) fn is_agent_binding(object: &Value) -> bool {
+    name(object) == pki::AGENTS
 }
 
-/// Creates an object, unless another control node was faster.
+/// Records whether an existing object is to stay deleted, for the commands and for agents that are not running.
+pub(crate) async fn record_exemption(client: &Client, object: &Value) -> anyhow::Result<()> {
+    set_never_restored(client, object, is_exempt(object)).await
+}
+
+/// Creates an object, unless it is withdrawn or another control node was faster.
 pub(crate) async fn restore(client: &Client, settings: &Settings, copy: &Value) -> anyhow::Result<()> {
     let (kind, name) = (copy["kind"].as_str().unwrap_or_default(), name(copy));
     let create = async {
-        let client = if is_admin_binding(copy) {
-            &super_admin(settings).await?
+        let client = if is_agent_binding(copy) {
+            &identity::super_admin(settings, &settings.local_server()).await?
         } else {
             client
         };
+        if is_never_restored(client, copy).await? {
+            return Ok(());
+        }
         let objects = api::api_of(client, copy)?;
         match objects
             .create(&Default::default(), &serde_json::from_value(copy.clone())?)
             .await
         {
-            Ok(_) => tracing::warn!(kind, name, "restored a deleted object"),
+            Ok(_) => {
+                let message = format!(
+                    "Created the deleted {kind} {name} again; to delete it for good, annotate it with \
+                     {ANNOTATION}=false first"
+                );
+                repairs::record(client, settings, copy, "Restored", &message).await;
+            }
             Err(error) => drop(objects.get_opt(name).await?.ok_or(error)?),
         }
         anyhow::Ok(())
@@ -118,20 +128,6 @@ pub(crate) async fn restore(client: &Client, settings: &Settings, copy: &Value) 
     create
         .await
         .with_context(|| format!("cannot restore {kind} {name}"))
-}
-
-/// A client that needs no binding. Most control nodes have no `super-admin.conf`, so its key exists only in memory.
-async fn super_admin(settings: &Settings) -> anyhow::Result<Client> {
-    const USER: &str = "keelson-agent";
-    if settings.node.external_ca {
-        return api::admin(settings).await;
-    }
-    let leaf = pki::Leaf::client(USER, "ca", pki::subject(USER, &["system:masters"]));
-    let mut policy = pki::Policy::of(&settings.cluster);
-    policy.leaf = std::time::Duration::from_secs(300);
-    let issued = pki::issue(&settings.layout.pki(), &leaf, policy)?;
-    let target = kubeconfig::Target::new(settings, settings.local_server())?;
-    api::connect_text(&target.with_certificate(USER, &issued)).await
 }
 
 #[cfg(test)]
@@ -144,7 +140,8 @@ mod tests {
         let all = collections(&settings).unwrap();
         assert!(all["Service.kube-system"].names.contains("kube-dns"));
         let bindings = &all["ClusterRoleBinding"].names;
-        assert!(bindings.contains("kubeadm:cluster-admins") && !bindings.contains(SWITCHES[0]));
+        assert!(bindings.contains("keelson:agents") && !bindings.contains("kubeadm:cluster-admins"));
+        assert!(!bindings.contains("kubeadm:node-autoapprove-bootstrap"));
         settings.cluster.config.dns.disabled = true;
         assert!(
             !collections(&settings)

@@ -64,7 +64,7 @@ pub(crate) async fn store(
         render(setting.unwrap_or(&Registries::empty())),
         generation,
     )?;
-    api::ensure_all(client, &rbac::image_rules()).await?;
+    api::maintain(client, &rbac::image_rules()).await?;
     if stored.immutable == Some(true) {
         let release = json!({"metadata": {"finalizers": null, "annotations": {owned::ANNOTATION: "false"}}});
         secrets(client)

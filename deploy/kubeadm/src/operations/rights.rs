@@ -18,7 +18,7 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs on a control node. The binding comes first, because the new certificate has no rights without it.
 pub(crate) async fn reduce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
-    api::ensure(client, &rbac::kubelet_client()).await?;
+    api::maintain(client, &[rbac::kubelet_client()]).await?;
     let before = certs::overprivileged(&settings.layout);
     if !before.is_empty() {
         certs::replace_overprivileged(&settings.layout, Policy::of(&settings.cluster))?;
@@ -49,15 +49,15 @@ pub(crate) async fn confine(client: &Client, conf: &str) -> anyhow::Result<()> {
     if conf != addons::DNS.conf {
         return Ok(());
     }
-    api::ensure_all(client, &rbac::dns_policy()).await
+    api::maintain(client, &rbac::dns_policy()).await
 }
 
 /// Binds the kubelet client after `certs renew` has dropped its group. The API may be down until that renewal.
 pub(crate) async fn bind_after_renewal(layout: &Layout) {
     let bound = api::retry(BINDING_TIMEOUT, async || {
-        api::ensure(
-            &api::connect(&layout.conf("admin"), None).await?,
-            &rbac::kubelet_client(),
+        api::maintain(
+            &api::connect(&api::own_conf(layout), None).await?,
+            &[rbac::kubelet_client()],
         )
         .await
     });

@@ -92,7 +92,7 @@ impl Rollout {
     /// A new connection through the balancer, as servers and certificates change during a rollout.
     async fn client(&self) -> anyhow::Result<Client> {
         api::connect(
-            &self.settings.layout.conf("admin"),
+            &api::own_conf(&self.settings.layout),
             Some(&self.settings.node_server()),
         )
         .await

@@ -17,14 +17,15 @@ pub(crate) use crate::model::owned::CONTROL_PLANE_ROLE;
 use crate::model::owned::NO_LOAD_BALANCERS;
 use crate::model::sealing::Key;
 use crate::model::settings::Settings;
-use crate::operations::{api, cluster, tokens, versions};
+use crate::operations::{api, cluster, identity, tokens, versions};
 use crate::render::{objects, rbac};
 
-/// An administrator's client. Starts the API server first if `wait-control-plane` was skipped.
+/// A client with this node's own identity. Starts the API server first if `wait-control-plane` was skipped.
 pub async fn admin(run: &mut Run) -> anyhow::Result<Client> {
     if run.queued.contains(&"kube-apiserver") {
         super::services::wait(run, "").await?;
     }
+    identity::establish(&run.settings).await?;
     api::admin(&run.settings).await
 }
 
@@ -34,6 +35,7 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         "Storing the configuration used in ConfigMap \"kubeadm-config\" in the \"kube-system\" Namespace",
     );
     let (client, settings) = (admin(run).await?, &run.settings);
+    identity::warn_if_external(settings);
     let stored = cluster::config_maps(&client).get_opt("kubeadm-config").await?;
     if stored
         .and_then(|stored| stored.data)
@@ -42,8 +44,8 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         // A cluster made by 0.1 does not get the default add-ons.
         crate::operations::addons::selection::record(&client, &[], true).await?;
     }
-    api::ensure_all(&client, &[rbac::admins(), rbac::kubelet_client()]).await?;
-    api::ensure_all(&client, &rbac::configuration_rules()).await?;
+    api::maintain(&client, &[rbac::admins(), rbac::kubelet_client()]).await?;
+    api::maintain(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;
     versions::upload(&client, &settings.cluster, &settings.endpoint()).await
 }
@@ -137,9 +139,9 @@ pub async fn bootstrap(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         phase,
         "Configuring bootstrap tokens, cluster-info ConfigMap, RBAC Roles",
     );
-    api::ensure_all(&client, &rbac::bootstrap_rules()).await?;
+    api::maintain(&client, &rbac::bootstrap_rules()).await?;
     let ca = files::read(&run.settings.layout.pki_file("ca.crt"))?;
-    api::ensure(&client, &objects::cluster_info(&run.settings, &ca)).await
+    api::maintain(&client, &[objects::cluster_info(&run.settings, &ca)]).await
 }
 
 pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {

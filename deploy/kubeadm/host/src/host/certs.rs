@@ -114,6 +114,10 @@ const ENTRIES: &[Entry] = &[
         "certificate for the front proxy client",
     ),
     embedded(
+        "keelson-agent.conf",
+        "certificate embedded in the kubeconfig file for the agent to use",
+    ),
+    embedded(
         "kube-proxy.conf",
         "certificate embedded in the kubeconfig file for kube-proxy to use",
     ),

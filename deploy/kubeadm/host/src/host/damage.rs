@@ -71,7 +71,7 @@ pub fn credentials(settings: &Settings) -> Vec<PathBuf> {
             .flat_map(units::access::needs)
             .map(|need| need.path),
     );
-    // The agent of a control node uses admin.conf.
+    // The check of a control node's endpoint uses admin.conf.
     let admin = (settings.node.control_plane && !named.is_empty()).then(|| layout.conf("admin"));
     let foreign = certs::from_another_ca(layout);
     let mut paths = certs::paths(layout);

@@ -12,6 +12,9 @@ use crate::io::{files, yaml};
 use crate::model::addons;
 use crate::model::settings::Settings;
 
+/// The kubeconfig of a control node's agent and commands.
+pub const AGENT_CONF: &str = "keelson-agent";
+
 /// A kubeconfig's name without extension, and its identity.
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -24,6 +27,7 @@ pub struct Identity {
 /// The table of kubeconfigs of a control-plane node.
 pub fn identities(settings: &Settings) -> Vec<Identity> {
     let node = format!("system:node:{}", settings.node.name);
+    let agent = format!("keelson-agent:{}", settings.node.name);
     let plain = |file, name: &str| Identity {
         file,
         user: name.to_owned(),
@@ -43,6 +47,7 @@ pub fn identities(settings: &Settings) -> Vec<Identity> {
         plain(addons::PROXY.conf, addons::PROXY.user),
         plain(addons::DNS.conf, addons::DNS.user),
         plain(addons::NETWORK.conf, addons::NETWORK.user),
+        grouped(AGENT_CONF, &agent, pki::AGENTS),
     ]
 }
 

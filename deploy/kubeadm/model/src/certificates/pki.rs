@@ -25,6 +25,8 @@ pub const LEAF_DAYS: i32 = 365;
 pub const CA_DAYS: i32 = 3650;
 /// The user as which the API server calls kubelets.
 pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
+/// The group with which the agents and commands of control nodes use the API.
+pub const AGENTS: &str = "keelson:agents";
 pub const STORE_CHECKER: &str = "kube-etcd-healthcheck-client";
 /// The CA of the dashboard, whose names are also the API server's.
 pub const DASHBOARD_CA: &str = "dashboard-ca";

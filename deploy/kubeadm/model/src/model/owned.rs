@@ -69,7 +69,8 @@ pub fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-fn is_exempt(object: &Value) -> bool {
+/// Whether the operator has asked that the object stays deleted.
+pub fn is_exempt(object: &Value) -> bool {
     object["metadata"]["annotations"][ANNOTATION] == "false"
 }
 

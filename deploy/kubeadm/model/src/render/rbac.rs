@@ -12,6 +12,7 @@ const NODES: Subject<'static> = ("Group", "system:nodes");
 const SYSTEM: Option<&str> = Some("kube-system");
 
 pub const DNS_POLICY: &str = "keelson-cluster-dns";
+pub(super) const NETWORK_POLICY: &str = "keelson:network-policy";
 
 /// Keelson's API server denies everything to the nodes and add-ons that are bound to this role.
 const REVOKED: &str = "keelson:revoked";
@@ -29,6 +30,11 @@ pub fn admins() -> Value {
         "cluster-admin",
         &[("Group", "kubeadm:cluster-admins")],
     )
+}
+
+/// Binds the agents and commands of control nodes. They apply the operator's manifests, which may hold any object.
+pub fn agents() -> Value {
+    binding(None, pki::AGENTS, "cluster-admin", &[("Group", pki::AGENTS)])
 }
 
 /// Lets the API server call kubelets, and nothing else.
@@ -206,12 +212,7 @@ pub fn network_policy_dns_rules(enforced: bool) -> [Value; 2] {
 
 fn grant_to_enforcer(namespace: Option<&str>, rules: &[Value], enforced: bool) -> [Value; 2] {
     let to = [("User", addons::NETWORK.user), ("Group", addons::NETWORK.group)];
-    grant(
-        namespace,
-        "keelson:network-policy",
-        rules,
-        if enforced { &to } else { &[] },
-    )
+    grant(namespace, NETWORK_POLICY, rules, if enforced { &to } else { &[] })
 }
 
 /// Confines a worker's DNS process to the EndpointSlice that serves its own node, which RBAC cannot express.

@@ -26,7 +26,8 @@ pub async fn certificates(run: &mut Run, _: &str) -> anyhow::Result<()> {
 pub async fn kubeconfigs(run: &mut Run, _: &str) -> anyhow::Result<()> {
     kubeconfig::identities(&run.settings)
         .iter()
-        .filter(|identity| identity.file != "super-admin")
+        // `register` issues the agent's, once it has its rights.
+        .filter(|identity| !["super-admin", kubeconfig::AGENT_CONF].contains(&identity.file))
         .try_for_each(|identity| certs::ensure_kubeconfig(&run.settings, identity))
 }
 
@@ -39,6 +40,7 @@ async fn register(run: &mut Run) -> anyhow::Result<kube::Client> {
         .context("the cluster has not been discovered")?;
     Servers::new(settings, &found.control_nodes).write(&settings.layout)?;
     let client = api::retry(settings.node.timeouts.store(), async || {
+        crate::operations::identity::establish(settings).await?;
         api::admin_of_other_node(settings).await
     })
     .await?;

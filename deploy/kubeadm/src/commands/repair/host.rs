@@ -135,7 +135,7 @@ impl RepairHost for Machine {
     async fn publish_endpoint(&self, settings: &Settings, stored: &Cluster) -> Result<()> {
         let client = api::admin(settings).await?;
         let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
-        api::ensure(&client, &objects::cluster_info(settings, &ca)).await?;
+        api::maintain(&client, &[objects::cluster_info(settings, &ca)]).await?;
         drop_signatures(&client).await?;
         crate::operations::versions::upload(&client, stored, &settings.endpoint()).await
     }

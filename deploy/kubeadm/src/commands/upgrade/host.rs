@@ -21,7 +21,7 @@ use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, manifest};
 use crate::operations::machine::Machine;
-use crate::operations::{api, backup, cluster, encryption, legacy};
+use crate::operations::{api, backup, cluster, encryption, identity, legacy};
 use crate::phases::{self, Run};
 use crate::render::units::Unit;
 
@@ -111,6 +111,9 @@ impl UpgradeHost for Machine {
     }
 
     async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()> {
+        if target.old.node.control_plane {
+            identity::establish(&target.old).await?;
+        }
         let (new, client) = (&target.new, connect(&target.old).await?);
         cluster::record_control_nodes(&client, new).await?;
         crate::operations::firewall::prepare_for(new, &[]);

@@ -20,7 +20,8 @@ use crate::io::text::describe;
 use crate::model::cluster::{CONTROL_NODES, ControlNodes};
 use crate::model::settings::Settings;
 use crate::model::store::peer_url;
-use crate::operations::cluster;
+use crate::operations::{cluster, repairs};
+use crate::render::objects;
 
 /// The store's members cannot be watched. They are read this often, and only while a listed node has no Node.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,10 +84,9 @@ async fn drop_departed(
     cluster::config_maps(client)
         .patch(CONTROL_NODES, &PatchParams::default(), &patch)
         .await?;
-    tracing::info!(
-        ?departed,
-        "dropped control nodes that have neither a store member nor a Node"
-    );
+    let list = objects::config_map(CONTROL_NODES, &json!({}));
+    let message = format!("Dropped control nodes that have neither a store member nor a Node: {departed:?}");
+    repairs::record(client, settings, &list, "ControlNodeDropped", &message).await;
     for name in &departed {
         roster.0.remove(name);
     }

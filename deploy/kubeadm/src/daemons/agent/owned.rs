@@ -18,13 +18,14 @@ use serde_json::{Value, json};
 
 use super::findings::Findings;
 use super::{RETRY_DELAY, departures, on_change, repeat};
+use crate::certificates::pki;
 use crate::io::files;
 use crate::io::text::describe;
 use crate::model::cluster::CONTROL_NODES;
 use crate::model::owned::{Copies, Marks};
 use crate::model::settings::Settings;
 use crate::operations::owned::{self, Collection};
-use crate::operations::{api, cluster};
+use crate::operations::{api, cluster, identity, repairs};
 
 /// Bounds the memory that a list of large ConfigMaps takes.
 const PAGE_SIZE: u32 = 20;
@@ -35,7 +36,7 @@ pub(super) async fn run(settings: &Settings, findings: &Findings) {
         return;
     }
     repeat("follow kubeadm's objects", RETRY_DELAY * 3, async || {
-        let client = api::connect(&settings.layout.conf("admin"), Some(&settings.local_server())).await?;
+        let client = api::connect(&api::own_conf(&settings.layout), Some(&settings.local_server())).await?;
         let keeper = Keeper {
             client,
             settings,
@@ -98,6 +99,7 @@ impl Keeper<'_> {
         }
         let mut events = keelson_client::watch(api::api_of(&self.client, sample)?, config);
         let (mut copies, mut missing) = (load::<Copies>(&path), BTreeSet::new());
+        let mut unrecorded = Vec::new();
         // The items of a list lack their kind.
         let types = serde_json::from_value(sample.clone()).ok();
         let typed = |object| {
@@ -119,6 +121,7 @@ impl Keeper<'_> {
                 Event::InitApply(object) | Event::Apply(object) if names.contains(&object.name_any()) => {
                     missing.remove(&object.name_any());
                     let object = typed(object);
+                    unrecorded.push(object.clone());
                     match copies.lost_documents(&object) {
                         Some(patch) => self.report(key, self.restore_documents(&object, patch).await)?,
                         None => copies.remember(object),
@@ -133,9 +136,17 @@ impl Keeper<'_> {
             if !is_listing {
                 let outcome = self.restore(&mut copies, &std::mem::take(&mut missing)).await;
                 save(&path, &copies);
-                self.report(key, outcome)?;
+                let recorded = self.record_exemptions(std::mem::take(&mut unrecorded)).await;
+                self.report(key, outcome.and(recorded))?;
             }
         }
+    }
+
+    async fn record_exemptions(&self, objects: Vec<Value>) -> anyhow::Result<()> {
+        for object in &objects {
+            owned::record_exemption(&self.client, object).await?;
+        }
+        Ok(())
     }
 
     async fn restore_documents(&self, config_map: &Value, patch: Value) -> anyhow::Result<()> {
@@ -144,7 +155,10 @@ impl Keeper<'_> {
             .patch(name, &Default::default(), &Patch::Merge(patch))
             .await
         {
-            Ok(_) => tracing::warn!(name, "restored lost documents of a ConfigMap"),
+            Ok(_) => {
+                let message = format!("Restored the documents that were removed from ConfigMap {name}");
+                repairs::record(&self.client, self.settings, config_map, "Restored", &message).await;
+            }
             // The watch delivers the newer version.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(error) => return Err(error.into()),
@@ -152,7 +166,7 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Without the administrators' binding, the agent cannot even see that it is missing.
+    /// Without its own binding, the agent cannot even see that it is missing.
     async fn regain_access(
         &self,
         error: watcher::Error,
@@ -160,9 +174,12 @@ impl Keeper<'_> {
         names: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         if matches!(&error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 403)
-            && let Some(binding) = copies.of(names).into_iter().find(owned::is_admin_binding)
+            && names.contains(pki::AGENTS)
         {
-            owned::restore(&self.client, self.settings, &binding).await?;
+            match copies.of(names).into_iter().find(owned::is_agent_binding) {
+                Some(binding) => owned::restore(&self.client, self.settings, &binding).await?,
+                None => identity::establish(self.settings).await?,
+            }
         }
         Err(error.into())
     }
@@ -200,7 +217,10 @@ impl Keeper<'_> {
             };
             if let Some(patch) = load::<Marks>(&path).patch(&node) {
                 match nodes.patch(name, &Default::default(), &Patch::Merge(patch)).await {
-                    Ok(_) => tracing::warn!("restored the Node's role"),
+                    Ok(_) => {
+                        let message = "Restored the Node's control-plane role";
+                        repairs::record_on_node(&self.client, self.settings, "Restored", message).await;
+                    }
                     // The watch delivers the newer version.
                     Err(kube::Error::Api(status)) if status.code == 409 => {}
                     Err(error) => return self.report("Node", Err(error.into())),

@@ -115,7 +115,7 @@ pub(crate) async fn apply_at(
         if has_other_default(client, &object).await? {
             configuration::take(&mut object, "/metadata/annotations");
         }
-        api::ensure(client, &object).await?;
+        api::maintain(client, &[object]).await?;
     }
     Ok(())
 }

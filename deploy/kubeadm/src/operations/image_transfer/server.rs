@@ -78,7 +78,7 @@ pub(crate) async fn distribute(
         progress: progress.clone(),
     });
 
-    api::ensure_all(client, &rbac::image_rules()).await?;
+    api::maintain(client, &rbac::image_rules()).await?;
     let entry = json!({&settings.node.name: super::render_entry(settings, &server.offer)?});
     api::ensure(client, &objects::config_map(CONFIG_MAP, &entry)).await?;
     let serve = |stream, connection| server.clone().serve(acceptor.clone(), stream, connection);

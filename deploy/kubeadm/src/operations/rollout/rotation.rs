@@ -301,11 +301,8 @@ async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Resul
 /// Updates the API objects that hold the CA, or that are signed or sealed with a replaced key.
 async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (layout, config_maps) = (&settings.layout, cluster::config_maps(client));
-    api::ensure(
-        client,
-        &objects::cluster_info(settings, &files::read(&layout.pki_file("ca.crt"))?),
-    )
-    .await?;
+    let ca = files::read(&layout.pki_file("ca.crt"))?;
+    api::maintain(client, &[objects::cluster_info(settings, &ca)]).await?;
     for addon in selection::fetch(client).await?.unwrap_or_default() {
         manifest::apply(client, settings, &addon).await?;
     }

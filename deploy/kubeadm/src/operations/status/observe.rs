@@ -131,7 +131,7 @@ async fn add_probes(
     mut seen: Observations,
 ) -> Observations {
     let write = async { write_probe(client.as_ref()?).await.err() };
-    // The agent cannot report that admin.conf has lost its rights.
+    // The agent's own result may be outdated, or missing if it cannot reach the API.
     let endpoint = async {
         client.as_ref()?;
         checks::endpoint(settings).await

@@ -11,7 +11,7 @@ use crate::host::health;
 use crate::host::probe::traffic::{knock, persist};
 use crate::io::text::{describe, printable};
 use crate::model::addons::optional::INGRESS;
-use crate::model::checks::Check;
+use crate::model::checks::{Check, State};
 use crate::model::settings::{Settings, is_assigned};
 use crate::operations::status::advice;
 
@@ -45,7 +45,11 @@ pub(crate) async fn endpoint(settings: &Settings) -> Option<Check> {
 fn broken_endpoint(settings: &Settings, server: &str, error: &anyhow::Error) -> Check {
     let step = match error.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => {
-            "restore the ClusterRoleBinding kubeadm:cluster-admins with super-admin.conf"
+            // The endpoint works, and an operator's decision must not stop rollouts.
+            return Check::new(
+                State::Passed,
+                "admin.conf is revoked; see docs/tasks/revoke-admin.md for a new one",
+            );
         }
         Some(kube::Error::Api(status)) if status.code == 401 => {
             "renew it with 'kubeadm certs renew admin.conf'"
