@@ -21,6 +21,7 @@ mod service;
 mod setup;
 mod store;
 mod upgrade_host;
+mod withdrawals;
 mod world;
 
 use std::collections::BTreeMap;

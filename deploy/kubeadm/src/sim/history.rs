@@ -31,6 +31,7 @@ enum Event {
     ReplaceManifestsDirectory,
     TightenModes,
     DeleteStoredDocument,
+    WithdrawAdmins,
     /// As if 0.3.0 had run the interrupted commands.
     DeleteJournals,
     SwitchOff,
@@ -49,7 +50,7 @@ enum Event {
 /// A history goes on until it has this many commands.
 const COMMANDS_MIN: u8 = 5;
 
-const EVENTS: [(Event, u32); 20] = [
+const EVENTS: [(Event, u32); 21] = [
     (Event::Upgrade, 5),
     (Event::AnyCommand, 5),
     (Event::Backup, 3),
@@ -59,6 +60,7 @@ const EVENTS: [(Event, u32); 20] = [
     (Event::ReplaceManifestsDirectory, 1),
     (Event::TightenModes, 1),
     (Event::DeleteStoredDocument, 1),
+    (Event::WithdrawAdmins, 2),
     (Event::DeleteJournals, 1),
     (Event::SwitchOff, 2),
     (Event::Boot, 2),
@@ -176,6 +178,10 @@ impl History {
             }
             Event::TightenModes => self.tighten_modes(node),
             Event::DeleteStoredDocument => self.delete_document(),
+            Event::WithdrawAdmins => {
+                let how = self.pick(&["delete", "empty"]);
+                self.world.withdraw_admins(how);
+            }
             Event::DeleteJournals => {
                 self.world.note("delete_journals", node, "");
                 for name in ["repair", "upgrade"] {

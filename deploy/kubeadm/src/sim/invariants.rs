@@ -50,6 +50,7 @@ impl World {
     }
 
     pub fn check_data(&mut self) {
+        self.check_withdrawals();
         let (expected, stored) = (&self.expected, &self.stores[&self.store_id].objects);
         let object = expected
             .objects

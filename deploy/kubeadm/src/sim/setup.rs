@@ -152,6 +152,7 @@ pub(super) fn write_credentials(machine: &mut Machine, settings: &Settings, publ
 
 impl Data {
     pub fn upload(&mut self, settings: &Settings) {
+        self.admins.upload();
         self.apply_config_map(&settings.cluster.config_map(&settings.endpoint()));
         self.apply_config_map(&objects::kubelet_config_map(
             &objects::kubelet_configuration(settings).unwrap(),

@@ -27,6 +27,7 @@ pub(super) struct Data {
     pub documents: Rc<BTreeMap<String, String>>,
     pub control_nodes: ControlNodes,
     pub manifests: BTreeMap<String, Record>,
+    pub admins: super::withdrawals::Admins,
 }
 
 #[derive(Clone)]

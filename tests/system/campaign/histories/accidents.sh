@@ -25,6 +25,16 @@ delete_document() {
     api patch configmap -n kube-system $map -p "{\"data\": {\"$1\": null}}" || [ -n "$needs_operator" ]
 }
 
+# withdraw_admins delete|empty
+withdraw_admins() {
+    local binding=clusterrolebinding/kubeadm:cluster-admins
+    [ -z "$(api get $binding --ignore-not-found -o name)" ] || case $1 in
+        delete) api delete $binding ;;
+        empty) api patch $binding --type merge -p '{"subjects": []}' ;;
+    esac
+    echo withdrawn > "$work/admins"
+}
+
 # The operator still remembers the commands.
 delete_journals() {
     local journal

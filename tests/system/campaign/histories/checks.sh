@@ -34,6 +34,8 @@ check_objects() {
     api get namespaces --field-selector status.phase=Active -o name | cut -d/ -f2 | sort > "$work/stored"
     equals "" comm -23 "$work/objects" <(sort "$work/stored" "$work/released")
     cp "$work/stored" "$work/objects"
+    [ ! -s "$work/admins" ] ||
+        equals "" api get clusterrolebinding kubeadm:cluster-admins --ignore-not-found -o 'jsonpath={.subjects[*].name}'
 }
 
 is_healthy() {
@@ -59,6 +61,5 @@ new_pod_reads_the_volume() {
     expect_outage
     api delete pods -n shop --all
     until_true 120 "a new pod gets the file by the Service's name" equals "$suite" api exec -n shop deployment/shop -- fetch shop
-    use_admin_of "$(first_control_node)"
-    equals "$(nodes | sort | sed 's/$/ Ready/')" awk '{ print $1, $2 }' <(k get nodes --no-headers)
+    equals "$(nodes | sort | sed 's/$/ Ready/')" awk '{ print $1, $2 }' <(api get nodes --no-headers)
 }

@@ -88,6 +88,7 @@ back_up() {
     file=$(kubeadm "$1" backup)
     echo "$file" >> "$work/$1.backups"
     cp "$work/objects" "$work/objects.saved"
+    touch "$work/admins" && cp "$work/admins" "$work/admins.saved"
     cp "$work/$1$file" "$programs/backup.tar"
     [ "$2" = whole ] || without_files "$work/$1$file" "$programs/backup.tar"
 }
@@ -95,6 +96,7 @@ back_up() {
 restore() {
     expect_outage
     cp "$work/objects.saved" "$work/objects"
+    cp "$work/admins.saved" "$work/admins"
     run_to_end "$1" "$3" restore /usr/local/bin/backup.tar
     # The backup also brings back the Nodes of machines that were lost earlier.
     until_true 120 "the API answers" api get nodes

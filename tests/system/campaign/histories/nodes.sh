@@ -15,11 +15,17 @@ control_nodes() {
 
 first_control_node() { control_nodes | sed -n 1p; }
 
+# A history may revoke admin.conf. The agent's kubeconfig does not exist before an adoption is finished.
+kubeconfig_of() {
+    local own=$work/$1/$conf/keelson-agent.conf
+    if [ -s "$own" ]; then echo "$own"; else echo "$work/$1/$conf/admin.conf"; fi
+}
+
 # api ARGUMENT...: kubectl with the first control node's own API server.
 api() {
     local name
     name=$(first_control_node)
-    [ -n "$name" ] && outside kubectl --kubeconfig "$work/$name/$conf/admin.conf" --server "https://${address[$name]}:6443" \
+    [ -n "$name" ] && outside kubectl --kubeconfig "$(kubeconfig_of "$name")" --server "https://${address[$name]}:6443" \
         --cache-dir "$work/cache" --request-timeout 20s "$@"
 }
 
