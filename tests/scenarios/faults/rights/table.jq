@@ -10,6 +10,7 @@ def identities: [
   {title: "Bootstrap token", subjects: ["Group system:bootstrappers", "Group system:bootstrappers:kubeadm:default-node-token"]},
   {title: "Kubelet, besides the Node authorizer's rules", subjects: ["User system:node:w", "Group system:nodes"]},
   {title: "API server's kubelet client", subjects: ($kubelet_client | split("\n"))},
+  {title: "Agent and commands on control nodes, with keelson-agent.conf", subjects: ["User keelson-agent:c", "Group keelson:agents"]},
   worker("kube-proxy", "network", "cluster-dns", "ingress", "load-balancer", "local-storage", "logs", "metrics", "dashboard"),
   addon("kube-proxy"; "system:kube-proxy"),
   {title: "ingress on control nodes, as the proxy", subjects: ["User keelson:ingress-proxy"]},
