@@ -39,9 +39,9 @@ create_cluster() {
 
 delete_objects() {
     local rules
-    mapfile -t rules < <(owned_rules | grep -v cluster-admins)
+    mapfile -t rules < <(owned_rules | grep -vE 'cluster-admins|keelson:agents')
     quietly system delete --wait=false configmaps --all
-    quietly system delete --wait=false service/kube-dns "${rules[@]}" clusterrolebinding/kubeadm:cluster-admins
+    quietly system delete --wait=false service/kube-dns "${rules[@]}" clusterrolebinding/keelson:agents
 }
 
 deleted_objects_return() {
@@ -50,9 +50,10 @@ deleted_objects_return() {
     before=$("${storage[@]}")
     delete_objects
     until_true 60 "the objects are restored" all_objects_exist
+    until_true 10 "the repair has an event" shows 'Created the deleted Service kube-dns again' system get events
     agent one stop
     delete_objects
-    fails_with Forbidden k get nodes
+    fails_with Forbidden outside kubectl --kubeconfig "$work/one/etc/kubernetes/keelson-agent.conf" --server "https://$first:6443" get nodes
     agent one start
     until_true 60 "the objects are restored from the disk" all_objects_exist
     quietly system patch configmap keelson-control-nodes -p '{"data": null}'
@@ -69,6 +70,9 @@ intended_deletions_last() {
     # The agent handles the deletions of one kind in order.
     quietly k delete --wait=false clusterrole keelson:network-policy
     until_true 60 "a later deletion is undone" k get clusterrole keelson:network-policy
+    until_true 60 "the withdrawal is recorded" shows ClusterRole.kubeadm_get-nodes system get configmap keelson-never-restored -o yaml
+    quietly machine one kubeadm init phase bootstrap-token
+    fails_with NotFound k get clusterrole kubeadm:get-nodes
     equals "" k get clusterroles -l keelson.io/addon -o name
     quietly k create -f "$work/role"
 }

@@ -108,17 +108,15 @@ lost_packets_show() {
 
 deleted_objects_return() {
     quietly k delete -n kube-system service kube-dns --wait=false
-    quietly as_super_admin delete clusterrolebinding kubeadm:cluster-admins --wait=false
-    until_true 60 "admin.conf finds the Service again" k get -n kube-system service kube-dns
+    quietly as_super_admin delete clusterrolebinding keelson:agents --wait=false
+    until_true 60 "the Service is back" k get -n kube-system service kube-dns
     all_pass
 }
 
 lost_rights_and_dead_endpoint_show() {
-    machine one systemctl stop keelson-agent
     quietly as_super_admin delete clusterrolebinding kubeadm:cluster-admins
-    reports '^one +check/endpoint +Unhealthy .*kubeadm:cluster-admins'
+    until_true 60 "the status shows the revocation" shows 'admin.conf is revoked' machine one kubeadm status --all
     quietly as_super_admin create clusterrolebinding kubeadm:cluster-admins --clusterrole cluster-admin --group kubeadm:cluster-admins
-    machine one systemctl start keelson-agent
     machine one ip address delete $endpoint/32 dev lo
     reports "^one +check/endpoint +Unhealthy .*$endpoint.*controlPlaneEndpoint"
     machine one ip address add $endpoint/32 dev lo
