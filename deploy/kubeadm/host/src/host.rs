@@ -28,4 +28,5 @@ pub mod store_client;
 pub mod system;
 pub mod trial;
 pub mod trust;
+pub mod unit_holds;
 pub mod wireguard;

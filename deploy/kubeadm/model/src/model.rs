@@ -10,6 +10,7 @@ pub mod configuration;
 pub mod encryption;
 pub mod firewall;
 pub mod hardening;
+pub mod holds;
 pub mod images;
 pub mod layout;
 pub mod manifests;

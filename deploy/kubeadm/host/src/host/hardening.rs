@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use super::unit_holds;
 use crate::io::files;
 use crate::model::hardening;
+use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::units::optional;
 
@@ -25,8 +27,11 @@ pub fn prepare(settings: &Settings, unit: &str) -> anyhow::Result<()> {
     files::create_private_dir(&hardening::audit_dir(&settings.layout))
 }
 
-/// Writes a unit file or a component's configuration file, which only root needs to read.
+/// Writes a unit file or a component's configuration file, which only root needs to read. A mask stays.
 pub fn write_config(settings: &Settings, path: &Path, text: &str) -> anyhow::Result<()> {
+    if settings.manager == ServiceManager::Systemd && !unit_holds::before_write(&settings.layout, path)? {
+        return Ok(());
+    }
     if hardening::is_enabled(settings) {
         files::write_secret(path, text)
     } else {

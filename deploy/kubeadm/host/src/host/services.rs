@@ -10,6 +10,8 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::unit_holds;
+use crate::io::output::warn;
 use crate::io::{files, process};
 use crate::model::addons::optional;
 use crate::model::layout::Layout;
@@ -66,7 +68,7 @@ pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
     }
     // Each start does this too, unless the unit still runs the programs of a release before 0.4.
     if let Err(error) = super::access::refresh(units) {
-        crate::io::output::warn(crate::io::text::describe(&error.into()));
+        warn(crate::io::text::describe(&error.into()));
     }
     Ok(())
 }
@@ -77,14 +79,27 @@ pub(super) fn create_users<'a>(names: impl IntoIterator<Item = &'a str>) -> anyh
     files::sync_entry("/etc/passwd".as_ref())
 }
 
-/// Enables units and starts them from their current files, without waiting for readiness.
+/// Enables units and starts them from their current files, without waiting for readiness. Held units stay off.
 pub fn start(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     match manager {
         _ if names.is_empty() => Ok(()),
         ServiceManager::None => Ok(()),
         ServiceManager::Systemd => {
             enable(layout, names)?;
-            systemctl(&[&["restart", "--no-block"], names].concat())
+            let (off, wanted): (Vec<&str>, Vec<&str>) = names
+                .iter()
+                .copied()
+                .partition(|name| unit_holds::stays_off(manager, layout, name));
+            for name in off {
+                warn(format!(
+                    "{name} is not started: {}",
+                    unit_holds::explain(layout, name)
+                ));
+            }
+            if wanted.is_empty() {
+                return Ok(());
+            }
+            systemctl(&[&["restart", "--no-block"], wanted.as_slice()].concat())
         }
         ServiceManager::Supervisor => supervise(layout),
     }
@@ -105,10 +120,17 @@ pub fn is_lost(layout: &Layout, name: &str) -> bool {
     !file.is_symlink() && !files::read(&file).is_ok_and(|text| text.contains("WantedBy="))
 }
 
-/// Has systemd reload the unit files, and start these units at boot.
+/// Has systemd reload the unit files, and start these units at boot unless they are held.
 pub fn enable(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
-    systemctl(&[&["enable"], names].concat())?;
-    sync_boot_links(layout)
+    let mut wanted = names.to_vec();
+    wanted.retain(|name| !unit_holds::facts(layout, name).is_held());
+    if wanted.is_empty() {
+        systemctl(&["daemon-reload"])?;
+    } else {
+        systemctl(&[&["enable"], wanted.as_slice()].concat())?;
+    }
+    sync_boot_links(layout)?;
+    unit_holds::settle(layout, names)
 }
 
 /// systemd does not sync them.
@@ -248,6 +270,9 @@ pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow:
     match manager {
         ServiceManager::None => Ok(()),
         ServiceManager::Systemd => {
+            for name in &present {
+                unit_holds::before_disabling(layout, name)?;
+            }
             let mut arguments = vec!["disable", "--now"];
             arguments.extend(&present);
             systemctl(&arguments)?;
@@ -334,6 +359,7 @@ pub fn remove(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyho
     stop(manager, layout, names)?;
     let present = present(layout, names);
     remove_files(layout, &present)?;
+    unit_holds::settle(layout, names)?;
     match manager {
         ServiceManager::Systemd if !present.is_empty() => systemctl(&["daemon-reload"]),
         ServiceManager::Supervisor if names == crate::render::units::ALL => stop_supervisor(layout),

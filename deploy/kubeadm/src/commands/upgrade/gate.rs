@@ -92,6 +92,10 @@ impl<'a> Gate<'a> {
 
     /// Restarts a unit and waits until the new process is healthy.
     pub async fn restart(&mut self, unit: &'a str) -> anyhow::Result<()> {
+        if crate::host::unit_holds::stays_off(self.settings.manager, &self.settings.layout, unit) {
+            // This only loads the new file, and says why the unit is not started.
+            return services::start(self.settings.manager, &self.settings.layout, &[unit]);
+        }
         say(self.phase, format!("Restarting {unit}"));
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
