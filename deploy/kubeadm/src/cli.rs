@@ -197,7 +197,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Dashboard(args) => dashboard::run(args).await,
         Command::Image(command) => image::run(command).await,
         Command::Registry(command) => registry::run(command).await,
-        Command::Firewall(command) => firewall::run(command),
+        Command::Firewall(command) => firewall::run(command).await,
         Command::Status(args) => status::run(args).await,
         Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,

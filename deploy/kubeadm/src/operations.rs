@@ -19,6 +19,7 @@ pub(crate) mod image_transfer;
 pub mod legacy;
 pub(crate) mod machine;
 pub(crate) mod manifests;
+pub(crate) mod node_addresses;
 pub(crate) mod owned;
 pub(crate) mod policies;
 pub(crate) mod registries;

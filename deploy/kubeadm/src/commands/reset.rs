@@ -228,6 +228,8 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .chain(crate::engine::journal::paths(&Machine, layout))
         .chain(others)
         .try_for_each(|file| remove_file(&file))?;
+    crate::model::firewall::peers::forget(layout)?;
+    remove_if_empty(&crate::model::holds::directory(layout));
     if !layout.is_local() {
         remove_if_empty(&layout.conf_dir());
     }

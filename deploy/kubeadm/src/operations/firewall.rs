@@ -2,8 +2,10 @@
 //!
 //! One that is installed but off gets the rules too, so that it can be turned on under a running node.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
+use std::path::PathBuf;
 
 use anyhow::Context;
 use futures::FutureExt;
@@ -16,9 +18,11 @@ use crate::host::services;
 use crate::io::output::warn;
 use crate::io::{files, process};
 use crate::model::addons::optional::{self, Optional};
-use crate::model::firewall::{Need, Permission};
+use crate::model::firewall::{Need, Permission, peers};
+use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
+use crate::render::firewall::closed::{self, Admitted};
 use crate::render::firewall::{self as render, Obsolete, Rule, Words, firewalld, ufw};
 use crate::render::openings;
 
@@ -34,18 +38,37 @@ pub(crate) fn open(
     dry_run: bool,
 ) -> anyhow::Result<()> {
     let _lock = (!dry_run).then(lock).transpose()?;
-    Change::opening(settings, addons, permission, Obsolete::Remove)?.run(dry_run)
+    Change::opening(settings, addons, permission, Obsolete::Remove)?
+        .run(dry_run)
+        .map(drop)
 }
 
-/// Updates the rules, if the operator has allowed that.
-pub(crate) fn follow(settings: &Settings, addons: &[Optional], obsolete: Obsolete) -> anyhow::Result<()> {
-    if !is_managed(&settings.layout) {
-        return Ok(());
+/// As [`open`], and also adds the rules again that the operator has deleted.
+pub(crate) fn reopen(
+    settings: &Settings,
+    addons: &[Optional],
+    permission: &Permission,
+    dry_run: bool,
+) -> anyhow::Result<()> {
+    let _lock = (!dry_run).then(lock).transpose()?;
+    let mut change = Change::opening(settings, addons, permission, Obsolete::Remove)?;
+    change.reopens = true;
+    change.run(dry_run).map(drop)
+}
+
+/// Updates the rules, if the operator has allowed that and does not hold it. Returns the commands that it ran.
+pub(crate) fn follow(
+    settings: &Settings,
+    addons: &[Optional],
+    obsolete: Obsolete,
+) -> anyhow::Result<Vec<String>> {
+    if !is_followed(&settings.layout) {
+        return Ok(Vec::new());
     }
     let _lock = lock()?;
     match Permission::load(&settings.layout)? {
         Some(permission) => Change::opening(settings, addons, &permission, obsolete)?.run(false),
-        None => Ok(()),
+        None => Ok(Vec::new()),
     }
 }
 
@@ -57,8 +80,35 @@ pub(crate) fn close(layout: &Layout, dry_run: bool) -> anyhow::Result<()> {
         permission: None,
         rules: Vec::new(),
         obsolete: Obsolete::Remove,
+        reopens: false,
+        commands: Vec::new(),
     }
     .run(dry_run)
+    .map(drop)
+}
+
+fn is_followed(layout: &Layout) -> bool {
+    is_managed(layout) && !holds::is_held(layout, holds::FIREWALL)
+}
+
+/// What this machine's firewalls admitted after the last change. On another machine it would be false, so no backup
+/// has it.
+fn admitted_file(layout: &Layout) -> PathBuf {
+    layout.conf_dir().join("keelson-firewall-admitted.json")
+}
+
+fn load_admitted(layout: &Layout) -> Admitted {
+    files::read_json(&admitted_file(layout))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
+fn save_admitted(layout: &Layout, admitted: &Admitted) -> anyhow::Result<()> {
+    if load_admitted(layout) == *admitted {
+        return Ok(());
+    }
+    files::write_secret(&admitted_file(layout), &serde_json::to_string(admitted)?)
 }
 
 pub(crate) fn is_managed(layout: &Layout) -> bool {
@@ -77,7 +127,7 @@ pub(crate) fn prepare_for(settings: &Settings, added: &[Optional]) {
     let mut addons = installed_addons(&settings.layout);
     addons.retain(|addon| !added.contains(addon));
     addons.extend(added);
-    if !is_managed(&settings.layout) {
+    if !is_followed(&settings.layout) {
         warn_if_blocked(settings, &addons);
     } else if let Err(error) = follow(settings, &addons, Obsolete::Keep) {
         warn(format!("{error:#}"));
@@ -86,7 +136,11 @@ pub(crate) fn prepare_for(settings: &Settings, added: &[Optional]) {
 
 pub(crate) fn warn_if_blocked(settings: &Settings, addons: &[Optional]) {
     // `kubeadm firewall status` reports rules that cannot be read.
-    if let Ok(survey) = Survey::take(settings, addons, &Permission::default())
+    let permission = Permission::load(&settings.layout)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    if let Ok(survey) = Survey::take(settings, addons, &permission)
         && survey.lacks(Need::Feature)
     {
         warn(survey.describe(REQUEST));
@@ -105,6 +159,9 @@ struct Change<'a> {
     permission: Option<&'a Permission>,
     rules: Vec<Rule>,
     obsolete: Obsolete,
+    reopens: bool,
+    /// Those that have run.
+    commands: Vec<String>,
 }
 
 impl<'a> Change<'a> {
@@ -114,31 +171,93 @@ impl<'a> Change<'a> {
         permission: &'a Permission,
         obsolete: Obsolete,
     ) -> anyhow::Result<Self> {
+        let networks = host::networks(settings, permission)?;
+        let openings = openings::narrow(openings::of(settings, addons)?, &networks);
         Ok(Self {
             layout: &settings.layout,
             permission: Some(permission),
-            rules: render::rules(
-                &openings::of(settings, addons)?,
-                &host::networks(settings, permission)?,
-            ),
+            rules: render::rules(&openings, &networks),
             obsolete,
+            reopens: false,
+            commands: Vec::new(),
         })
     }
 
-    fn run(mut self, dry_run: bool) -> anyhow::Result<()> {
-        let engine = Engine::without_lock(&Machine, self.layout, dry_run);
+    fn run(mut self, dry_run: bool) -> anyhow::Result<Vec<String>> {
+        let layout = self.layout;
+        if !dry_run {
+            // After an interruption, a rule that this change has removed must not look like the operator's deletion.
+            let (mut admitted, wanted) = (load_admitted(layout), closed::names(&self.rules, |_| true));
+            for names in admitted.values_mut() {
+                names.retain(|name| !self.reopens && wanted.contains(name));
+            }
+            save_admitted(layout, &admitted)?;
+        }
+        let engine = Engine::without_lock(&Machine, layout, dry_run);
         engine
             .run(&mut self)
             .now_or_never()
-            .expect("the firewall's steps are synchronous")
+            .expect("the firewall's steps are synchronous")?;
+        if !dry_run && self.permission.is_some() {
+            save_admitted(layout, &Facts::observe(layout)?.admitted(&self.rules))?;
+        }
+        Ok(self.commands)
+    }
+
+    /// What stays closed. The record counts, because the caller's copy may be older than the lock.
+    fn closed(&self, facts: &Facts, permission: &Permission) -> BTreeSet<String> {
+        if self.reopens {
+            return BTreeSet::new();
+        }
+        let mut names = facts.recorded.as_ref().unwrap_or(permission).closed.clone();
+        let (mut before, wanted) = (
+            facts.admitted_before.clone(),
+            closed::names(&self.rules, |_| true),
+        );
+        for admitted in before.values_mut() {
+            admitted.retain(|name| wanted.contains(name));
+        }
+        closed::update(&mut names, &before, &facts.admitted(&self.rules));
+        names
     }
 }
 
-/// The listings of the firewalls that are installed.
+/// The records, and the listings of the firewalls that are installed.
 struct Facts {
     recorded: Option<Permission>,
+    admitted_before: Admitted,
     ufw: Option<String>,
     firewalld: Option<firewalld::Listings>,
+}
+
+impl Facts {
+    fn observe(layout: &Layout) -> anyhow::Result<Self> {
+        let ufw = process::find("ufw").map(|_| host::run(&["ufw", "show", "added"]));
+        let firewalld = process::find("firewall-cmd").map(|_| list_firewalld());
+        Ok(Self {
+            recorded: Permission::load(layout).ok().flatten(),
+            admitted_before: load_admitted(layout),
+            ufw: ufw.transpose().context("cannot list ufw's rules")?,
+            firewalld: firewalld
+                .transpose()
+                .context("cannot list firewalld's policies")?,
+        })
+    }
+
+    fn admitted(&self, rules: &[Rule]) -> Admitted {
+        let mut all = Admitted::new();
+        if let Some(listing) = &self.ufw {
+            all.insert(
+                "ufw".to_owned(),
+                closed::names(rules, |part| ufw::admits(listing, part)),
+            );
+        }
+        if let Some(listings) = &self.firewalld {
+            let names = closed::names(rules, |part| firewalld::admits(listings, part));
+            all.insert("firewalld".to_owned(), names);
+        }
+        all
+    }
 }
 
 #[derive(Clone, Deserialize, PartialEq, Serialize)]
@@ -187,30 +306,29 @@ impl Procedure<Machine> for Change<'_> {
     }
 
     async fn observe(&mut self, _: &Machine) -> anyhow::Result<Facts> {
-        let ufw = process::find("ufw").map(|_| host::run(&["ufw", "show", "added"]));
-        let firewalld = process::find("firewall-cmd").map(|_| list_firewalld());
-        Ok(Facts {
-            recorded: Permission::load(self.layout).ok().flatten(),
-            ufw: ufw.transpose().context("cannot list ufw's rules")?,
-            firewalld: firewalld
-                .transpose()
-                .context("cannot list firewalld's policies")?,
-        })
+        Facts::observe(self.layout)
     }
 
     fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
-        let mut plan = Plan::new();
-        if let Some(permission) = self.permission.filter(|new| facts.recorded.as_ref() != Some(new)) {
-            plan.then(Step::Record(permission.clone()));
+        let (mut plan, mut rules) = (Plan::new(), Vec::new());
+        if let Some(permission) = self.permission {
+            let new = Permission {
+                closed: self.closed(facts, permission),
+                ..permission.clone()
+            };
+            rules = closed::without(&self.rules, &new.closed);
+            if facts.recorded.as_ref() != Some(&new) {
+                plan.then(Step::Record(new));
+            }
         }
         let ufw = facts
             .ufw
             .iter()
-            .flat_map(|listing| ufw::plan(listing, &self.rules, self.obsolete));
+            .flat_map(|listing| ufw::plan(listing, &rules, self.obsolete));
         let firewalld = facts
             .firewalld
             .iter()
-            .flat_map(|listings| firewalld::plan(listings, &self.rules, self.obsolete));
+            .flat_map(|listings| firewalld::plan(listings, &rules, self.obsolete));
         for words in ufw.chain(firewalld) {
             let line = render::command_line(&words);
             plan.then(Step::Run(words)).progress(line);
@@ -227,6 +345,7 @@ impl Procedure<Machine> for Change<'_> {
             Step::Record(permission) => machine.write_secret(&path, &serde_json::to_string(permission)?),
             Step::Run(words) => {
                 host::run(words)?;
+                self.commands.push(render::command_line(words));
                 // Neither firewall syncs its files.
                 let dirs = ["/etc/ufw", "/etc/firewalld/policies"].map(std::path::Path::new);
                 let mut paths = dirs
@@ -235,7 +354,11 @@ impl Procedure<Machine> for Change<'_> {
                     .chain(dirs.map(Into::into));
                 paths.try_for_each(|path| if path.exists() { files::sync(&path) } else { Ok(()) })
             }
-            Step::Forget => machine.remove(&path),
+            Step::Forget => {
+                machine.remove(&admitted_file(self.layout))?;
+                peers::forget(self.layout)?;
+                machine.remove(&path)
+            }
         }
     }
 }

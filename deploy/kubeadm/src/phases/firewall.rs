@@ -1,20 +1,40 @@
 //! The preflight check of the host's firewall, and the phase that opens it.
 
+use std::net::{IpAddr, SocketAddr};
+
 use super::Run;
 use super::preflight::{self, Failure};
 use crate::host::firewall::{Survey, strict_forwarding};
+use crate::io::files;
 use crate::io::output::warn;
-use crate::model::firewall::{Need, Permission};
+use crate::model::firewall::{Need, Permission, peers};
+use crate::operations::backup::node_files::INACTIVE_SUFFIX;
 use crate::operations::firewall;
 
 const REQUEST: &str = "repeat this command with --open-firewall";
 
-/// The flags' permission, or that of an interrupted run.
+/// The flags' permission, completed by that of an interrupted run or of a backup.
 fn permission(run: &Run) -> anyhow::Result<Option<Permission>> {
-    match &run.firewall {
-        Some(given) => Ok(Some(given.clone())),
-        None => Permission::load(&run.settings.layout),
-    }
+    let layout = &run.settings.layout;
+    let Some(given) = run.firewall.clone() else {
+        return Permission::load(layout);
+    };
+    // What was closed stays so after a restore at another address, where the node networks may differ.
+    let mut inactive = Permission::path(layout);
+    inactive.as_mut_os_string().push(INACTIVE_SUFFIX);
+    let restored = files::read_json::<Permission>(&inactive)?.map(|old| Permission {
+        api_clients: old.api_clients,
+        closed: old.closed,
+        ..Permission::default()
+    });
+    let recorded = Permission::load(layout).ok().flatten();
+    Ok(Some(given.or(recorded.or(restored).unwrap_or_default())))
+}
+
+/// The control nodes that a join has found.
+fn control_nodes(run: &Run) -> impl Iterator<Item = IpAddr> {
+    let servers = run.found.iter().flat_map(|found| found.control_nodes.values());
+    servers.map(SocketAddr::ip)
 }
 
 pub(super) fn check(run: &Run) -> Vec<Failure> {
@@ -42,29 +62,23 @@ fn check_rules(run: &Run) -> Vec<Failure> {
             return Vec::new();
         }
     };
-    let mut failures = Vec::from_iter(excluded_control_node(run, &survey));
+    admit_control_nodes(run, &mut survey);
     survey.blocks.retain(|block| !opens || block.manager.is_none());
-    failures.extend(judge(run, &survey));
-    failures
+    Vec::from_iter(judge(run, &survey))
 }
 
-/// New rules would not admit a control node outside the node networks.
-fn excluded_control_node(run: &Run, survey: &Survey) -> Option<Failure> {
-    let mut addresses = run
-        .found
-        .as_ref()?
-        .control_nodes
-        .values()
-        .map(|server| server.ip());
-    let other = addresses.find(|ip| !survey.networks.nodes.iter().any(|network| network.contains(ip)))?;
-    let networks = format!("--node-networks {other},{}", run.settings.node.address);
-    let why = format!(
-        "the firewall would not admit the control node at {other}: name all nodes' addresses or networks, as in \
-         '--open-firewall {networks}', and run 'kubeadm firewall open {networks}' on the other nodes"
-    );
-    survey
-        .lacks(Need::WithPeers)
-        .then(|| Failure::new("Firewall", why))
+/// Adds the control nodes outside the node networks to the printed rules. Their firewalls probably lack this node too.
+fn admit_control_nodes(run: &Run, survey: &mut Survey) {
+    let named = survey.networks.nodes.len();
+    survey.networks.peers.extend(control_nodes(run));
+    survey.networks.admit_peers();
+    if survey.networks.nodes.len() > named && survey.lacks(Need::WithPeers) {
+        warn(format!(
+            "the control nodes are outside this node's networks. If the join times out, run \
+             'kubeadm firewall open --add-node-networks {}' on them, and join again",
+            run.settings.node.address
+        ));
+    }
 }
 
 fn judge(run: &Run, survey: &Survey) -> Option<Failure> {
@@ -88,6 +102,9 @@ pub(crate) async fn open(run: &mut Run, _: &str) -> anyhow::Result<()> {
         return Ok(());
     };
     let addons = super::addons::expected(run);
+    // The agent adds the workers once this node has joined.
+    let known = peers::known(&run.settings).into_iter().chain(control_nodes(run));
+    peers::record(&run.settings.layout, known.collect())?;
     firewall::open(&run.settings, &addons, &permission, false)?;
     // Preflight has warned about rules that cannot be read.
     let survey = Survey::take(&run.settings, &addons, &permission).ok();

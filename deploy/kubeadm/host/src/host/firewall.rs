@@ -14,7 +14,7 @@ use crate::model::addons::optional::Optional;
 use crate::model::firewall::ruleset::{Hook, Packet, Source, Table, Tool};
 use crate::model::firewall::{
     Clients, Need, Networks, Opening, Permission, Traffic, default_node_network, iptables, nftables,
-    parse_network,
+    parse_network, peers,
 };
 use crate::model::settings::Settings;
 use crate::render::{firewall, openings};
@@ -77,7 +77,25 @@ pub fn networks(settings: &Settings, permission: &Permission) -> anyhow::Result<
             nodes.push(default_node_network(own));
         }
     }
-    Ok(Networks { nodes, pods })
+    for text in &permission.added_node_networks {
+        nodes.push(parse_network(text).context("invalid node network")?);
+    }
+    let api_clients = permission.api_clients.iter().map(|text| parse_network(text));
+    let mut networks = Networks {
+        nodes,
+        pods,
+        api_clients: api_clients
+            .collect::<Result<_, _>>()
+            .context("invalid API client")?,
+        peers: peers::known(settings),
+    };
+    networks.admit_peers();
+    Ok(networks)
+}
+
+/// Whether ufw or firewalld filters packets now.
+pub fn is_on() -> anyhow::Result<bool> {
+    Ok(tables()?.iter().any(|table| table.manager().is_some()))
 }
 
 fn interface_of(address: IpAddr) -> Option<(String, IpNet)> {
@@ -127,21 +145,45 @@ pub struct Block {
     pub opening: Opening,
     /// ufw or firewalld.
     pub manager: Option<&'static str>,
+    /// The node or client that is blocked, unless all are.
+    pub source: Option<IpNet>,
     tool: Tool,
     chain: String,
+}
+
+impl Block {
+    fn all(tables: &[Table], opening: Opening, packet: &Packet<'_>, source: Option<IpNet>) -> Vec<Self> {
+        let mut blocks = Vec::new();
+        for table in tables {
+            blocks.extend(table.blockers(packet).into_iter().map(|chain| Self {
+                opening,
+                manager: table.manager(),
+                source,
+                tool: table.tool.clone(),
+                chain: chain.to_owned(),
+            }));
+        }
+        blocks
+    }
+}
+
+/// The known senders of an opening's traffic.
+fn sources(opening: Opening, networks: &Networks) -> impl Iterator<Item = IpNet> {
+    let all = match opening.traffic {
+        Traffic::Input(Clients::Nodes, ..) => networks.peers.iter().copied().map(IpNet::from).collect(),
+        Traffic::Input(Clients::ApiClients, ..) => networks.api_clients.clone(),
+        _ => Vec::new(),
+    };
+    all.into_iter()
 }
 
 impl Survey {
     pub fn take(settings: &Settings, addons: &[Optional], permission: &Permission) -> anyhow::Result<Self> {
         let (uplink, _) = interface_of(settings.node.address).unwrap_or_default();
         let tables = tables().context("cannot read the firewall's rules")?;
-        Ok(Self::new(
-            settings,
-            openings::of(settings, addons)?,
-            networks(settings, permission)?,
-            &tables,
-            &uplink,
-        ))
+        let networks = networks(settings, permission)?;
+        let openings = openings::narrow(openings::of(settings, addons)?, &networks);
+        Ok(Self::new(settings, openings, networks, &tables, &uplink))
     }
 
     pub fn new(
@@ -158,14 +200,18 @@ impl Survey {
                 .iter()
                 .filter_map(|pods| packet(settings, opening, *pods, uplink))
             {
-                for table in tables {
-                    blocks.extend(table.blockers(&packet).into_iter().map(|chain| Block {
-                        opening,
-                        manager: table.manager(),
-                        tool: table.tool.clone(),
-                        chain: chain.to_owned(),
-                    }));
+                let general = Block::all(tables, opening, &packet, None);
+                // A rule for some sources lets that packet pass, so the real ones are tried too.
+                for source in sources(opening, &networks).filter(|_| general.is_empty()) {
+                    if source.addr().is_ipv6() == packet.is_ipv6 {
+                        let real = Packet {
+                            source: Source::Within(source),
+                            ..packet
+                        };
+                        blocks.extend(Block::all(tables, opening, &real, Some(source)));
+                    }
                 }
+                blocks.extend(general);
             }
         }
         Self {
@@ -177,6 +223,18 @@ impl Survey {
 
     pub fn is_blocked(&self, opening: &Opening) -> bool {
         self.blocks.iter().any(|block| block.opening == *opening)
+    }
+
+    /// `no`, `yes`, or for whom.
+    pub fn verdict(&self, opening: &Opening) -> String {
+        let blocks = self.blocks.iter().filter(|block| block.opening == *opening);
+        let sources = BTreeSet::from_iter(blocks.map(|block| block.source));
+        match (sources.first(), sources.len()) {
+            (None, _) => "no".to_owned(),
+            (Some(None), _) => "yes".to_owned(),
+            (Some(Some(first)), 1) => format!("for {first}"),
+            (Some(Some(first)), count) => format!("for {first} and {} more", count - 1),
+        }
     }
 
     /// Whether something is blocked that is needed at least this much.
@@ -284,6 +342,7 @@ mod tests {
         let settings = crate::testing::sample();
         let permission = Permission {
             node_networks: vec!["192.0.2.0/24".to_owned()],
+            ..Permission::default()
         };
         let listing = format!("-P INPUT DROP\n-P FORWARD ACCEPT\n{rules}\n-A FORWARD -j REJECT");
         Survey::new(
@@ -317,6 +376,51 @@ mod tests {
         let survey = survey("-N ufw-user-input");
         assert_eq!(survey.remedy("ask"), "\n\tTo open ufw, ask.");
         assert!(survey.after_opening().remedy("ask").contains("iptables -I INPUT"));
+    }
+
+    fn system_node() -> Settings {
+        Settings {
+            layout: Default::default(),
+            ..crate::testing::sample()
+        }
+    }
+
+    fn with_peers(named: &str, peers: [&str; 2]) -> Networks {
+        Networks {
+            nodes: vec![named.parse().unwrap()],
+            pods: vec!["10.244.0.0/16".parse().unwrap()],
+            api_clients: vec!["198.51.100.0/24".parse().unwrap()],
+            peers: peers.map(|peer| peer.parse().unwrap()).into(),
+        }
+    }
+
+    #[test]
+    fn names_the_node_that_the_rules_omit() {
+        let settings = system_node();
+        let networks = with_peers("192.0.2.1/32", ["192.0.2.1", "192.0.2.2"]);
+        let table = iptables::parse("iptables", "-P INPUT DROP\n-A INPUT -s 192.0.2.1/32 -j ACCEPT");
+        let all = openings::of(&settings, &[]).unwrap();
+        let survey = Survey::new(&settings, all, networks, &[table], "eth0");
+        let store = survey.openings.iter().find(|one| one.purpose == "store").unwrap();
+        assert_eq!(survey.verdict(store), "for 192.0.2.2/32");
+        assert!(survey.lacks(Need::WithPeers));
+    }
+
+    #[test]
+    fn api_admits_its_clients_and_every_node_but_nobody_else() {
+        let mut networks = with_peers("192.0.2.1/32", ["192.0.2.1", "192.0.2.2"]);
+        networks.admit_peers();
+        let all = openings::narrow(openings::of(&system_node(), &[]).unwrap(), &networks);
+        let source = |rule: firewall::Rule| match rule {
+            firewall::Rule::Input(source, "tcp", ports) if ports.iter().any(|range| range.0 == 6443) => {
+                Some(source.map(|source| source.to_string()).unwrap_or_default())
+            }
+            _ => None,
+        };
+        assert_eq!(
+            Vec::from_iter(firewall::rules(&all, &networks).into_iter().filter_map(source)),
+            ["198.51.100.0/24", "192.0.2.2/32", "192.0.2.1/32", "10.244.0.0/16"]
+        );
     }
 
     #[test]

@@ -2,8 +2,10 @@
 
 pub mod iptables;
 pub mod nftables;
+pub mod peers;
 pub mod ruleset;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -48,6 +50,8 @@ pub enum Traffic {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Clients {
     Anyone,
+    /// The networks to which the operator has limited the API.
+    ApiClients,
     Nodes,
     Pods,
 }
@@ -77,6 +81,7 @@ impl fmt::Display for Traffic {
             Self::Input(clients, protocol, ports) => {
                 let clients = match clients {
                     Clients::Anyone => "anywhere",
+                    Clients::ApiClients => "API clients",
                     Clients::Nodes => "nodes",
                     Clients::Pods => "pods",
                 };
@@ -92,6 +97,20 @@ impl fmt::Display for Traffic {
 pub struct Networks {
     pub nodes: Vec<IpNet>,
     pub pods: Vec<IpNet>,
+    /// Empty for anyone.
+    pub api_clients: Vec<IpNet>,
+    /// The addresses of the other nodes.
+    pub peers: Vec<IpAddr>,
+}
+
+impl Networks {
+    /// Adds the peers that no network holds, so that no list can cut off a node.
+    pub fn admit_peers(&mut self) {
+        let is_outside = |peer: &IpAddr| !self.nodes.iter().any(|network| network.contains(peer));
+        let outside = self.peers.iter().copied().filter(is_outside);
+        let added = Vec::from_iter(outside.take(NODE_NETWORKS_MAX).map(IpNet::from));
+        self.nodes.extend(added);
+    }
 }
 
 /// Where the other nodes are assumed to be. A public subnet may hold strangers, and VXLAN does not authenticate.
@@ -119,9 +138,31 @@ pub fn parse_network(text: &str) -> Result<IpNet, ipnet::AddrParseError> {
 pub struct Permission {
     /// Empty for the default, which follows the node's address.
     pub node_networks: Vec<String>,
+    /// Further node networks, which do not replace the default.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub added_node_networks: BTreeSet<String>,
+    /// Who may reach the API server besides nodes and pods. Empty for anyone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub api_clients: Vec<String>,
+    /// The traffic whose rule the operator has deleted or denied.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub closed: BTreeSet<String>,
 }
 
 impl Permission {
+    /// Takes from an earlier permission what this one does not say.
+    pub fn or(mut self, earlier: Self) -> Self {
+        if self.node_networks.is_empty() {
+            self.node_networks = earlier.node_networks;
+            self.added_node_networks.extend(earlier.added_node_networks);
+        }
+        if self.api_clients.is_empty() {
+            self.api_clients = earlier.api_clients;
+        }
+        self.closed.extend(earlier.closed);
+        self
+    }
+
     pub fn path(layout: &Layout) -> PathBuf {
         layout.conf_dir().join("keelson-firewall.json")
     }

@@ -1,5 +1,6 @@
 //! Turns openings into rules, and those into the commands of each firewall.
 
+pub mod closed;
 pub mod firewalld;
 pub mod ufw;
 
@@ -16,6 +17,7 @@ const RANGES_MAX: usize = 7;
 /// A program and its arguments.
 pub type Words = Vec<String>;
 
+#[derive(Clone)]
 pub enum Rule {
     /// The source, unless any will do, the protocol and the ports.
     Input(Option<IpNet>, &'static str, Vec<Ports>),
@@ -41,6 +43,7 @@ pub fn rules(openings: &[Opening], networks: &Networks) -> Vec<Rule> {
             Traffic::Input(clients, protocol, ports) => {
                 let sources = match clients {
                     Clients::Anyone => vec![None],
+                    Clients::ApiClients => limited(&networks.api_clients),
                     Clients::Nodes => limited(&networks.nodes),
                     Clients::Pods => limited(&networks.pods),
                 };
@@ -50,11 +53,13 @@ pub fn rules(openings: &[Opening], networks: &Networks) -> Vec<Rule> {
             }
         }
     }
-    for ((source, protocol), ports) in inputs {
+    // A public port has a rule of its own, after the others. `ufw deny PORT/tcp` then replaces that rule, and
+    // does not affect nodes and pods.
+    for ((source, protocol), ports) in inputs.into_iter().rev() {
         let ports = Vec::from_iter(ports);
         rules.extend(
             ports
-                .chunks(RANGES_MAX)
+                .chunks(if source.is_some() { RANGES_MAX } else { 1 })
                 .map(|chunk| Rule::Input(source, protocol, chunk.to_vec())),
         );
     }

@@ -6,10 +6,11 @@ use crate::model::addons::optional::{self, Optional};
 use crate::model::addons::{DNS, NETWORK, PROXY};
 use crate::model::firewall::Clients::{self, Anyone, Nodes, Pods};
 use crate::model::firewall::Need::{self, Always, Feature, Monitoring, WithPeers};
-use crate::model::firewall::{Opening, Ports, Traffic};
+use crate::model::firewall::{Networks, Opening, Ports, Traffic};
 use crate::model::settings::Settings;
 use crate::model::{images, metrics_ports, orders};
 
+const API_SERVER: &str = "API server";
 const TCP: &[&str] = &["tcp"];
 const UDP: &[&str] = &["udp"];
 const BOTH: &[&str] = &["tcp", "udp"];
@@ -34,7 +35,7 @@ enum Port {
 /// The unit, the purpose, the port, its protocols and its clients.
 #[rustfmt::skip]
 const LISTENERS: &[(&str, &str, Port, &[&str], Audience)] = &[
-    ("kube-apiserver", "API server", Flag("secure-port", 6443), TCP, &[(Anyone, WithPeers), (Pods, Always)]),
+    ("kube-apiserver", API_SERVER, Flag("secure-port", 6443), TCP, &[(Anyone, WithPeers), (Pods, Always)]),
     ("kube-store", "store", Flag("advertise-client-urls", 2379), TCP, &[(Nodes, WithPeers)]),
     ("kube-store", "store", Flag("listen-peer-urls", 2380), TCP, &[(Nodes, WithPeers)]),
     ("kube-store", "metrics", IfExposed("listen-metrics-urls", 2381), TCP, SCRAPERS),
@@ -100,6 +101,34 @@ pub fn of(settings: &Settings, addons: &[Optional]) -> anyhow::Result<Vec<Openin
         }
     }
     Ok(openings)
+}
+
+/// Gives nodes their own opening to the API server, and limits the public one to the API's clients.
+pub fn narrow(mut openings: Vec<Opening>, networks: &Networks) -> Vec<Opening> {
+    let public = openings
+        .iter()
+        .enumerate()
+        .find_map(|(index, one)| match one.traffic {
+            Traffic::Input(Anyone, protocol, ports) if one.purpose == API_SERVER => {
+                Some((index, protocol, ports))
+            }
+            _ => None,
+        });
+    if let Some((index, protocol, ports)) = public {
+        let from = |clients, need| Opening {
+            purpose: API_SERVER,
+            need,
+            traffic: Traffic::Input(clients, protocol, ports),
+        };
+        let clients = if networks.api_clients.is_empty() {
+            Anyone
+        } else {
+            Clients::ApiClients
+        };
+        openings[index] = from(clients, Feature);
+        openings.insert(index, from(Nodes, WithPeers));
+    }
+    openings
 }
 
 impl Port {

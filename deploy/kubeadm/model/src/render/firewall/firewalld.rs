@@ -63,6 +63,21 @@ pub fn plan(listings: &Listings, rules: &[Rule], obsolete: Obsolete) -> Vec<Word
     commands
 }
 
+/// Whether kubeadm's policies have this part, both permanently and now.
+pub fn admits(listings: &Listings, part: &Rule) -> bool {
+    let name = if matches!(part, Rule::Input(..)) {
+        "keelson-input"
+    } else {
+        "keelson-forward"
+    };
+    let mut all = [&listings.permanent].into_iter().chain(&listings.runtime);
+    all.all(|listing| {
+        render(part)
+            .iter()
+            .all(|rule| policy(listing, name).contains(&rule.as_str()))
+    })
+}
+
 /// The lines below a policy's name.
 fn policy<'a>(listing: &'a str, name: &str) -> Vec<&'a str> {
     let rest = listing

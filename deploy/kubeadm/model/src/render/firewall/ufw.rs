@@ -32,6 +32,25 @@ pub fn plan(listing: &str, rules: &[Rule], obsolete: Obsolete) -> Vec<Words> {
     commands.iter().map(|line| split(line)).collect()
 }
 
+/// Whether a rule of anyone's allows exactly this part, alone or in a list of ports.
+pub fn admits(listing: &str, part: &Rule) -> bool {
+    let wanted = render(part);
+    let covers = |(listed, wanted): (&str, &str)| {
+        let (listed, protocol) = listed.split_once('/').unwrap_or((listed, ""));
+        let (wanted, wanted_protocol) = wanted.split_once('/').unwrap_or((wanted, ""));
+        protocol == wanted_protocol && listed.split(',').any(|one| one == wanted)
+    };
+    listing
+        .lines()
+        .filter_map(|line| line.strip_prefix("ufw "))
+        .any(|rule| {
+            let (rule, _) = rule.split_once(" comment ").unwrap_or((rule, ""));
+            !rule.split(' ').any(|word| word == "deny" || word == "reject")
+                && traffic(rule).count() == traffic(&wanted).count()
+                && traffic(rule).zip(traffic(&wanted)).all(covers)
+        })
+}
+
 fn traffic(rule: &str) -> impl Iterator<Item = &str> {
     rule.split(' ')
         .filter(|word| !["allow", "deny", "reject", "limit", "log", "log-all"].contains(word))
