@@ -13,6 +13,7 @@ mod dns;
 mod endpoint;
 mod findings;
 mod firewall;
+mod holds;
 mod images;
 mod lost_endpoints;
 mod manifests;
@@ -27,6 +28,7 @@ mod virtual_ip;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,16 +42,18 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use self::findings::Findings;
+use self::holds::unless_held;
 use crate::certificates::pki::Policy;
 use crate::host::probe::{Owner, guard};
 use crate::host::{certs, damage, kubelet_certificate};
 use crate::io::text::describe;
 use crate::model::addons::optional;
+use crate::model::holds as held;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
-use crate::operations::{cluster, encryption, identity, legacy, versions};
+use crate::operations::{api, cluster, encryption, identity, legacy, repairs, versions};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is not healthy, which usually means that it is starting.
@@ -88,15 +92,7 @@ impl Failures {
 pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     let settings = &Arc::new(settings);
     let (control_plane, keelson) = (settings.node.control_plane, &settings.cluster.keelson);
-    if control_plane
-        && !settings.node.external_ca
-        && let Err(error) = damage::complete_renewals(settings)
-    {
-        tracing::warn!(
-            error = describe(&error),
-            "failed to complete an interrupted renewal"
-        );
-    }
+    let replaced = complete_renewals(settings);
     let client = &identity::agent_client(settings).await?;
     let problems = &watch::Sender::new(Problems::new());
     let (failures, findings) = (&Failures::default(), &Findings::default());
@@ -107,17 +103,19 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         repeat("track the control nodes", RETRY_DELAY, async || {
-            track_control_nodes(client, settings).await
+            unless_held(settings, held::ENDPOINTS, track_control_nodes(client, settings)).await
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
             report(client, settings, problems.subscribe(), failures, findings, inbox).await
         })
         .boxed_local(),
-        access::run(settings, failures).boxed_local(),
-        firewall::run(settings, addons, failures).boxed_local(),
+        holds::watch(settings, failures, findings).boxed_local(),
+        report_replaced(client, settings, replaced).boxed_local(),
+        access::run(client, settings, failures).boxed_local(),
+        firewall::run(client, settings, addons, failures).boxed_local(),
         network_tasks(client, settings, failures, findings).boxed_local(),
-        check_tasks(settings, findings).boxed_local(),
+        check_tasks(client, settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),
     ];
@@ -153,6 +151,30 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     ended.and(guard::remove(Owner::Agent))
 }
 
+/// Returns the certificates that it has replaced.
+fn complete_renewals(settings: &Settings) -> Vec<PathBuf> {
+    let node = &settings.node;
+    if !node.control_plane || node.external_ca || held::is_held(&settings.layout, held::CERTIFICATES) {
+        return Vec::new();
+    }
+    damage::complete_renewals(settings).unwrap_or_else(|error| {
+        tracing::warn!(
+            error = describe(&error),
+            "failed to complete an interrupted renewal"
+        );
+        Vec::new()
+    })
+}
+
+async fn report_replaced(client: &Client, settings: &Settings, certificates: Vec<PathBuf>) {
+    for path in certificates {
+        // The API server may have been waiting for this certificate.
+        _ = api::retry(REPORT_INTERVAL * 8, async || api::probe(client).await).await;
+        let message = format!("Replaced {}, which did not match its key", path.display());
+        repairs::record_on_node(client, settings, "CertificateReplaced", &message).await;
+    }
+}
+
 /// Marks the Node's report as expired, since nothing keeps it current from now on.
 async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
@@ -168,12 +190,13 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
     tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
 }
 
-async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
+async fn check_tasks(client: &Client, settings: &Arc<Settings>, findings: &Findings) {
     tokio::join!(
         findings.checks.measure(settings, || findings.request_report()),
         repeat("follow the cluster's endpoint", RETRY_DELAY * 5, async || {
             findings.checks.endpoint_failed.notified().await;
-            tokio::time::timeout(REPORT_INTERVAL, endpoint::follow(settings)).await?
+            holds::until(settings, held::ENDPOINTS, false).await;
+            tokio::time::timeout(REPORT_INTERVAL, endpoint::follow(client, settings)).await?
         }),
         repeat(
             "read the ingress's certificates",
@@ -209,10 +232,16 @@ async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) 
     };
     tokio::join!(
         repeat("import the archive directory", RETRY_DELAY * 5, async || {
-            images::follow_directory(settings, findings).await
+            unless_held(
+                settings,
+                held::IMAGES,
+                images::follow_directory(client, settings, findings),
+            )
+            .await
         }),
         repeat("follow offers of images", RETRY_DELAY * 5, async || {
-            on_change(client, crate::model::images::CONFIG_MAP, &accept).await
+            let follow = on_change(client, crate::model::images::CONFIG_MAP, &accept);
+            unless_held(settings, held::IMAGES, follow).await
         }),
         repeat("apply the registry setting", RETRY_DELAY * 5, async || {
             registries::follow(client, settings, findings, refused).await
@@ -222,7 +251,12 @@ async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) 
 
 async fn manifests_task(client: &Client, settings: &Settings, findings: &Findings) {
     repeat("apply the manifests directory", RETRY_DELAY * 3, async || {
-        manifests::follow(client, settings, findings).await
+        unless_held(
+            settings,
+            held::MANIFESTS,
+            manifests::follow(client, settings, findings),
+        )
+        .await
     })
     .await;
 }
@@ -230,10 +264,16 @@ async fn manifests_task(client: &Client, settings: &Settings, findings: &Finding
 async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
     let mut tasks = vec![
         repeat("install encryption keys", RETRY_DELAY, async || {
-            track_keys(client, settings, failures).await
+            unless_held(
+                settings,
+                held::ENCRYPTION_KEYS,
+                track_keys(client, settings, failures),
+            )
+            .await
         })
         .boxed_local(),
         repeat("reduce the rights of certificates", RETRY_DELAY, async || {
+            holds::until(settings, held::CERTIFICATES, false).await;
             // An adoption keeps the keys. It restarts the agent when it finishes.
             if !crate::model::adoption::is_unfinished(&settings.layout) {
                 crate::operations::rights::reduce(client, settings).await?;
@@ -320,14 +360,18 @@ async fn track_addons(
     problems: &watch::Sender<Problems>,
     known: &firewall::Enabled,
 ) -> anyhow::Result<()> {
-    on_change(client, optional::CONFIG_MAP, async |found| {
+    if held::is_held(&settings.layout, held::ADDONS) {
+        problems.send_replace(Problems::new());
+        known.send_replace(None);
+    }
+    let follow = on_change(client, optional::CONFIG_MAP, async |found| {
         let (is_recorded, enabled) = (found.is_some(), placement::enabled_here(found, settings));
         known.send_if_modified(|known| {
             is_recorded && known.replace(enabled.clone()).as_ref() != Some(&enabled)
         });
         addon_units::reconcile(client, settings, &enabled, problems).await
-    })
-    .await
+    });
+    unless_held(settings, held::ADDONS, follow).await
 }
 
 async fn track_keys(client: &Client, settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
@@ -338,22 +382,29 @@ async fn track_keys(client: &Client, settings: &Settings, failures: &Failures) -
 }
 
 async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
+    holds::until(settings, held::CERTIFICATES, false).await;
     if !settings.node.control_plane {
         credentials::refresh_credentials(client, settings).await?;
         credentials::shorten(client, settings).await;
         return Ok(());
     }
-    let settings = settings.clone();
-    spawn_blocking(move || {
-        let issued = identity::issue(&settings);
+    let (own, now) = (settings.clone(), Timestamp::now());
+    let is_expired = || kubelet_certificate::validity(&settings.layout).is_some_and(|valid| valid.end < now);
+    let was_expired = is_expired();
+    let renewed = spawn_blocking(move || {
+        let issued = identity::issue(&own);
         // `kubeadm certs renew` replaces keys; it must not interleave with this.
-        let _lock = certs::lock(&settings.layout)?;
-        let now = Timestamp::now();
-        certs::renew_due(&settings.layout, Policy::of(&settings.cluster), now)
-            .and(kubelet_certificate::renew_if_expired(&settings, now))
+        let _lock = certs::lock(&own.layout)?;
+        certs::renew_due(&own.layout, Policy::of(&own.cluster), now)
+            .and(kubelet_certificate::renew_if_expired(&own, now))
             .and(issued)
     })
-    .await?
+    .await?;
+    if was_expired && !is_expired() {
+        let message = "Replaced the kubelet's expired certificate";
+        repairs::record_on_node(client, settings, "CertificateReplaced", message).await;
+    }
+    renewed
 }
 
 /// Updates the Node's annotation whenever it differs from the local state, and before it expires.

@@ -3,6 +3,7 @@
 //! Only what would be denied changes. A private file gets the unit's user as its owner. Any other file, and each
 //! directory above it, gets an entry for that user in its access control list.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -13,6 +14,7 @@ use nix::unistd::{Gid, User};
 
 use super::services;
 use crate::io::inode::{self, Inode};
+use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::model::permissions::{Account, EXECUTE, Permissions, READ, WRITE};
 use crate::model::service_manager::ServiceManager;
@@ -111,10 +113,17 @@ pub fn refreshed_needs(unit: &Unit) -> Vec<Need> {
     needs
 }
 
-/// Lets running units use files that were replaced or restricted.
-pub fn refresh(units: &[Unit]) -> Result<(), Error> {
-    let grant = |unit| Grants::default().add(access::user(unit), &refreshed_needs(unit));
-    first_error(units.iter().map(grant))
+/// Lets running units use files that were replaced or restricted, unless that is held. Returns what has changed.
+pub fn refresh(units: &[Unit]) -> Result<BTreeSet<PathBuf>, Error> {
+    let mut grants = Grants::default();
+    if !holds::is_held(&Layout::default(), holds::FILE_ACCESS) {
+        first_error(
+            units
+                .iter()
+                .map(|unit| grants.add(access::user(unit), &refreshed_needs(unit))),
+        )?;
+    }
+    Ok(grants.0.iter().map(|(inode, _)| inode.path.clone()).collect())
 }
 
 /// Removes the units' users from the access control lists.

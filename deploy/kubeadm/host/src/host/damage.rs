@@ -135,7 +135,8 @@ pub fn replace(settings: &Settings, path: &Path) -> anyhow::Result<()> {
 }
 
 /// A renewal replaces a key and then its certificate. This completes one that a power cut stopped in between.
-pub fn complete_renewals(settings: &Settings) -> anyhow::Result<()> {
+/// Returns the replaced certificates.
+pub fn complete_renewals(settings: &Settings) -> anyhow::Result<Vec<PathBuf>> {
     let layout = &settings.layout;
     let _lock = certs::lock(layout)?;
     let is_split = |path: &&PathBuf| {
@@ -144,6 +145,7 @@ pub fn complete_renewals(settings: &Settings) -> anyhow::Result<()> {
             && !certified_keys(&bytes(path)).is_empty()
             && public_key(&bytes(&path.with_extension("key"))).is_some()
     };
+    let mut replaced = Vec::new();
     for path in credentials(settings).iter().filter(is_split) {
         tracing::warn!(path = %path.display(), "replacing a certificate that does not match its key");
         super::copies::keep_or_warn(
@@ -152,8 +154,9 @@ pub fn complete_renewals(settings: &Settings) -> anyhow::Result<()> {
             &[path.clone(), path.with_extension("key")],
         );
         replace(settings, path)?;
+        replaced.push(path.clone());
     }
-    Ok(())
+    Ok(replaced)
 }
 
 #[cfg(test)]

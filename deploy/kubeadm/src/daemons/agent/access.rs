@@ -2,21 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use kube::Client;
+
+use super::holds::unless_held;
 use super::{Failures, RETRY_DELAY, repeat};
 use crate::host::access;
 use crate::io::watch::Listing;
+use crate::model::holds;
 use crate::model::settings::Settings;
+use crate::operations::repairs;
 use crate::render::units::access::{Need, Use};
 
-pub(super) async fn run(settings: &Settings, failures: &Failures) {
+pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failures) {
     repeat("grant access to files", RETRY_DELAY, async || {
-        keep(settings, failures).await
+        unless_held(settings, holds::FILE_ACCESS, keep(client, settings, failures)).await
     })
     .await;
 }
 
 /// Grants what is missing, and returns after the next change.
-async fn keep(settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
+async fn keep(client: &Client, settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
     let units = access::installed_units(settings)?;
     let needs: Vec<Need> = units
         .iter()
@@ -32,6 +37,15 @@ async fn keep(settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
         .flat_map(|need| need.path.ancestors())
         .chain([unit_dir.as_path()]);
     let watch = Listing::of_permissions(BTreeSet::from_iter(paths))?;
-    failures.note("file access", access::refresh(&units).map_err(Into::into))?;
+    let changed = failures.note("file access", access::refresh(&units).map_err(Into::into))?;
+    if let Some(example) = changed.last() {
+        let message = format!(
+            "Changed the owner or access list of {} paths that units need, such as {}; the hold '{}' stops this",
+            changed.len(),
+            example.display(),
+            holds::FILE_ACCESS
+        );
+        repairs::record_on_node(client, settings, "FileAccessRestored", &message).await;
+    }
     Ok(watch.next_event().await?)
 }

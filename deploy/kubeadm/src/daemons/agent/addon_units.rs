@@ -6,11 +6,13 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::certificates::kubeconfig;
-use crate::host::{certs, hardening, services};
+use crate::host::{certs, hardening, services, unit_holds};
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
+use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
+use crate::operations::repairs;
 use crate::operations::status::Problems;
 use crate::render::units;
 
@@ -36,7 +38,16 @@ pub async fn reconcile(
         }
     }
     let own = settings.clone();
-    let applied = spawn_blocking(move || start(&own, &ready).and(remove(&own, &unwanted))).await?;
+    let apply = move || {
+        let stopped = stopped_units(&own, &ready);
+        start(&own, &ready).and(remove(&own, &unwanted)).map(|()| stopped)
+    };
+    let applied = spawn_blocking(apply).await?;
+    for unit in applied.iter().flatten() {
+        let message =
+            format!("Started {unit}, which was stopped; 'systemctl disable --now {unit}' keeps it off");
+        repairs::record_on_node(client, settings, "AddOnStarted", &message).await;
+    }
     problems.extend(
         applied
             .err()
@@ -47,12 +58,29 @@ pub async fn reconcile(
     Ok(())
 }
 
+/// The installed units that are stopped although nothing holds them.
+fn stopped_units(settings: &Settings, addons: &[Optional]) -> Vec<&'static str> {
+    let layout = &settings.layout;
+    let all = addons
+        .iter()
+        .flat_map(|addon| units::optional::units(settings, addon));
+    let mut names = services::present(layout, &Vec::from_iter(all.map(|unit| unit.name)));
+    names.retain(|name| {
+        settings.manager == ServiceManager::Systemd
+            && !unit_holds::is_held(settings.manager, layout, name)
+            && unit_holds::is_stopped(name)
+    });
+    names
+}
+
 /// Checks the program and obtains missing credentials.
 async fn prepare(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
     addon.require_program(settings)?;
     let file = services::unit_file(&settings.layout, addon.unit);
     ensure!(
-        !file.exists() || !services::present(&settings.layout, &[addon.unit]).is_empty(),
+        !file.exists()
+            || unit_holds::is_masked(&settings.layout, addon.unit)
+            || !services::present(&settings.layout, &[addon.unit]).is_empty(),
         "{} was not written by kubeadm",
         file.display()
     );
@@ -82,8 +110,10 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
         .flat_map(|addon| units::optional::units(settings, addon))
         .collect();
     changed.retain(|unit| {
-        !running.contains_key(unit.name)
-            || files::read(&services::unit_file(layout, unit.name)).ok() != Some(units::render(unit))
+        let is_down = !running.contains_key(unit.name) && !unit_holds::is_held(manager, layout, unit.name);
+        let is_outdated =
+            files::read(&services::unit_file(layout, unit.name)).ok() != Some(units::render(unit));
+        is_down || (is_outdated && !unit_holds::is_masked(layout, unit.name))
     });
     services::prepare(manager, &changed)?;
     for unit in &changed {

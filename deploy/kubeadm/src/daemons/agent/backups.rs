@@ -6,8 +6,10 @@ use std::time::Duration;
 use kube::Client;
 use tokio::sync::Notify;
 
+use super::holds::until;
 use super::{Failures, RETRY_DELAY, on_change, repeat};
 use crate::io::text::describe;
+use crate::model::holds;
 use crate::model::settings::Settings;
 use crate::operations::backup::{self, remote, target};
 
@@ -42,6 +44,7 @@ async fn take(settings: &Arc<Settings>, failures: &Failures, changed: &Notify) {
         "take a backup",
         (interval / 4).min(Duration::from_secs(60)),
         async || {
+            until(settings, holds::BACKUPS, false).await;
             let own = settings.clone();
             let (taken, is_new) = tokio::task::spawn_blocking(move || {
                 let before = backup::latest(&own);
@@ -63,6 +66,7 @@ async fn take(settings: &Arc<Settings>, failures: &Failures, changed: &Notify) {
 async fn upload(settings: &Settings, changed: &Notify) {
     let mut delay = UPLOAD_RETRY_MIN;
     loop {
+        until(settings, holds::BACKUPS, false).await;
         delay = match Box::pin(remote::upload_if_due(settings)).await {
             Ok(()) => {
                 _ = tokio::time::timeout(UPLOAD_RETRY_MAX, changed.notified()).await;

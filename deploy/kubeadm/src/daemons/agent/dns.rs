@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use super::findings::Findings;
+use super::holds::unless_held;
 use super::{Failures, RETRY_DELAY, lost_endpoints, on_change, repeat};
 use crate::host::cri;
 use crate::host::images;
@@ -25,6 +26,7 @@ use crate::host::images::program::Program;
 use crate::io::files;
 use crate::io::progress::Progress;
 use crate::model::addons::DNS;
+use crate::model::holds::IMAGES;
 use crate::model::settings::Settings;
 use crate::operations::dns_pods::{self as pods, NAMESPACE, SERVICE};
 use crate::operations::{api, versions};
@@ -39,7 +41,8 @@ pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failure
     tokio::join!(
         async {
             if has_pods {
-                let task = async || provide_image(client, settings, findings).await;
+                let task =
+                    async || unless_held(settings, IMAGES, provide_image(client, settings, findings)).await;
                 repeat("provide the DNS image", RETRY_DELAY * 10, task).await;
             }
         },

@@ -7,7 +7,7 @@ use crate::model::settings::Settings;
 use crate::operations::api;
 
 /// Does nothing unless the cluster now has another endpoint than this node's settings, and that one works.
-pub(super) async fn follow(settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn follow(client: &kube::Client, settings: &Settings) -> anyhow::Result<()> {
     let (layout, cluster) = (
         &settings.layout,
         Cluster::fetch(&api::admin(settings).await?).await?,
@@ -20,9 +20,9 @@ pub(super) async fn follow(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     api::probe(&api::connect(&layout.conf("admin"), Some(&moved.server())).await?).await?;
-    tracing::info!(
-        endpoint = moved.endpoint(),
-        "pointing admin.conf at the cluster's new endpoint"
+    let message = format!(
+        "Pointed admin.conf at the cluster's new endpoint {}",
+        moved.endpoint()
     );
     tokio::task::spawn_blocking(move || {
         let _lock = certs::lock(&moved.layout)?;
@@ -31,5 +31,7 @@ pub(super) async fn follow(settings: &Settings) -> anyhow::Result<()> {
             .filter(|file| moved.layout.conf(file).exists());
         files.try_for_each(|file| kubeconfig::retarget(&moved, file))
     })
-    .await?
+    .await??;
+    crate::operations::repairs::record_on_node(client, settings, "EndpointFollowed", &message).await;
+    Ok(())
 }

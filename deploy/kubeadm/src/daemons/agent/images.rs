@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
 use serde::{Deserialize, Serialize};
 
 use super::findings::Findings;
@@ -20,6 +21,7 @@ use crate::io::text::describe;
 use crate::io::watch::Listing;
 use crate::model::settings::Settings;
 use crate::operations::image_transfer::{self, Offers};
+use crate::operations::repairs;
 use crate::render::dns_pods;
 
 const TASK: &str = "images";
@@ -38,12 +40,16 @@ struct Imported {
 type Record = BTreeMap<String, Imported>;
 
 /// Imports each archive that is new or changed, or one of whose images has gone. Needs no API server.
-pub(super) async fn follow_directory(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+pub(super) async fn follow_directory(
+    client: &Client,
+    settings: &Settings,
+    findings: &Findings,
+) -> anyhow::Result<()> {
     let dir = settings.layout.image_archives();
     loop {
         let listing = Listing::of(&dir).inspect_err(|error| findings.fail(TASK, error))?;
         let archives = Vec::from_iter(listing.files.iter().filter(|path| is_archive(path)));
-        let problems = import_all(settings, &archives).await;
+        let problems = import_all(client, settings, &archives).await;
         findings.replace(TASK, problems.inspect_err(|error| findings.fail(TASK, error))?);
         let limit = if archives.is_empty() {
             Duration::MAX
@@ -60,7 +66,11 @@ fn is_archive(path: &Path) -> bool {
 }
 
 /// Returns the cause of each failure, by file.
-async fn import_all(settings: &Settings, archives: &[&PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
+async fn import_all(
+    client: &Client,
+    settings: &Settings,
+    archives: &[&PathBuf],
+) -> anyhow::Result<Vec<(String, String)>> {
     let record_file = settings.layout.kubelet().join("keelson-imported-archives.json");
     // A lost or damaged record only repeats the imports.
     let text = files::read(&record_file).unwrap_or_default();
@@ -75,7 +85,13 @@ async fn import_all(settings: &Settings, archives: &[&PathBuf]) -> anyhow::Resul
         let known = before.get(&key);
         let intact = known.filter(|known| known.images.iter().all(|name| present.contains(name)));
         match import_if_changed(settings, path, intact).await {
-            Ok(imported) => _ = after.insert(key, imported),
+            Ok(imported) => {
+                if known.is_some() && intact.is_none() {
+                    let message = format!("Imported {key} again, because one of its images had gone");
+                    repairs::record_on_node(client, settings, "ImagesRestored", &message).await;
+                }
+                after.insert(key, imported);
+            }
             Err(error) => {
                 problems.push((
                     files::name(path).to_owned(),

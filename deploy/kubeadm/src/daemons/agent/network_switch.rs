@@ -53,7 +53,8 @@ pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Fa
             }
         },
         repeat("turn on the pod network", RETRY_DELAY, async || {
-            on_change(client, optional::CONFIG_MAP, &on_node).await
+            let follow = on_change(client, optional::CONFIG_MAP, &on_node);
+            super::holds::unless_held(settings, crate::model::holds::NETWORK_SWITCH, follow).await
         }),
     );
 }

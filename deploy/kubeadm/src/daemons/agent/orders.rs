@@ -7,9 +7,11 @@ use tokio::sync::watch;
 
 use super::findings::Findings;
 use super::{Failures, RETRY_DELAY, packages, repeat};
+use crate::certificates::signed_order;
 use crate::host::orders;
 use crate::io::files;
 use crate::io::watch::Listing;
+use crate::model::holds;
 use crate::model::settings::Settings;
 
 /// A unit that is killed changes no file, so it is checked while it has a job.
@@ -26,6 +28,7 @@ pub(super) async fn run(settings: &Settings, inbox: &Inbox, failures: &Failures,
     let follow = repeat("follow orders", RETRY_DELAY * 3, async || {
         loop {
             let mut inbox = inbox.subscribe();
+            let is_held = holds::is_held(&settings.layout, holds::ROLLOUTS);
             let text = inbox.borrow_and_update().clone();
             let (listing, has_job) = failures.note("orders", watch_and_handle(settings, text).await)?;
             findings.request_report();
@@ -37,6 +40,7 @@ pub(super) async fn run(settings: &Settings, inbox: &Inbox, failures: &Failures,
             tokio::select! {
                 changed = listing.changes_within(limit) => changed.map(drop)?,
                 changed = inbox.changed() => changed?,
+                () = super::holds::until(settings, holds::ROLLOUTS, !is_held) => {}
             }
         }
     });
@@ -63,7 +67,17 @@ fn handle(settings: &Settings, text: Option<&str>) -> anyhow::Result<bool> {
     let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
     let has_job = orders::update(&settings.layout, |state| {
         let before = state.history.refused.clone();
-        state.consider(text, &settings.node.name, &ca, Timestamp::now().as_second());
+        // A job that has begun is completed.
+        if holds::is_held(&settings.layout, holds::ROLLOUTS) {
+            let new = text
+                .map(signed_order::id)
+                .filter(|id| !state.history.has_accepted(id));
+            let path = holds::path(&settings.layout, holds::ROLLOUTS);
+            let reason = format!("rollouts are held: delete {}, or skip this node", path.display());
+            state.history.refused = new.map(|id| (id, reason));
+        } else {
+            state.consider(text, &settings.node.name, &ca, Timestamp::now().as_second());
+        }
         if let Some((id, reason)) = state
             .history
             .refused

@@ -9,6 +9,7 @@ use kube::{Client, ResourceExt};
 
 use super::findings::Findings;
 use crate::host::registries::{Undone, apply};
+use crate::model::holds;
 use crate::model::registries::SECRET;
 use crate::model::settings::Settings;
 use crate::operations::registries::signature::{Refusal, Verifier};
@@ -23,6 +24,11 @@ pub(super) async fn follow(
 ) -> anyhow::Result<()> {
     let mut versions = watch_object(secrets(client), SECRET);
     while let Some(secret) = versions.try_next().await? {
+        // A change that has begun is completed, so the hold is obeyed only here.
+        if holds::is_held(&settings.layout, holds::REGISTRIES) {
+            super::holds::until(settings, holds::REGISTRIES, false).await;
+            return Ok(());
+        }
         let version = secret.as_ref().and_then(ResourceExt::resource_version);
         if version.is_none() || version != *refused.borrow() {
             let (outcome, is_final) = match &secret {

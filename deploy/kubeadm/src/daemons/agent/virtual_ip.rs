@@ -12,7 +12,9 @@ use keelson_client::election;
 use keelson_hostnet::interfaces;
 use keelson_hostnet::link::Link;
 
+use super::holds::until;
 use crate::io::process;
+use crate::model::holds::VIRTUAL_IP;
 use crate::model::settings::Settings;
 use crate::operations::api;
 
@@ -37,14 +39,22 @@ pub async fn run(settings: &Settings, shutdown: Shutdown) -> anyhow::Result<()> 
         ..election::Config::new("kube-system", "keelson-virtual-ip")
     };
     while !shutdown.is_set() {
+        tokio::select! {
+            () = until(settings, VIRTUAL_IP, false) => {}
+            () = shutdown.wait() => break,
+        }
         let lead = || async {
             if let Err(error) = hold(settings, address, &shutdown).await {
                 tracing::error!(error = format!("{error:#}"), "cannot hold the virtual IP");
             }
         };
-        if let Err(error) = election::run(client.clone(), config.clone(), None, shutdown.clone(), lead).await
-        {
-            tracing::warn!(%error, "released the virtual IP");
+        tokio::select! {
+            outcome = election::run(client.clone(), config.clone(), None, shutdown.clone(), lead) => {
+                if let Err(error) = outcome {
+                    tracing::warn!(%error, "released the virtual IP");
+                }
+            }
+            () = until(settings, VIRTUAL_IP, true) => {}
         }
         _ = tokio::time::timeout(config.retry_period, shutdown.wait()).await;
     }
