@@ -4,6 +4,7 @@ mod advice;
 mod causes;
 pub(crate) mod checks;
 pub(crate) mod expiring;
+mod holds;
 pub(crate) mod local;
 pub(crate) mod observe;
 mod summary;
@@ -144,6 +145,9 @@ pub(crate) struct Facts {
     pub probe_addresses: Vec<std::net::IpAddr>,
     #[serde(skip_serializing_if = "Advisories::is_empty")]
     pub advisories: Advisories,
+    /// What the operator holds, and how to release it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub holds: BTreeMap<String, String>,
 }
 
 /// What only the agent knows, and what does not make its node unhealthy.
@@ -203,6 +207,7 @@ impl Published {
                 settings_hash: facts.settings_hash.as_deref().map(word),
                 registries_version: facts.registries_version.as_deref().map(word),
                 notices: lines(facts.notices),
+                holds: lines(facts.holds),
                 orders: facts.orders.map(Receipt::sanitized),
                 checks: crate::model::checks::sanitized(facts.checks),
                 probe_addresses: facts.probe_addresses.into_iter().take(2).collect(),

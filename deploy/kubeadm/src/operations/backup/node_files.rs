@@ -12,15 +12,25 @@ use nix::unistd::{Group, User};
 use serde::{Deserialize, Serialize};
 
 use super::sources;
+use crate::host::unit_holds;
 use crate::io::output::{say, warn};
 use crate::io::{files, text, watch};
+use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::model::manifests::{self, FILE_BYTES_MAX};
 use crate::model::settings::Settings;
+use crate::render::units;
 
 /// After compression. With base64, this stays below the limit of `cluster.json`.
 const TOTAL_BYTES_MAX: usize = 10 << 20;
-const INACTIVE_SUFFIX: &str = ".from-backup";
+pub(crate) const INACTIVE_SUFFIX: &str = ".from-backup";
+const NEEDED_UNITS: [&str; 5] = [
+    "kube-store",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kubelet",
+    units::BALANCER,
+];
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct NodeFiles {
@@ -111,6 +121,7 @@ impl NodeFiles {
         for path in sources::overrides(settings) {
             all.add(&path, read(&path));
         }
+        all.add_unit_holds(settings);
         all.saved.iter_mut().for_each(|file| file.is_override = true);
         let named = sources::named(settings).inspect_err(|error| all.omit(&layout.conf_dir(), error));
         let named = named.unwrap_or_default();
@@ -137,6 +148,23 @@ impl NodeFiles {
             }
         }
         all
+    }
+
+    /// A disabled or masked unit becomes a hold, unless a restore cannot do without it.
+    fn add_unit_holds(&mut self, settings: &Settings) {
+        let layout = &settings.layout;
+        for unit in units::ALL.iter().filter(|unit| !NEEDED_UNITS.contains(*unit)) {
+            if unit_holds::is_held(settings.manager, layout, unit) && !holds::is_held(layout, unit) {
+                self.saved
+                    .extend(zstd::bulk::compress(&[], 3).map(|bytes| SavedFile {
+                        path: holds::path(layout, unit).display().to_string(),
+                        mode: 0o644,
+                        zstd: ByteString(bytes),
+                        is_override: true,
+                        owner: None,
+                    }));
+            }
+        }
     }
 
     /// Records for the status what the newest backup lacks.
@@ -193,9 +221,14 @@ impl NodeFiles {
             }
         }
         for file in &self.saved {
-            let moved = [Layout::cluster_manifests, Layout::manifests, Layout::units]
-                .iter()
-                .find_map(|dir| Some(dir(new).join(Path::new(&file.path).strip_prefix(dir(old)).ok()?)));
+            let moved = [
+                Layout::cluster_manifests,
+                Layout::manifests,
+                Layout::units,
+                holds::directory,
+            ]
+            .iter()
+            .find_map(|dir| Some(dir(new).join(Path::new(&file.path).strip_prefix(dir(old)).ok()?)));
             let mut path = moved.unwrap_or_else(|| PathBuf::from(&file.path));
             if file.is_override && !is_same {
                 path.as_mut_os_string().push(INACTIVE_SUFFIX);

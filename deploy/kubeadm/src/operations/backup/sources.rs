@@ -179,13 +179,15 @@ fn is_directory_setting(name: &str) -> bool {
     name.to_lowercase().ends_with("dir") && !DIRECTORIES.contains(&name)
 }
 
-/// The operator's changes to units: drop-ins and environment files.
+/// The operator's changes to this machine: drop-ins, environment files, holds and the firewall's record.
 pub(super) fn overrides(settings: &Settings) -> Vec<PathBuf> {
     let drop_ins = units::ALL
         .iter()
         .flat_map(|unit| files::entries(&registries::drop_in_dir(&settings.layout, unit)));
     let all = units::of(settings).unwrap_or_default().into_iter();
     drop_ins
+        .chain(files::entries(&crate::model::holds::directory(&settings.layout)))
+        .chain([crate::model::firewall::Permission::path(&settings.layout)])
         .chain(all.filter_map(|unit| Some(unit.extra_args_from?.0.into())))
         .filter(|path| files::read(path).is_ok_and(|text| text != crate::model::adoption::DROP_IN_MASK))
         .collect()

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{Facts, Health, Published, Report, advice, causes};
+use super::{Facts, Health, Published, Report, advice, causes, holds};
 use crate::host::health::{self, Disk, Endpoint};
 use crate::host::{damage, firewall, orders, services};
 use crate::io::text::describe;
@@ -36,6 +36,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     let mut facts = Facts {
         settings_hash: settings_hash(settings),
         orders: receipt,
+        holds: holds::measure(settings),
         node_disk: Disk::of(&settings.layout.kubelet()),
         store_disk: settings
             .has_store()
@@ -86,7 +87,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     if let Some(notice) = facts.orders.as_ref().and_then(|receipt| receipt.history.notice()) {
         facts.notices.insert(units::AGENT.to_owned(), notice);
     }
-    Ok(Published { report, facts })
+    Ok(holds::excuse_addons(Published { report, facts }))
 }
 
 /// Explains the units that are not running, and adds lost unit files, failed uploads and damaged credentials.

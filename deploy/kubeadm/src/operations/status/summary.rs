@@ -114,6 +114,11 @@ pub(super) fn advisory_lines(details: &BTreeMap<String, Details>, now: Timestamp
             images::CONFIG_MAP
         );
     }
+    text.extend(
+        details
+            .iter()
+            .map(|(node, one)| super::holds::lines(node, &one.facts.holds)),
+    );
     text
 }
 
