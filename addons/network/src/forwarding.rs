@@ -11,16 +11,24 @@ use keelson_hostnet::command;
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Family};
 
+use crate::holds::{FIREWALL, Holds};
+use crate::repairs;
+
 const MARKED_ACCEPT: &str = "-m comment --comment keelson-network -j ACCEPT";
 /// Legacy iptables has no change notifications.
 const LEGACY_INTERVAL: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps the rules in place.
-pub async fn run(cluster_cidrs: &[IpNet]) -> Result<()> {
+pub async fn run(cluster_cidrs: &[IpNet], holds: &Holds) -> Result<()> {
     let monitor = Monitor::nftables()?;
     let (mut nftables_changed, mut failed) = (true, false);
     loop {
+        if holds.has(FIREWALL) {
+            nftables_changed = true;
+            tokio::time::sleep(LEGACY_INTERVAL).await;
+            continue;
+        }
         let outcome = reconcile(cluster_cidrs, nftables_changed || failed).await;
         if let (Err(error), false) = (&outcome, failed) {
             tracing::warn!("cannot check whether the iptables FORWARD chain drops pod traffic: {error:#}");
@@ -63,6 +71,7 @@ async fn update(program: &str, cidrs: &[IpNet]) -> Result<()> {
         let args: Vec<&str> = ["-w", "5"].into_iter().chain(change.split(' ')).collect();
         command::run(program, &args, "").await?;
         tracing::info!("ran {program} {change}");
+        repairs::note("ForwardRuleChanged", &format!("Ran {program} {change}"));
     }
     Ok(())
 }

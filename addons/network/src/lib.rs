@@ -23,6 +23,7 @@ mod policy;
 mod netlink;
 mod peers;
 mod prober;
+mod tunnels;
 
 mod paths;
 
@@ -37,7 +38,9 @@ mod wake;
 
 mod host;
 
+mod holds;
 mod problem;
+mod repairs;
 
 pub mod render;
 

@@ -1,4 +1,5 @@
 //! The health port. `/readyz/NAME` gives the reason of a failed check in one line, and `/peers` the probes to try.
+//! `/tunnels` says which nodes are reached through VXLAN.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,6 +25,7 @@ pub struct Readiness {
     pub key: Condition,
     pub encryption: Condition,
     pub peers: watch::Sender<Peers>,
+    pub tunnels: watch::Sender<String>,
 }
 
 impl Readiness {
@@ -31,7 +33,7 @@ impl Readiness {
     pub async fn serve(port: u16, shutdown: &Shutdown) -> Self {
         let [precedence, routing, policy, sysctls, host_ports, key, encryption] =
             std::array::from_fn(|_| Condition::default());
-        let peers = watch::Sender::new(None);
+        let (peers, tunnels) = (watch::Sender::new(None), watch::Sender::new(String::new()));
         routing.fail("waiting for the API server to list Nodes and NetworkPolicies");
         let (has_precedence, is_routed) = (precedence.check(), routing.check());
         let (has_key, is_encrypted) = (key.check(), encryption.check());
@@ -46,7 +48,13 @@ impl Readiness {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             match TcpListener::bind(address).await {
                 Ok(listener) => {
-                    tokio::spawn(serve(listener, checks, peers.subscribe(), shutdown.clone()));
+                    tokio::spawn(serve(
+                        listener,
+                        checks,
+                        peers.subscribe(),
+                        tunnels.subscribe(),
+                        shutdown.clone(),
+                    ));
                 }
                 Err(error) => tracing::warn!(%address, %error, "cannot open the health port"),
             }
@@ -60,14 +68,22 @@ impl Readiness {
             key,
             encryption,
             peers,
+            tunnels,
         }
     }
 }
 
-async fn serve(port: TcpListener, checks: Checks, peers: watch::Receiver<Peers>, shutdown: Shutdown) {
+async fn serve(
+    port: TcpListener,
+    checks: Checks,
+    peers: watch::Receiver<Peers>,
+    tunnels: watch::Receiver<String>,
+    shutdown: Shutdown,
+) {
     let respond = move |request: http::Request<_>| {
         std::future::ready(match request.uri().path() {
             "/peers" => http::Response::new(serde_json::json!(*peers.borrow()).to_string().into()),
+            "/tunnels" => http::Response::new(tunnels.borrow().clone().into()),
             path => health::answer(path, request.uri().query(), &checks, &Registry::default()),
         })
     };

@@ -26,7 +26,7 @@ use crate::prober::Prober;
 use crate::problem::{Fault, Problem};
 use crate::readiness::Readiness;
 use crate::table::Table;
-use crate::{cni, peers, render, wake};
+use crate::{cni, peers, render, tunnels, wake};
 
 const RETRY: Duration = Duration::from_secs(2);
 /// Minimum time between passes. Every pod start causes a burst of link notifications.
@@ -107,6 +107,11 @@ impl<'a> Router<'a> {
                     .is_some()
                     .then(|| peers::choose(self.name, &self.members.all, reported)),
             );
+            let tunnelled = self
+                .applied
+                .as_ref()
+                .map(|applied| tunnels::describe(applied, &self.members.all));
+            ready.tunnels.send_replace(tunnelled.unwrap_or_default());
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!("cannot set up the pod network; retrying: {error}");
             }
@@ -224,6 +229,13 @@ impl<'a> Router<'a> {
                 let routes = desired.routes.len();
                 tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes, "the pod network is set up");
             }
+        }
+        for (reason, message) in self
+            .applied
+            .iter()
+            .flat_map(|old| tunnels::switches(old, &desired, &self.members.all))
+        {
+            self.warn(self.name, reason, message);
         }
         self.applied = Some(desired);
         encrypted.and(outcome)

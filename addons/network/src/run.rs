@@ -14,12 +14,13 @@ use tokio::sync::{Notify, watch};
 
 use crate::encryption::{Encryption, annotations};
 use crate::flags::{CommandLine, Flags, HEALTH_PORT, INGRESS_USER};
+use crate::holds::Holds;
 use crate::netlink::Netlink;
 use crate::policy::Enforcer;
 use crate::prober::Prober;
 use crate::readiness::Readiness;
 use crate::routing::Router;
-use crate::{cleanup, cni, forwarding, peers, plan, portmap, sysctl, takeover};
+use crate::{cleanup, cni, forwarding, peers, plan, portmap, repairs, sysctl, takeover};
 
 /// [`run_command`] with the default health port.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
@@ -80,12 +81,14 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     };
     let publication = watch::Sender::default();
     let encryption = Encryption::new(flags, command.encryption, publication.clone()).await?;
-    sysctl::prepare(&flags.cluster_cidr).await?;
+    let holds = Holds::beside(flags.kubeconfig.as_deref());
+    sysctl::prepare(&flags.cluster_cidr, &holds).await?;
     let enforcer = Enforcer::new(flags, &name, &command.ingress_user).await?;
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
     let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));
+    let events = repairs::report(recorder.clone(), &nodes, &name);
     let prober = Prober::default();
     let router = Router::new(flags, &name, &nodes, &prober, encryption, recorder)?;
     keelson_base::notify::ready();
@@ -94,9 +97,9 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     let as_node = command.node_kubeconfig.as_deref().or(flags.kubeconfig.as_deref());
     let key = annotations::publish(as_node, &name, &nodes, publication.subscribe(), &ready.key);
     let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
-    let sysctls = sysctl::keep(&flags.cluster_cidr, &ready.sysctls);
+    let sysctls = sysctl::keep(&flags.cluster_cidr, &holds, &ready.sysctls);
     let host_ports = portmap::keep(&flags.cni_conf_dir, &flags.cni_state_dir, &ready.host_ports);
-    let forwarding = forwarding::run(&flags.cluster_cidr);
+    let forwarding = forwarding::run(&flags.cluster_cidr, &holds);
     tokio::try_join!(
         policy,
         routing,
@@ -104,7 +107,8 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
         key,
         sysctls,
         host_ports,
-        forwarding
+        forwarding,
+        events
     )
     .map(drop)
 }

@@ -8,15 +8,24 @@ use ipnet::IpNet;
 use keelson_base::health::Condition;
 use keelson_hostnet::command;
 
+use crate::holds::{Holds, IP_FORWARDING};
 use crate::render::{BRIDGE, VXLAN, WIREGUARD};
+use crate::repairs;
 
 const ROOT: &str = "/proc/sys/net";
 const FILTER_IPV6: &str = "bridge/bridge-nf-call-ip6tables";
+/// The host's settings whose repair leaves an event.
+const KEPT: [&str; 4] = [
+    "ipv4/ip_forward",
+    "ipv6/conf/all/forwarding",
+    "bridge/bridge-nf-call-iptables",
+    FILTER_IPV6,
+];
 /// The kernel does not announce changes of the bridge's settings.
 const INTERVAL: Duration = Duration::from_secs(3);
 
-pub async fn prepare(cluster_cidrs: &[IpNet]) -> Result<()> {
-    apply(cluster_cidrs)?;
+pub async fn prepare(cluster_cidrs: &[IpNet], holds: &Holds) -> Result<()> {
+    apply(cluster_cidrs, holds)?;
     if let Err(error) = load_bridge_filter(cluster_cidrs).await {
         tracing::info!("traffic between this node's pods will be routed instead of bridged: {error:#}");
     } else if let Err(error) = set(FILTER_IPV6, "1") {
@@ -64,15 +73,19 @@ pub fn refuse_router_advertisements(device: &str) -> Result<()> {
 }
 
 /// Restores the settings when another program changes them.
-pub async fn keep(cluster_cidrs: &[IpNet], ready: &Condition) -> Result<()> {
+pub async fn keep(cluster_cidrs: &[IpNet], holds: &Holds, ready: &Condition) -> Result<()> {
     let mut uses_filter = filter_bridge(cluster_cidrs).is_ok();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let mut outcome = apply(cluster_cidrs);
+        let lost = Vec::from_iter(KEPT.into_iter().filter(|key| is(key, "0")));
+        let mut outcome = apply(cluster_cidrs, holds);
         if uses_filter {
             outcome = outcome.and(load_bridge_filter(cluster_cidrs).await);
         } else {
             uses_filter = filter_bridge(cluster_cidrs).is_ok();
+        }
+        for key in lost.into_iter().filter(|key| is(key, "1")) {
+            repairs::note("SysctlRestored", &format!("Set {ROOT}/{key} back to 1"));
         }
         match outcome {
             Ok(()) => ready.pass(),
@@ -81,7 +94,12 @@ pub async fn keep(cluster_cidrs: &[IpNet], ready: &Condition) -> Result<()> {
     }
 }
 
-fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
+fn apply(cluster_cidrs: &[IpNet], holds: &Holds) -> Result<()> {
+    if holds.has(IP_FORWARDING) {
+        return [BRIDGE, VXLAN, WIREGUARD]
+            .into_iter()
+            .try_for_each(refuse_router_advertisements);
+    }
     set("ipv4/ip_forward", "1")?;
     for device in [BRIDGE, VXLAN, WIREGUARD] {
         // The device may not exist.

@@ -24,6 +24,10 @@ impl Table {
                 return Ok(());
             }
             tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+            crate::repairs::note(
+                "NetworkRulesRestored",
+                "Restoring nftables rules that another program removed",
+            );
         }
         nft::apply(transaction).await?;
         transaction.clone_into(&mut self.written);

@@ -57,6 +57,16 @@ pub(super) fn bridge(pod: &Pod) -> Check {
     Check::passed()
 }
 
+/// Which nodes are reached through VXLAN. Before 0.5, keelson-network does not say.
+async fn tunnels(port: &Endpoint) -> String {
+    let (_, text) = port.get("/tunnels").await.unwrap_or_default();
+    if text.starts_with("VXLAN") {
+        text
+    } else {
+        String::new()
+    }
+}
+
 /// Tries the probes that keelson-network, the process `pid`, has chosen.
 pub(super) async fn other_nodes(
     settings: &Settings,
@@ -65,10 +75,8 @@ pub(super) async fn other_nodes(
 ) -> anyhow::Result<Check> {
     let command = health::command_line(pid.context("keelson-network is not running")?);
     let port = Endpoint::of(NETWORK.unit, &command, &serde_json::Value::Null);
-    let (_, body) = port
-        .context("keelson-network has no health port")?
-        .get("/peers")
-        .await?;
+    let port = port.context("keelson-network has no health port")?;
+    let (_, body) = port.get("/peers").await?;
     let listed: Option<BTreeMap<String, Vec<IpAddr>>> = serde_json::from_str(&body)
         .ok()
         .context("keelson-network is too old to name other nodes")?;
@@ -107,7 +115,7 @@ pub(super) async fn other_nodes(
         .filter_map(Result::transpose);
     let faults = faults.collect::<anyhow::Result<Vec<_>>>()?;
     let Some((name, address, fault)) = faults.first() else {
-        return Ok(Check::passed());
+        return Ok(Check::new(State::Passed, tunnels(&port).await));
     };
     let mut peers = Vec::from_iter(faults.iter().map(|(name, ..)| name.clone()));
     peers.dedup();
