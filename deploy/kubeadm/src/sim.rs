@@ -6,6 +6,7 @@ mod adoption;
 mod command;
 mod engine_tests;
 mod history;
+mod holds;
 mod host;
 mod invariants;
 mod machine;

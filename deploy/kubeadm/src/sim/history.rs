@@ -140,6 +140,7 @@ impl History {
             Event::Boot
         };
         self.world.log.push(format!("machine {node}: {event:?}"));
+        self.world.hold_sometimes(node, number);
         self.apply(event, node, number);
         let world = &mut self.world;
         world.settle();
@@ -151,6 +152,7 @@ impl History {
             world.commit(store, |data| _ = data.objects.insert(format!("write-{number}")));
             world.expected.objects.insert(format!("write-{number}"));
         }
+        world.check_holds();
         world.check_data();
         if world.violation.is_none() {
             world.check_whole();

@@ -233,6 +233,9 @@ impl Host for SimHost<'_> {
     fn control(&self, _: &Settings, action: UnitAction, names: &[&str]) -> Result<()> {
         self.change_machine(|machine| {
             for name in names {
+                if action != UnitAction::Stop && machine.is_held(name) {
+                    continue;
+                }
                 if action != UnitAction::Enable {
                     machine.stop(name);
                 }

@@ -93,6 +93,7 @@ impl World {
         self.machines.iter_mut().for_each(|machine| machine.boot());
         self.settle();
         self.run_agents();
+        self.check_holds();
         self.require_whole();
         self.check_data();
     }

@@ -39,6 +39,7 @@ impl World {
             fault,
         );
         self.note_command("reset", node, fault, true, "");
+        self.forget_disabled_unit(node);
         self.expected.backups.pop();
         self.machines[node].files.remove(backup);
     }

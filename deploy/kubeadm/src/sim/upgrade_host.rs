@@ -26,6 +26,9 @@ impl UpgradeHost for SimHost<'_> {
     }
 
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {
+        if self.machine().is_held(unit) {
+            return Ok(());
+        }
         self.say("upgrade", format!("Restarting {unit}"));
         self.change(|world| {
             // The quorum must also hold between the old process and the new one.

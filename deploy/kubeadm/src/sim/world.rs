@@ -25,6 +25,7 @@ pub(super) struct World {
     /// The name of the installed package. In `broken-UNIT`, that unit does not start.
     pub release: String,
     pub expected: Expected,
+    pub holds: Vec<super::holds::Hold>,
     pub violation: Option<String>,
     pub log: Vec<String>,
     /// How each command ended, to show what a run has covered.

@@ -24,6 +24,7 @@ check_data() {
         [ ! -e "$work/$name.backups" ] || ls $(sed "s|^|$work/$name|" "$work/$name.backups") > /dev/null
         changed_settings "$name" > "$work/changed"
         equals "" cat "$work/changed"
+        check_holds "$name"
     done
     equals "" cat "$work/failed"
 }

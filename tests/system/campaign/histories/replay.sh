@@ -17,7 +17,7 @@ needs_operator=''
 . "$here/cluster.sh"
 # shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
-for part in nodes start commands accidents checks operator; do
+for part in nodes start commands accidents holds checks operator; do
     # shellcheck source=/dev/null
     . "$own/$part.sh"
 done
