@@ -12,7 +12,10 @@ fn main() -> ExitCode {
     let flags = keelson_base::fatal::require_flags(Flags::try_parse());
     keelson_base::logging::init(&flags.logging);
     flags.unimplemented.warn();
-    let config = match Config::try_from(&flags) {
+    let checked = Config::try_from(&flags)
+        .map_err(|error| anyhow::anyhow!("{error}"))
+        .and_then(|config| run::check_reservations(&config).map(|()| config));
+    let config = match checked {
         Ok(config) => config,
         Err(error) => {
             tracing::error!(%error, "invalid configuration");

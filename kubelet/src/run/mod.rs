@@ -25,7 +25,7 @@ use crate::resources::volumes::Volumes;
 use crate::resources::{authorizer_lag, certificates, kernel, runtime_events};
 use crate::rules::eviction::pressure::Pressure;
 use crate::rules::node::object;
-use crate::rules::node::pod_range;
+use crate::rules::node::{pod_range, reservation};
 use crate::rules::runtime::resources::NodeLimits;
 use crate::rules::runtime::security;
 use crate::server::{pod_resources, pods_api};
@@ -58,6 +58,16 @@ const USER_AGENT: &str = concat!(
 
 /// Where plugins register, below the root directory.
 const PLUGINS_REGISTRY: &str = "plugins_registry";
+
+/// Fails if the configuration holds back more of a resource than this machine has.
+pub fn check_reservations(config: &Config) -> anyhow::Result<()> {
+    let mut facts = facts(config, &Default::default());
+    // The root directory may not exist yet.
+    if let Some(dir) = config.root_dir.ancestors().find(|dir| dir.exists()) {
+        facts.fs = machine::filesystem(dir);
+    }
+    Ok(reservation::require_within_capacity(&facts)?)
+}
 
 /// Runs until shutdown; containers go on running after it.
 pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {

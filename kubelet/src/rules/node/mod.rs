@@ -4,3 +4,4 @@ pub mod conditions;
 pub mod object;
 pub(crate) mod pod_range;
 pub mod posted;
+pub(crate) mod reservation;
