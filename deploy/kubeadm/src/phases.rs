@@ -9,6 +9,7 @@ pub mod runtime;
 pub mod services;
 pub(crate) mod step;
 pub(crate) mod system;
+pub(crate) mod trial;
 pub mod upload;
 
 use anyhow::{Context, ensure};

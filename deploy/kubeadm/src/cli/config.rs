@@ -1,7 +1,8 @@
 //! `kubeadm config`: printing, validating and migrating configuration files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -9,6 +10,9 @@ use super::node::warn_without_effect;
 use crate::io::files;
 use crate::io::yaml::render_all as documents;
 use crate::model::configuration;
+use crate::model::layout::Layout;
+use crate::model::settings::Settings;
+use crate::phases::trial;
 
 #[derive(Args, Debug)]
 pub struct ConfigArgs {
@@ -98,8 +102,27 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         ),
         ConfigCommand::Validate { config } => {
             configuration::check(config)?;
+            try_components(config)?;
             println!("ok");
         }
+    }
+    Ok(())
+}
+
+/// The programs check the file's flags. On a node, they also try a file of changes with the node's other settings.
+fn try_components(path: &Path) -> anyhow::Result<()> {
+    let file = configuration::from_documents(configuration::read_documents(path)?)?;
+    trial::require_known_flags(&file)?;
+    let is_change = !file.has("InitConfiguration") && !file.has("JoinConfiguration");
+    // Only root can read the record.
+    if let Some(old) = Settings::load(&Layout::default())
+        .ok()
+        .flatten()
+        .filter(|_| is_change)
+    {
+        let mut new = old.clone();
+        new.cluster = old.cluster.with(&file)?;
+        trial::require_start(&old, &new).context("this node could not use the file")?;
     }
     Ok(())
 }

@@ -81,7 +81,12 @@ pub struct UpgradeClusterArgs {
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     let file = super::upgrade::read_config(args.config.as_deref())?.replacing(args.replace);
     let (rollout, own) = (args.rollout.begin()?, args.rollout.paths.control_node()?);
-    crate::commands::upgrade::reconfigure(&own, &mut own.clone(), &file, None, Scope::Cluster)?;
+    let mut new = own.clone();
+    crate::commands::upgrade::reconfigure(&own, &mut new, &file, None, Scope::Cluster)?;
+    // Otherwise the package's programs decide, as they may know other flags.
+    if args.packages.is_empty() {
+        crate::phases::trial::require_start(&own, &new).context("nothing was changed")?;
+    }
     let request = upgrade::Request {
         packages: args.packages.clone(),
         file: args.config.is_some().then_some(file),

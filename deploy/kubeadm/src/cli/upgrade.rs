@@ -106,6 +106,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
                 }));
                 println!("\n{}", crate::io::output::table(&rows));
             }
+            plan.try_settings()?;
             plan.check_health()?;
             println!(
                 "Run 'kubeadm upgrade apply' on one control node, then 'kubeadm upgrade node' on each other node."

@@ -11,12 +11,14 @@ pub(crate) mod target;
 
 use std::time::Duration;
 
+use anyhow::Context;
+
 use self::host::UpgradeHost;
 use self::procedure::Upgrade;
 pub(crate) use self::target::reconfigure;
 use self::target::{OutdatedUnits, Scope, Target};
 use crate::engine::Engine;
-use crate::io::output::say;
+use crate::io::output::{say, warn};
 use crate::model::changes;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
@@ -90,8 +92,17 @@ impl Plan {
         }
     }
 
+    /// Has each component whose settings change check them, beside the running one.
+    pub(crate) fn try_settings(&self) -> anyhow::Result<()> {
+        crate::phases::trial::require_start(&self.target.old, &self.target.new)
+    }
+
     /// Carries the plan out; `limit` is how long each unit has to become healthy.
     pub async fn apply(&self, limit: Duration, force: bool) -> anyhow::Result<()> {
+        match self.try_settings() {
+            Err(error) if force => warn(format!("{error:#}")),
+            tried => tried.context("nothing was changed")?,
+        }
         let engine = Engine::without_lock(&Machine, &self.target.old.layout, false);
         engine.run(&mut Upgrade::to(&self.target, limit, force)).await?;
         compression::enable_after_upgrade(&self.target.new).await;
@@ -112,6 +123,7 @@ impl Plan {
         engine
             .run(&mut Upgrade::to(&self.target, Duration::ZERO, false))
             .await?;
+        self.try_settings()?;
         self.check_health()
     }
 }

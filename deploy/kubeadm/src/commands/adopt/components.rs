@@ -1,19 +1,14 @@
 //! Tries the units that the node will have after `finish`, as their users and in their sandboxes.
 
-use std::path::Path;
-
 use anyhow::Context;
-use keelson_base::settings::CHECK_VARIABLE;
 use serde_json::Value;
 
 use super::findings::Findings;
 use crate::host::trial;
-use crate::io::files;
-use crate::model::configuration::{Arg, parse_flags, with_extra_args};
+use crate::model::configuration::Arg;
 use crate::model::settings::Settings;
-use crate::model::{encryption, layout};
-use crate::phases::services::files_of;
-use crate::render::units::{self, Unit};
+use crate::phases::trial::checker;
+use crate::render::units;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the final units would not start, so etcd stays in use: {0}")]
@@ -59,46 +54,6 @@ pub(super) fn check(
         }
     }
     Ok(())
-}
-
-/// A variant of a unit that checks its settings and exits. What it writes, and its configuration, are in `scratch`.
-fn checker(settings: &Settings, unit: &Unit, extra: &[Arg], scratch: &Path) -> anyhow::Result<Unit> {
-    let text = |path: &Path| path.display().to_string();
-    let mut flags = parse_flags(unit.command.iter().skip(1));
-    let is_unwritten =
-        encryption::is_managed(&settings.cluster) && !settings.layout.pki_file(encryption::FILE).exists();
-    flags.retain(|arg| {
-        arg.name != "log-outputs" && !(is_unwritten && arg.name.starts_with("encryption-provider-config"))
-    });
-    let own_files = files_of(settings, unit)?;
-    for arg in &mut flags {
-        if arg.name == "audit-log-path" {
-            arg.value = text(&scratch.join("audit.log"));
-        } else if let Some((_, content)) = own_files.iter().find(|(file, _)| file == Path::new(&arg.value)) {
-            files::write_secret(&scratch.join(unit.name), content)?;
-            arg.value = text(&scratch.join(unit.name));
-        }
-    }
-    flags.extend_from_slice(extra);
-    let mut checker = unit.clone();
-    checker.command = with_extra_args(vec![text(&layout::bin_dir()?.join(unit.name))], &flags);
-    let format = if unit.name == "kube-store" {
-        "log-format"
-    } else {
-        "logging-format"
-    };
-    checker.command.push(format!("--{format}=json"));
-    for (name, value) in [(CHECK_VARIABLE, "1"), ("RUST_LOG", "warn")] {
-        checker.environment.push(Arg {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        });
-    }
-    if let Some(sandbox) = &mut checker.sandbox {
-        sandbox.owns.push(text(scratch));
-        sandbox.writes.push(text(scratch));
-    }
-    Ok(checker)
 }
 
 /// The text of a log record, if that is a warning. It is shown to the operator and decides nothing.

@@ -1,0 +1,234 @@
+//! Has the components judge new settings before anything is stopped.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use keelson_base::settings::CHECK_VARIABLE;
+
+use super::services::files_of;
+use crate::host::{access, orders, services, trial};
+use crate::io::text::describe;
+use crate::io::{files, process};
+use crate::model::configuration::{Arg, Configuration, Volume, parse_flags, with_extra_args};
+use crate::model::settings::Settings;
+use crate::model::{addons, encryption, layout};
+use crate::render::units::{self, Unit};
+
+const RUN_LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+#[error("{unit} would not start: {cause}")]
+struct WouldNotStart {
+    unit: &'static str,
+    cause: String,
+}
+
+/// Tries each unit whose settings differ, with this kubeadm's programs, beside the running one.
+pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    // The files of such a node appear only during its upgrade.
+    if old.cluster.agentless {
+        return Ok(());
+    }
+    let bin_dir = layout::bin_dir()?;
+    let [old, new] = [old, new].map(|settings| Settings {
+        bin_dir: bin_dir.clone(),
+        ..settings.clone()
+    });
+    for unit in changed_units(&old, &new)? {
+        if let Some(cause) = failure(&new, &unit)? {
+            return Err(WouldNotStart {
+                unit: unit.name,
+                cause,
+            }
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// Checks the names and forms of a file's flags, which needs no node. A program that is not installed is left out.
+pub(crate) fn require_known_flags(file: &Configuration) -> anyhow::Result<()> {
+    let (cluster, keelson) = (&file.cluster, file.keelson.clone().unwrap_or_default());
+    let bin_dir = layout::bin_dir()?;
+    for (unit, flags) in [
+        ("kube-store", &cluster.etcd.local.extra_args),
+        ("kube-apiserver", &cluster.api_server.extra_args),
+        ("kube-controller-manager", &cluster.controller_manager.extra_args),
+        ("kube-scheduler", &cluster.scheduler.extra_args),
+        ("kubelet", &file.init.node_registration.kubelet_extra_args),
+        ("kubelet", &file.join.node_registration.kubelet_extra_args),
+        (addons::PROXY.unit, &keelson.proxy.extra_args),
+        (addons::DNS.unit, &keelson.dns.extra_args),
+        (addons::NETWORK.unit, &keelson.network.extra_args),
+    ] {
+        let command = with_extra_args(vec![bin_dir.join(unit).display().to_string()], flags);
+        if !flags.is_empty()
+            && let Some(cause) = refusal_of_flags(&command)
+        {
+            return Err(WouldNotStart { unit, cause }.into());
+        }
+    }
+    Ok(())
+}
+
+fn changed_units(old: &Settings, new: &Settings) -> anyhow::Result<Vec<Unit>> {
+    let all = |settings: &Settings| {
+        let mut all = units::of(settings)?;
+        let installed = access::installed_units(settings)?.into_iter();
+        all.extend(installed.filter(|unit| units::optional::is_unit(unit.name)));
+        anyhow::Ok(all)
+    };
+    // The change may be the cure for old settings that no longer render.
+    let (earlier, mut changed) = (all(old).unwrap_or_default(), Vec::new());
+    for unit in all(new)? {
+        let same = earlier.iter().find(|other| other.name == unit.name);
+        if same.and_then(|same| files_of(old, same).ok()) != Some(files_of(new, &unit)?) {
+            changed.push(unit);
+        }
+    }
+    changed.retain(|unit| !["containerd", units::AGENT, units::BALANCER].contains(&unit.name));
+    Ok(changed)
+}
+
+/// Only the six components can check their files. The add-ons check their flags.
+fn failure(settings: &Settings, unit: &Unit) -> anyhow::Result<Option<String>> {
+    if !unit.name.starts_with("kube") {
+        return Ok(refusal_of_flags(&unit.command));
+    }
+    if !orders::are_supported(settings) {
+        let scratch = tempfile::tempdir().context("create a temporary directory")?;
+        let checker = checker(settings, unit, &[], scratch.path())?;
+        return Ok(refusal(&checker.command, &checker.environment));
+    }
+    let mut unit = unit.clone();
+    if let Some(sandbox) = &mut unit.sandbox {
+        sandbox.volumes.retain(|volume| !is_yet_to_be_created(volume));
+    }
+    let scratch = tempfile::tempdir_in("/run").context("create a temporary directory")?;
+    let checker = checker(
+        settings,
+        &unit,
+        &flags_from_environment(settings, &unit),
+        scratch.path(),
+    )?;
+    Ok(trial::run(&unit, Some(&checker))?.failure)
+}
+
+fn is_yet_to_be_created(volume: &Volume) -> bool {
+    let is_created = volume
+        .path_type
+        .as_deref()
+        .is_none_or(|kind| kind.ends_with("OrCreate"));
+    is_created && !Path::new(&volume.host_path).exists()
+}
+
+/// The further flags that systemd has given to the unit's running process.
+fn flags_from_environment(settings: &Settings, unit: &Unit) -> Vec<Arg> {
+    let read = || {
+        let (_, variable) = unit.extra_args_from?;
+        let running = services::running_among(settings.manager, &settings.layout, &[unit.name]).ok()?;
+        let all = files::read(format!("/proc/{}/environ", running.get(unit.name)?).as_ref()).ok()?;
+        let value = all
+            .split('\0')
+            .find_map(|entry| entry.strip_prefix(variable)?.strip_prefix('='))?;
+        Some(parse_flags(value.split_whitespace()))
+    };
+    read().unwrap_or_default()
+}
+
+/// A program parses the flags before `--help`, and then exits.
+fn refusal_of_flags(command: &[String]) -> Option<String> {
+    let mut command = command.to_vec();
+    command.push("--help".to_owned());
+    refusal(&command, &[])
+}
+
+fn refusal(command: &[String], environment: &[Arg]) -> Option<String> {
+    let (program, arguments) = command.split_first()?;
+    let program = Some(Path::new(program)).filter(|program| program.exists())?;
+    let mut run = process::limited(program, RUN_LIMIT);
+    run.args(arguments);
+    run.envs(
+        environment
+            .iter()
+            .map(|variable| (&variable.name, &variable.value)),
+    );
+    let text = describe(&process::output_of("its check", &mut run).err()?);
+    let cause = text.split("Usage:").next().unwrap_or_default();
+    Some(Vec::from_iter(cause.split_whitespace()).join(" "))
+}
+
+/// A variant of a unit that checks its settings and exits. What it writes, and its configuration, are in `scratch`.
+pub(crate) fn checker(
+    settings: &Settings,
+    unit: &Unit,
+    extra: &[Arg],
+    scratch: &Path,
+) -> anyhow::Result<Unit> {
+    let text = |path: &Path| path.display().to_string();
+    let mut flags = parse_flags(unit.command.iter().skip(1));
+    let is_unwritten =
+        encryption::is_managed(&settings.cluster) && !settings.layout.pki_file(encryption::FILE).exists();
+    flags.retain(|arg| {
+        arg.name != "log-outputs" && !(is_unwritten && arg.name.starts_with("encryption-provider-config"))
+    });
+    let own_files = files_of(settings, unit)?;
+    for arg in &mut flags {
+        if arg.name == "audit-log-path" {
+            arg.value = text(&scratch.join("audit.log"));
+        } else if let Some((_, content)) = own_files.iter().find(|(file, _)| file == Path::new(&arg.value)) {
+            files::write_secret(&scratch.join(unit.name), content)?;
+            arg.value = text(&scratch.join(unit.name));
+        }
+    }
+    flags.extend_from_slice(extra);
+    let mut checker = unit.clone();
+    checker.command = with_extra_args(vec![text(&layout::bin_dir()?.join(unit.name))], &flags);
+    let format = if unit.name == "kube-store" {
+        "log-format"
+    } else {
+        "logging-format"
+    };
+    checker.command.push(format!("--{format}=json"));
+    for (name, value) in [(CHECK_VARIABLE, "1"), ("RUST_LOG", "warn")] {
+        checker.environment.push(Arg {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        });
+    }
+    if let Some(sandbox) = &mut checker.sandbox {
+        sandbox.owns.push(text(scratch));
+        sandbox.writes.push(text(scratch));
+    }
+    Ok(checker)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tries_only_the_units_whose_settings_change() {
+        let (_dir, old) = crate::testing::control_node();
+        let mut new = old.clone();
+        assert!(changed_units(&old, &new).unwrap().is_empty());
+        new.cluster.config.api_server.extra_args.push(Arg {
+            name: "event-tll".to_owned(),
+            value: "4h".to_owned(),
+        });
+        let changed = changed_units(&old, &new).unwrap();
+        assert_eq!(
+            Vec::from_iter(changed.iter().map(|unit| unit.name)),
+            ["kube-apiserver"]
+        );
+    }
+
+    #[test]
+    fn quotes_a_refusal_without_the_usage() {
+        let run = |script: &str| refusal(&["/bin/sh", "-c", script].map(str::to_owned), &[]);
+        assert_eq!(run("true"), None);
+        let cause = run("echo unknown flag >&2; echo Usage: x >&2; exit 2").unwrap();
+        assert!(cause.ends_with("unknown flag"), "{cause}");
+    }
+}
