@@ -3,6 +3,7 @@
 mod advice;
 mod causes;
 pub(crate) mod checks;
+pub(crate) mod conditions;
 pub(crate) mod expiring;
 mod holds;
 pub(crate) mod local;

@@ -15,7 +15,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use super::verdict::{ControlNode, LEASES, Member, Observations};
-use super::{checks, local};
+use super::{checks, conditions, local};
 use crate::host::health::Endpoint;
 use crate::host::store_client;
 use crate::host::store_client::Store;
@@ -31,6 +31,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const CONCURRENT_PROBES: usize = 256;
+const CONCURRENT_REQUESTS: usize = 32;
 /// The Lease in `kube-system` that is written to see whether writes work.
 const PROBE_LEASE: &str = "keelson-status-probe";
 
@@ -136,7 +137,14 @@ async fn add_probes(
         client.as_ref()?;
         checks::endpoint(settings).await
     };
-    let (endpoint, control, write, kubelets, external) = tokio::join!(
+    let requests = async {
+        within(REQUEST_TIMEOUT, conditions::pending_requests(client.as_ref()?))
+            .await
+            .ok()
+    };
+    let (requests, unreached_by_api, endpoint, control, write, kubelets, external) = tokio::join!(
+        requests,
+        unreached_by_api(client.as_ref(), &seen.nodes),
         endpoint,
         control_plane(settings, control_nodes),
         write,
@@ -150,6 +158,8 @@ async fn add_probes(
         control_nodes: control,
         write_error: write.as_ref().map(describe),
         unreachable_kubelets: kubelets,
+        unreached_by_api,
+        pending_requests: requests.unwrap_or_default(),
         external_members: external,
         ..seen
     }
@@ -255,6 +265,27 @@ pub(crate) async fn write_probe(client: &Client) -> anyhow::Result<()> {
         "spec": {"renewTime": MicroTime(Timestamp::now())},
     });
     within(REQUEST_TIMEOUT, api::ensure(client, &lease)).await
+}
+
+/// The kubelets for which the API server returns an error. Those that do not answer in time are left out.
+async fn unreached_by_api(client: Option<&Client>, nodes: &[Node]) -> BTreeMap<String, String> {
+    let probe = async |node: &Node| {
+        let path = format!("/api/v1/nodes/{}/proxy/healthz", node.name_any());
+        let error = within(CONNECT_TIMEOUT, conditions::reach_kubelet(client?, &path))
+            .await
+            .err()?;
+        let status = error.downcast_ref::<conditions::Unreached>()?.status;
+        // Other refusals may concern only this client or this path.
+        let is_broken = status.is_server_error() || status == http::StatusCode::UNAUTHORIZED;
+        is_broken.then(|| (node.name_any(), describe(&error)))
+    };
+    futures::stream::iter(nodes.iter().filter(|node| api::is_ready(node)))
+        .map(&probe)
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .take_until(tokio::time::sleep(REQUEST_TIMEOUT))
+        .filter_map(std::future::ready)
+        .collect()
+        .await
 }
 
 /// The kubelets that do not respond at the address that `kubectl logs` would use.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
+use super::conditions::{self, condition};
 use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, local};
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
@@ -30,16 +31,6 @@ const API_SERVER: &str = "kube-apiserver";
 const HEADROOM_PERCENT_MIN: u8 = 10;
 /// So does more of the quota than this. The history of one large rollout can take the rest within minutes.
 const QUOTA_USED_PERCENT_MAX: u64 = 70;
-/// Node conditions that are bad when true, and what to do about them.
-const PRESSURES: [(&str, &str); 4] = [
-    ("DiskPressure", advice::DISK),
-    ("MemoryPressure", "move pods away or add memory"),
-    ("PIDPressure", "find the pod that starts too many processes"),
-    (
-        "NetworkUnavailable",
-        "see the log of the pod network on that node",
-    ),
-];
 
 /// A store member's answer to `kube-store status`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -89,6 +80,10 @@ pub(crate) struct Observations {
     pub control_nodes: BTreeMap<String, ControlNode>,
     pub external_members: Vec<Member>,
     pub unreachable_kubelets: BTreeMap<String, String>,
+    /// Why the API server does not get through to a kubelet, by node.
+    pub unreached_by_api: BTreeMap<String, String>,
+    /// The advice about a node's undecided request for a serving certificate.
+    pub pending_requests: BTreeMap<String, String>,
     /// The hash of the cluster's current settings.
     pub settings_hash: Option<String>,
 }
@@ -310,11 +305,17 @@ impl Verdict {
             let problem = format!("the node is not ready: {cause}; {}", advice::log("kubelet"));
             report.fail("kubelet", Health::Unhealthy, problem);
         }
-        for (kind, step) in PRESSURES {
-            if let Some(("True", message)) = condition(node, kind) {
-                let problem = format!("{}; {step}", printable(message, PROBLEM_BYTES_MAX / 2));
-                report.problems.insert(kind.to_owned(), problem);
-            }
+        report.problems.extend(conditions::problems(node));
+        let request = seen.pending_requests.get(&name);
+        if let Some(error) = seen.unreached_by_api.get(&name) {
+            let step = request.map_or("check the kubelet flags of the API server", String::as_str);
+            report
+                .problems
+                .entry("kubelet".to_owned())
+                .or_insert_with(|| format!("{error}; {step}"));
+        } else if let Some(request) = request {
+            let notices = &mut self.details.entry(name).or_default().facts.notices;
+            notices.insert("kubelet".to_owned(), request.clone());
         }
     }
 
@@ -386,18 +387,6 @@ fn local_cause(node: &NodeStatus, unit: &str, probe_failed: bool) -> Option<Stri
     let is_down = probe_failed && node.report.components.get(unit) == Some(&Health::Down);
     let says_more = is_down && !problem.starts_with(causes::NOT_RUNNING);
     (says_more || problem.starts_with(causes::LOST_UNIT)).then(|| problem.clone())
-}
-
-/// The status and message of a node's condition.
-fn condition<'a>(node: &'a Node, kind: &str) -> Option<(&'a str, &'a str)> {
-    let found = node
-        .status
-        .as_ref()?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|one| one.type_ == kind)?;
-    Some((&found.status, found.message.as_deref().unwrap_or_default()))
 }
 
 /// The age of a Lease that was not renewed in time. The API server's time stamp covers a holder whose clock is slow.

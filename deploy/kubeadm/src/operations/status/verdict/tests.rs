@@ -395,3 +395,18 @@ fn advisories_are_shown_and_leave_the_cluster_healthy() {
         assert!(!text.contains('\u{1b}'));
     }
 }
+
+#[test]
+fn unreached_kubelet_names_its_pending_request() {
+    let mut seen = cluster();
+    seen.pending_requests.insert("w".into(), "approve csr-1".into());
+    let verdict = Verdict::of(&seen);
+    assert!(verdict.is_healthy() && verdict.details["w"].facts.notices["kubelet"] == "approve csr-1");
+    seen.unreached_by_api
+        .insert("w".into(), "handshake failed".into());
+    let verdict = Verdict::of(&seen);
+    assert_eq!(
+        verdict.nodes["w"].report.problems["kubelet"],
+        "handshake failed; approve csr-1"
+    );
+}
