@@ -14,6 +14,7 @@ pub mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod expulsion;
 pub(crate) mod firewall;
+pub(crate) mod fitness;
 pub(crate) mod identity;
 pub(crate) mod image_transfer;
 pub mod legacy;

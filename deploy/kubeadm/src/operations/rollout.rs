@@ -29,6 +29,7 @@ use crate::io::output::{say, warn};
 use crate::io::text::describe;
 use crate::model::orders::{ANNOTATION, Action, Order, Package};
 use crate::model::settings::Settings;
+use crate::operations::fitness::Baseline;
 use crate::operations::machine::Machine;
 use crate::operations::{api, cluster};
 
@@ -38,6 +39,8 @@ const API_LIMIT: Duration = Duration::from_secs(60);
 const ACCEPT_LIMIT: Duration = Duration::from_secs(120);
 /// It includes the tolerated difference between clocks.
 const ORDER_LIFETIME: Duration = Duration::from_secs(3600);
+/// How long pods may take to work again once their node does, as after a reboot.
+const PODS_LIMIT: Duration = Duration::from_secs(300);
 const REWATCH_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -226,6 +229,7 @@ impl Rollout {
         action: &Action,
         package: Option<&Package>,
     ) -> anyhow::Result<()> {
+        let baseline = self.baseline(member, action).await?;
         let id = self.deliver(member, action, package).await?;
         let regression = std::cell::Cell::new(None);
         let after = self
@@ -240,10 +244,24 @@ impl Rollout {
                     .into_iter()
                     .for_each(|cause| warn(format!("{}: {cause}", member.name)))
             })?;
-        after
-            .history()
-            .error
-            .map_or(Ok(()), |error| Err(Error::Failed(error).into()))
+        if let Some(error) = after.history().error {
+            bail!(Error::Failed(error));
+        }
+        let Some(baseline) = baseline else {
+            return Ok(());
+        };
+        let (client, limit) = (self.client().await?, self.node_limit.min(PODS_LIMIT));
+        let confirmed = Box::pin(baseline.confirm(&client, limit, true)).await;
+        confirmed.context("the node keeps the change, which has left it less able to run pods")
+    }
+
+    /// What works on a node whose own gate cannot start a pod: a worker lacks the rights, and a reboot ends the gate.
+    async fn baseline(&self, member: &Member, action: &Action) -> anyhow::Result<Option<Baseline>> {
+        if member.is_down || (member.is_control && !matches!(action, Action::Maintain(_))) {
+            return Ok(None);
+        }
+        let client = self.client().await?;
+        Ok(Box::pin(Baseline::measure(&client, &self.settings, &member.name, true)).await)
     }
 
     /// Returns the order's ID once the node has accepted it.

@@ -12,8 +12,8 @@ use crate::io::output::{say, warn};
 use crate::io::{files, process};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
+use crate::operations::fitness::PAUSE_IMAGE;
 
-const PAUSE_IMAGE: &str = "keelson.local/pause:1";
 const PAUSE_ARCHIVE: &str = "/usr/lib/keelson/pause.tar";
 
 /// The endpoint of the first known runtime that has a socket.

@@ -21,8 +21,8 @@ use crate::render::units::Unit;
 impl UpgradeHost for SimHost<'_> {
     type Gate<'a> = &'a Settings;
 
-    async fn open_gate<'a>(&self, settings: &'a Settings, _: Duration) -> Self::Gate<'a> {
-        settings
+    async fn open_gate<'a>(&self, target: &'a Target, _: Duration) -> Self::Gate<'a> {
+        &target.new
     }
 
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {

@@ -223,7 +223,8 @@ pub fn store_damage(layout: &Layout, began: Instant) -> Option<Cause> {
         .filter(|cause| cause.code == Code::StoreDataUnusable)
 }
 
-fn fatal_cause_within(layout: &Layout, unit: &str, age_max: Duration) -> Option<Cause> {
+/// Why a unit has failed, if that was less than `age_max` ago.
+pub fn fatal_cause_within(layout: &Layout, unit: &str, age_max: Duration) -> Option<Cause> {
     let file = layout.fatal_file(unit);
     let age = file
         .symlink_metadata()

@@ -1,11 +1,12 @@
 //! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. The status checks that
-//! passed before must pass again.
+//! passed before must pass again, and the node must be as able to take and run pods as it was.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
+use keelson_base::fatal::{Cause, Code};
 
 use crate::host::health::{self, Endpoint};
 use crate::host::probe::Owner;
@@ -16,12 +17,19 @@ use crate::model::addons;
 use crate::model::checks::{self, Checks, State};
 use crate::model::settings::{Settings, require_address};
 use crate::operations::api;
+use crate::operations::fitness::Baseline;
 use crate::operations::status::checks::Checker;
 use crate::render::units;
 
 /// How long the units must run without a crash after the last restart.
 const SETTLE: Duration = Duration::from_secs(5);
 const RECHECK: Duration = Duration::from_secs(1);
+/// A fatal error is the new process's if it is written this long after the restart.
+const HANDOVER: Duration = Duration::from_secs(1);
+/// A unit that keeps failing has a fatal error younger than this.
+const FRESH: Duration = Duration::from_secs(2);
+/// How long a unit may keep failing for a cause that could pass, such as a port in use.
+const CRASH_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Gate<'a> {
     settings: &'a Settings,
@@ -30,6 +38,7 @@ pub struct Gate<'a> {
     passed: Vec<(&'a str, u32)>,
     /// The results of the checks before the change.
     before: Checks,
+    baseline: Option<Baseline>,
 }
 
 impl<'a> Gate<'a> {
@@ -40,6 +49,7 @@ impl<'a> Gate<'a> {
             phase: "upgrade",
             passed: Vec::new(),
             before: Checks::new(),
+            baseline: None,
         }
     }
 
@@ -50,8 +60,33 @@ impl<'a> Gate<'a> {
 
     /// Notes which checks pass. Call this before anything changes.
     pub(crate) async fn with_checks(self) -> Self {
-        let before = Box::pin(self.checker().round()).await;
-        Self { before, ..self }
+        let settings = self.settings;
+        self.with_checks_under(settings).await
+    }
+
+    /// As [`Self::with_checks`], for a node that still runs with other settings.
+    pub(crate) async fn with_checks_under(self, old: &Settings) -> Self {
+        let mut checker = Checker::new(old.clone().into(), Owner::Gate);
+        let baseline = async {
+            let client = connect(old).await.ok()?;
+            Baseline::measure(&client, old, &old.node.name, old.node.control_plane).await
+        };
+        let (before, baseline) = tokio::join!(Box::pin(checker.round()), Box::pin(baseline));
+        Self {
+            before,
+            baseline,
+            ..self
+        }
+    }
+
+    async fn confirm_pods(&self, tries_pod: bool) -> anyhow::Result<()> {
+        match &self.baseline {
+            Some(baseline) => {
+                let client = connect(self.settings).await?;
+                Box::pin(baseline.confirm(&client, self.limit, tries_pod)).await
+            }
+            None => Ok(()),
+        }
     }
 
     fn checker(&self) -> Checker {
@@ -60,6 +95,7 @@ impl<'a> Gate<'a> {
 
     /// Waits until the checks that passed before pass again.
     pub(crate) async fn confirm_checks(&self) -> anyhow::Result<()> {
+        self.confirm_pods(false).await?;
         let Some(bridge) = self.before.get(checks::BRIDGE) else {
             return Ok(());
         };
@@ -100,6 +136,7 @@ impl<'a> Gate<'a> {
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
         let began = Instant::now();
+        let mut first_crash = None;
         let healthy = async || {
             // Waiting would only keep the repair from taking the node's lock.
             if let Err(error) = require_address(self.settings) {
@@ -112,6 +149,12 @@ impl<'a> Gate<'a> {
                     anyhow::Error::new(damage).context("kube-store cannot use its data")
                 ));
             }
+            let age_max = began.elapsed().saturating_sub(HANDOVER).min(FRESH);
+            if let Some(cause) = services::fatal_cause_within(&self.settings.layout, unit, age_max)
+                && is_hopeless(&cause, first_crash.get_or_insert_with(Instant::now).elapsed())
+            {
+                return Ok(Err(anyhow::Error::new(cause).context(self.not_healthy(unit))));
+            }
             let pid =
                 self.pid(unit)?.filter(|pid| Some(*pid) != old).with_context(
                     || match services::fatal_cause(&self.settings.layout, unit) {
@@ -123,9 +166,13 @@ impl<'a> Gate<'a> {
         };
         let pid = api::retry(self.limit, healthy)
             .await
-            .with_context(|| format!("{unit} is not healthy (see {})", self.settings.log_of(unit)))??;
+            .with_context(|| self.not_healthy(unit))??;
         self.passed.push((unit, pid));
         Ok(())
+    }
+
+    fn not_healthy(&self, unit: &str) -> String {
+        format!("{unit} is not healthy (see {})", self.settings.log_of(unit))
     }
 
     async fn check(&self, unit: &str, pid: u32, since: Timestamp) -> anyhow::Result<()> {
@@ -190,8 +237,10 @@ impl<'a> Gate<'a> {
 
     /// Catches a unit that starts and then crashes, or that breaks a check.
     pub async fn confirm_stable(&self) -> anyhow::Result<()> {
+        let mut pods = Ok(());
         if !self.passed.is_empty() {
-            tokio::time::sleep(SETTLE).await;
+            // The trial pod runs during the wait, so that it costs a good upgrade no time.
+            pods = tokio::join!(self.confirm_pods(true), tokio::time::sleep(SETTLE)).0;
         }
         for (unit, pid) in &self.passed {
             ensure!(
@@ -200,6 +249,33 @@ impl<'a> Gate<'a> {
                 self.settings.log_of(unit)
             );
         }
+        pods?;
         self.confirm_checks().await
+    }
+}
+
+/// A control node asks its own API server, whose settings are on trial too. A worker may only read its own objects.
+async fn connect(settings: &Settings) -> anyhow::Result<kube::Client> {
+    if settings.node.control_plane {
+        api::admin(settings).await
+    } else {
+        api::kubelet(settings).await
+    }
+}
+
+/// Whether further restarts will not help a unit that has been failing for this long.
+fn is_hopeless(cause: &Cause, failing_for: Duration) -> bool {
+    matches!(cause.code, Code::InvalidSettings | Code::PermissionDenied) || failing_for >= CRASH_LIMIT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_only_for_a_cause_that_could_pass() {
+        let gives_up = |code, failing_for| is_hopeless(&Cause::new(code, ""), failing_for);
+        assert!(gives_up(Code::InvalidSettings, Duration::ZERO));
+        assert!(!gives_up(Code::AddressInUse, Duration::ZERO) && gives_up(Code::Other, CRASH_LIMIT));
     }
 }

@@ -28,7 +28,8 @@ use crate::render::units::Unit;
 pub(crate) trait UpgradeHost: Host {
     type Gate<'a>;
 
-    async fn open_gate<'a>(&self, settings: &'a Settings, limit: Duration) -> Self::Gate<'a>;
+    /// Notes what works under the old settings.
+    async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a>;
     /// Restarts a unit and waits until it is healthy.
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()>;
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()>;
@@ -62,8 +63,8 @@ pub(crate) trait UpgradeHost: Host {
 impl UpgradeHost for Machine {
     type Gate<'a> = Gate<'a>;
 
-    async fn open_gate<'a>(&self, settings: &'a Settings, limit: Duration) -> Self::Gate<'a> {
-        Gate::new(settings, limit).with_checks().await
+    async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a> {
+        Gate::new(&target.new, limit).with_checks_under(&target.old).await
     }
 
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {

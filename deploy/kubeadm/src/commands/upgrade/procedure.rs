@@ -181,9 +181,8 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
             Step::Prepare => {
                 let target = self.target()?;
                 host.prepare_upgrade(target, &self.outdated.restart).await?;
-                host.retarget_kubeconfigs(&target.new)?;
-                self.gate = Some(host.open_gate(&target.new, self.limit).await);
-                Ok(())
+                self.gate = Some(host.open_gate(target, self.limit).await);
+                host.retarget_kubeconfigs(&target.new)
             }
             Step::Restart(name) => self.restart(host, name).await,
             Step::RestartFullStore => {

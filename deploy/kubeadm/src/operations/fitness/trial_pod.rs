@@ -1,0 +1,254 @@
+//! A real pod on one node: a controller creates it, the scheduler binds it, and the API server fetches its log.
+//!
+//! It belongs to a Job, so the cluster removes it even if kubeadm is interrupted.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{MESSAGE_BYTES_MAX, ROUND_LIMIT, phase};
+use crate::host::cri;
+use crate::io::text::printable;
+use crate::model::settings::Settings;
+use crate::operations::api;
+use crate::operations::status::conditions;
+
+/// The image in the package.
+pub(crate) const PAUSE_IMAGE: &str = "keelson.local/pause:1";
+/// It always exists. A node can get a token for its pods' service accounts, and this one's has no rights.
+const NAMESPACE: &str = "kube-node-lease";
+const REMOVAL_LIMIT: Duration = Duration::from_secs(10);
+const LIFETIME_S: u32 = 300;
+
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("no controller has created the pod of a Job; see kube-controller-manager")]
+    NotCreated,
+    #[error("the pod is not scheduled: {0}")]
+    NotScheduled(String),
+    #[error("the pod does not start: {0}")]
+    NotStarted(String),
+    #[error("the pod cannot run: {0}")]
+    Refused(String),
+}
+
+pub(super) struct TrialPod {
+    client: Client,
+    wanted: Value,
+    /// The name of the Job, once it exists.
+    job: Option<String>,
+}
+
+/// The runtime's sandbox image, which needs no registry. A Node lists only its largest images.
+pub(super) async fn image_for(node: &Node, own: &Settings) -> String {
+    let images = node
+        .status
+        .iter()
+        .flat_map(|status| status.images.iter().flatten());
+    let mut names = images.flat_map(|image| image.names.iter().flatten());
+    if let Some(name) = names.find(|name| name.contains("/pause:")) {
+        return name.clone();
+    }
+    let configured = timeout(ROUND_LIMIT, cri::configuration(&own.node.cri_socket)).await;
+    let configured = configured.ok().and_then(Result::ok).unwrap_or_default();
+    configured["sandboxImage"]
+        .as_str()
+        .unwrap_or(PAUSE_IMAGE)
+        .to_owned()
+}
+
+/// Starts, reaches and removes one pod. It waits only for what is under way.
+pub(super) async fn try_once(
+    client: &Client,
+    node: &str,
+    image: &str,
+    limit: Duration,
+) -> anyhow::Result<()> {
+    let mut pod = TrialPod::new(client, node, image);
+    let outcome = api::retry(limit, async || match pod.advance().await {
+        Err(error) if is_under_way(&error) => Err(error),
+        settled => Ok(settled),
+    })
+    .await;
+    pod.remove().await;
+    outcome?
+}
+
+fn is_under_way(error: &anyhow::Error) -> bool {
+    match error.downcast_ref::<Obstacle>() {
+        Some(obstacle) => !matches!(obstacle, Obstacle::Refused(_)),
+        None => false,
+    }
+}
+
+impl TrialPod {
+    pub(super) fn new(client: &Client, node: &str, image: &str) -> Self {
+        Self {
+            client: client.clone(),
+            wanted: job(node, image),
+            job: None,
+        }
+    }
+
+    /// Creates the Job if necessary. Succeeds once its pod runs and has been reached.
+    pub(super) async fn advance(&mut self) -> anyhow::Result<()> {
+        let outcome = timeout(ROUND_LIMIT, self.look())
+            .await
+            .context("the API does not respond")?;
+        if let Err(error) = &outcome
+            && matches!(error.downcast_ref::<Obstacle>(), Some(Obstacle::Refused(_)))
+        {
+            // A kubelet that has just started may admit the next one.
+            self.remove().await;
+        }
+        outcome
+    }
+
+    async fn look(&mut self) -> anyhow::Result<()> {
+        let job = match self.job.clone() {
+            Some(name) => name,
+            None => {
+                let wanted: Job = serde_json::from_value(self.wanted.clone())?;
+                let created = self.jobs().create(&PostParams::default(), &wanted).await;
+                self.job
+                    .insert(created.context("create a Job")?.name_any())
+                    .clone()
+            }
+        };
+        let listed = self.pods().list(&pods_of(&job)).await?;
+        let pod = listed.items.first().ok_or(Obstacle::NotCreated)?;
+        if let Some(obstacle) = obstacle(pod) {
+            bail!(obstacle);
+        }
+        let path = format!(
+            "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?limitBytes=1",
+            pod.name_any()
+        );
+        conditions::reach_kubelet(&self.client, &path).await
+    }
+
+    /// Waits briefly until the pod is gone. What remains is left to the cluster.
+    pub(super) async fn remove(&mut self) {
+        let Some(job) = self.job.take() else { return };
+        let (jobs, pods) = (self.jobs(), self.pods());
+        let remove = async {
+            api::is_found(jobs.delete(&job, &DeleteParams::background()).await)?;
+            // The garbage collector may be what the change has broken.
+            pods.delete_collection(&DeleteParams::default(), &pods_of(&job))
+                .await?;
+            while !pods.list(&pods_of(&job)).await?.items.is_empty() {
+                tokio::time::sleep(super::RECHECK).await;
+            }
+            anyhow::Ok(())
+        };
+        _ = timeout(REMOVAL_LIMIT, remove).await;
+    }
+
+    fn jobs(&self) -> Api<Job> {
+        Api::namespaced(self.client.clone(), NAMESPACE)
+    }
+
+    fn pods(&self) -> Api<Pod> {
+        Api::namespaced(self.client.clone(), NAMESPACE)
+    }
+}
+
+fn pods_of(job: &str) -> ListParams {
+    ListParams::default().labels(&format!("batch.kubernetes.io/job-name={job}"))
+}
+
+/// It meets the restricted Pod Security Standard, and also runs on a cordoned or tainted node.
+fn job(node: &str, image: &str) -> Value {
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    let container = json!({
+        "name": "pause", "image": image, "imagePullPolicy": "Never",
+        "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+    });
+    let pod = json!({
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}},
+        "tolerations": [{"operator": "Exists"}],
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65535, "seccompProfile": {"type": "RuntimeDefault"}},
+        "automountServiceAccountToken": false, "enableServiceLinks": false,
+        "restartPolicy": "Never", "terminationGracePeriodSeconds": 1,
+        "containers": [container],
+    });
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"generateName": "keelson-gate-", "namespace": NAMESPACE},
+        "spec": {
+            "backoffLimit": 0, "activeDeadlineSeconds": LIFETIME_S, "ttlSecondsAfterFinished": 0,
+            "template": {"spec": pod},
+        },
+    })
+}
+
+/// Why a pod does not run.
+fn obstacle(pod: &Pod) -> Option<Obstacle> {
+    let status = json!(pod.status);
+    let text = |value: &Value, otherwise: &str| {
+        let said = value["message"].as_str().or(value["reason"].as_str());
+        printable(said.unwrap_or(otherwise), MESSAGE_BYTES_MAX)
+    };
+    let state = &status["containerStatuses"][0]["state"];
+    let mut all = status["conditions"].as_array().into_iter().flatten();
+    let unscheduled = all.find(|one| one["type"] == "PodScheduled" && one["status"] == "False");
+    let is_bound = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+    Some(match phase(pod) {
+        "Running" => return None,
+        "Failed" | "Succeeded" => {
+            Obstacle::Refused(text(&status, &text(&state["terminated"], "it has ended")))
+        }
+        _ if !is_bound => {
+            Obstacle::NotScheduled(text(unscheduled.unwrap_or(&Value::Null), "see kube-scheduler"))
+        }
+        _ if state["waiting"]["reason"] == "ErrImageNeverPull" => {
+            Obstacle::Refused(text(&state["waiting"], ""))
+        }
+        _ => Obstacle::NotStarted(format!(
+            "{}; see 'kubectl events -n {NAMESPACE}'",
+            text(&state["waiting"], "the kubelet has not reported on it")
+        )),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_keeps_all_its_fields() {
+        let wanted = job("one", PAUSE_IMAGE);
+        let typed: Job = serde_json::from_value(wanted.clone()).unwrap();
+        assert_eq!(
+            json!(typed)["spec"]["template"]["spec"],
+            wanted["spec"]["template"]["spec"]
+        );
+    }
+
+    #[test]
+    fn names_the_stage_at_which_a_pod_is_stuck() {
+        let full =
+            json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "Too many pods"}]});
+        for (node, status, expected) in [
+            (None, full, "not scheduled: Too many pods"),
+            (Some("one"), json!({"phase": "Pending"}), "does not start"),
+            (
+                Some("one"),
+                json!({"phase": "Failed", "reason": "OutOfpods"}),
+                "cannot run: OutOfpods",
+            ),
+            (Some("one"), json!({"phase": "Running"}), "none"),
+        ] {
+            let pod = json!({"metadata": {}, "spec": {"nodeName": node, "containers": []}, "status": status});
+            let found = obstacle(&serde_json::from_value(pod).unwrap());
+            let found = found.map_or("none".to_owned(), |found| found.to_string());
+            assert!(found.contains(expected), "{found}");
+        }
+    }
+}
