@@ -68,7 +68,7 @@ pub struct UpgradeClusterArgs {
     /// Start from this node's settings even if the cluster's ConfigMaps differ.
     #[arg(long)]
     overwrite_config: bool,
-    /// Workers to leave out.
+    /// Nodes to leave out; control nodes only if no package is named.
     #[arg(long, value_delimiter = ',')]
     skip_nodes: Vec<String>,
     /// How long each unit has to become healthy [default: timeouts.upgradeManifests, or 2m]
@@ -80,7 +80,10 @@ pub struct UpgradeClusterArgs {
 
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     let file = super::upgrade::read_config(args.config.as_deref())?.replacing(args.replace);
-    let (rollout, own) = (args.rollout.begin()?, args.rollout.paths.control_node()?);
+    let (rollout, own) = (
+        args.rollout.begin()?.skipping(&args.skip_nodes),
+        args.rollout.paths.control_node()?,
+    );
     let mut new = own.clone();
     crate::commands::upgrade::reconfigure(&own, &mut new, &file, None, Scope::Cluster)?;
     // Otherwise the package's programs decide, as they may know other flags.

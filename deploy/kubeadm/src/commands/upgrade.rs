@@ -85,7 +85,7 @@ impl Plan {
 
     /// Restarting a store member while another is down could cost the quorum.
     pub fn check_health(&self) -> anyhow::Result<()> {
-        if self.target.old.has_store() {
+        if self.target.old.has_store() && self.outdated.restarts_store() {
             Machine.require_healthy_voters(&self.target.old)
         } else {
             Ok(())

@@ -27,6 +27,7 @@ use crate::host::orders::{self, UNIT};
 use crate::host::store_client::Store;
 use crate::io::output::{say, warn};
 use crate::io::text::describe;
+use crate::model::cluster::ControlNodes;
 use crate::model::orders::{ANNOTATION, Action, Order, Package};
 use crate::model::settings::Settings;
 use crate::operations::fitness::Baseline;
@@ -64,6 +65,8 @@ pub(crate) struct Rollout {
     settings: Settings,
     batch_size: usize,
     node_limit: Duration,
+    /// The nodes that the operator has left out.
+    skipped: Vec<String>,
     /// Excludes other rollouts from this node.
     _lock: std::fs::File,
 }
@@ -88,8 +91,17 @@ impl Rollout {
             settings,
             batch_size,
             node_limit,
+            skipped: Vec::new(),
             _lock: lock,
         })
+    }
+
+    /// Does not require these nodes to be healthy or idle.
+    pub(crate) fn skipping(self, names: &[String]) -> Self {
+        Self {
+            skipped: names.to_vec(),
+            ..self
+        }
     }
 
     /// A new connection through the balancer, as servers and certificates change during a rollout.
@@ -127,6 +139,7 @@ impl Rollout {
             .await?
             .iter()
             .filter(|member| member.is_control && member.is_busy())
+            .filter(|member| !(member.is_down && self.skipped.contains(&member.name)))
         {
             say(
                 "rollout",
@@ -138,24 +151,39 @@ impl Rollout {
         Ok(())
     }
 
-    /// Fails unless the whole control plane is healthy. Returns how many control nodes could stop without an outage.
-    async fn spare_control_nodes(&self) -> anyhow::Result<usize> {
+    /// Fails unless the control plane is healthy, apart from skipped nodes and `changing`, whose change may be its
+    /// repair. Returns how many control nodes could stop without an outage.
+    async fn spare_control_nodes(&self, changing: Option<&Member>) -> anyhow::Result<usize> {
+        let is_exempt =
+            |name: &String| self.skipped.contains(name) || changing.is_some_and(|one| one.name == *name);
         let check = async |client: Client| {
             let nodes = cluster::all_control_nodes(&client, &self.settings).await?;
-            for (name, address) in &nodes {
+            let (exempt, others): (ControlNodes, ControlNodes) =
+                nodes.clone().into_iter().partition(|(name, _)| is_exempt(name));
+            for (name, address) in &others {
                 let probed = api::probe(&api::admin_at(&self.settings, *address).await?).await;
                 probed.with_context(|| format!("the API server on {name} is not ready"))?;
             }
-            if !self.settings.has_store() {
-                return Ok(nodes.len().saturating_sub(1));
+            if !self.settings.has_store() || others.is_empty() {
+                return Ok(if self.settings.has_store() {
+                    0
+                } else {
+                    nodes.len().saturating_sub(1)
+                });
             }
-            let voters = Store::of(&self.settings).voters()?;
-            voters.require_healthy()?;
-            Ok(voters.endpoints.len().saturating_sub(1) / 2)
+            let mut voters = Store::on(&self.settings, others.values()).voters()?;
+            let spare = voters.endpoints.len().saturating_sub(1) / 2;
+            let exempt = Store::on(&self.settings, exempt.values()).endpoints;
+            voters.endpoints.retain(|endpoint| !exempt.contains(endpoint));
+            if !voters.endpoints.is_empty() {
+                voters.require_healthy()?;
+            }
+            Ok(spare)
         };
-        self.retry(check)
-            .await
-            .context("all control nodes must be healthy before one is changed")
+        self.retry(check).await.context(
+            "all control nodes must be healthy before another one is changed; repair the unhealthy one first, \
+             or pass it to --skip-nodes in an upgrade",
+        )
     }
 
     /// Shows a procedure's plan. If `proceed` agrees, it plans again and runs while it holds the Lease.
@@ -207,7 +235,7 @@ impl Rollout {
         for batch in members::batches(&members[part], self.batch_size) {
             say("rollout", format!("Starting on {}", members::names(batch)));
             if batch[0].is_control {
-                self.spare_control_nodes().await?;
+                self.spare_control_nodes(batch.first()).await?;
             }
             if futures::future::join_all(batch.iter().map(&succeeds))
                 .await

@@ -96,7 +96,12 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
     /// Restarting a store member while another is down could cost the quorum.
     fn back_up(&self, host: &H) -> Result<()> {
         let old = &self.target()?.old;
-        match host.require_healthy_voters(old).and_then(|()| host.back_up(old)) {
+        let voters = if self.outdated.restarts_store() {
+            host.require_healthy_voters(old)
+        } else {
+            Ok(())
+        };
+        match voters.and_then(|()| host.back_up(old)) {
             Ok(path) => host.say(Self::NAME, format!("Saved a backup to {}", path.display())),
             Err(error) if self.force => host.warn(format!("{error:#}")),
             Err(error) => return Err(error.context("nothing was changed; pass --force to upgrade anyway")),

@@ -36,6 +36,13 @@ pub(crate) struct OutdatedUnits {
     pub(super) remove: Vec<&'static str>,
 }
 
+impl OutdatedUnits {
+    /// Only then does the upgrade need the other members.
+    pub(super) fn restarts_store(&self) -> bool {
+        self.restart.iter().any(|unit| unit.name == "kube-store")
+    }
+}
+
 impl Target {
     /// The settings of a signed order replace those in the API.
     pub(crate) async fn observe(

@@ -14,7 +14,7 @@ pub(crate) async fn require_all_up(rollout: &Rollout) -> anyhow::Result<()> {
         .await?
         .iter()
         .try_for_each(Member::require_up)?;
-    rollout.spare_control_nodes().await.map(drop)
+    rollout.spare_control_nodes(None).await.map(drop)
 }
 
 async fn others(rollout: &Rollout) -> anyhow::Result<Vec<Member>> {

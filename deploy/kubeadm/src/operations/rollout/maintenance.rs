@@ -32,8 +32,13 @@ pub(crate) async fn run(
     members::require_known(&members, &request.nodes)?;
     members.retain(|member| request.nodes.is_empty() || request.nodes.contains(&member.name));
     ensure!(!members.is_empty(), "no node matches the selector");
-    // This node comes last, because its reboot ends the command.
-    members.sort_by_key(|member| member.name == rollout.settings.node.name);
+    // This node comes last, because its reboot ends the command. An unhealthy control node would block the others.
+    members.sort_by_key(|member| {
+        (
+            member.name == rollout.settings.node.name,
+            !member.is_unhealthy_control(),
+        )
+    });
     rollout
         .run(
             &mut Maintain {
@@ -71,8 +76,8 @@ impl Procedure<Machine> for Maintain<'_> {
             member.require_up()?;
             drain::pods_to_evict(&client, &member.name, self.request.drain).await?;
         }
-        if self.members.iter().any(|member| member.is_control) {
-            return self.rollout.spare_control_nodes().await;
+        if let Some(first) = self.members.iter().find(|member| member.is_control) {
+            return self.rollout.spare_control_nodes(Some(first)).await;
         }
         Ok(0)
     }
@@ -123,7 +128,7 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
         if member.is_control {
             require_quorum_without(
                 member,
-                rollout.spare_control_nodes().await? > 0 || request.allow_api_outage,
+                rollout.spare_control_nodes(Some(member)).await? > 0 || request.allow_api_outage,
             )?;
         }
         anyhow::Ok(())

@@ -71,6 +71,10 @@ impl Member {
         history.running || id.is_some_and(|id| !history.has_answered(&id))
     }
 
+    pub(super) fn is_unhealthy_control(&self) -> bool {
+        self.is_control && !self.unhealthy.is_empty()
+    }
+
     pub(super) fn require_up(&self) -> Result<(), Error> {
         if self.is_down {
             return Err(Error::Down(self.name.clone()));

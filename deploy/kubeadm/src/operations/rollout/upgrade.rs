@@ -131,12 +131,8 @@ async fn select(rollout: &Rollout, request: &Request, packages: &[Package]) -> a
         &[&request.skip, std::slice::from_ref(&rollout.settings.node.name)].concat(),
     )?;
     for member in members.iter().filter(|member| member.is_control) {
-        ensure!(
-            !request.skip.contains(&member.name),
-            "{} is a control node and cannot be skipped",
-            member.name
-        );
-        member.require_up()?;
+        let may_stay = packages.is_empty() && member.name != rollout.settings.node.name;
+        require_part_of_control(member, request.skip.contains(&member.name), may_stay)?;
     }
     members.retain(|member| !request.skip.contains(&member.name));
     for member in &members {
@@ -150,6 +146,23 @@ async fn select(rollout: &Rollout, request: &Request, packages: &[Package]) -> a
          'kubeadm upgrade node' here, or discard them with --overwrite-config"
     );
     Ok(members)
+}
+
+/// `may_stay` says whether the node may keep its state, which holds for another node's settings but not its release.
+fn require_part_of_control(member: &Member, is_skipped: bool, may_stay: bool) -> anyhow::Result<()> {
+    let name = &member.name;
+    if is_skipped {
+        ensure!(
+            may_stay,
+            "{name} is a control node, and can be skipped only in a change of settings that another node runs"
+        );
+        return Ok(());
+    }
+    ensure!(
+        !(member.is_down && may_stay),
+        "{name} is down: start it, or pass --skip-nodes {name} and run 'kubeadm upgrade node' there once it is back"
+    );
+    Ok(member.require_up()?)
 }
 
 fn package_for<'a>(member: &Member, packages: &'a [Package]) -> anyhow::Result<Option<&'a Package>> {
@@ -330,6 +343,18 @@ mod tests {
         assert_eq!(pending(node.clone(), "ca"), order.package);
         assert_eq!(pending(node, "front-proxy-ca"), None);
         assert_eq!(pending(with_new_ticket, "ca"), None);
+    }
+
+    #[test]
+    fn control_node_that_is_off_can_be_skipped_in_a_change_of_settings() {
+        let mut off = member(&json!({}), "Healthy");
+        off.is_down = true;
+        require_part_of_control(&off, true, true).unwrap();
+        require_part_of_control(&off, true, false).unwrap_err();
+        let advice = require_part_of_control(&off, false, true)
+            .unwrap_err()
+            .to_string();
+        assert!(advice.contains("--skip-nodes one"), "{advice}");
     }
 
     #[test]
