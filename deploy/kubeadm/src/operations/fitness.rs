@@ -169,6 +169,10 @@ impl Baseline {
 
     /// The gravest difference comes first. A pod that someone has deleted meanwhile says nothing about the node.
     fn compare(&self, node: &Node, pods: &[Pod]) -> Result<(), Regression> {
+        // Nothing current was known about such a node, and the change may be its repair.
+        if !self.was_ready {
+            return Ok(());
+        }
         let mut problems = conditions::problems(node).into_iter();
         if let Some((row, text)) = problems.find(|(row, _)| !self.problems.contains_key(row)) {
             return Err(Regression::Problem(row, text));
@@ -190,7 +194,7 @@ impl Baseline {
                 return Err(Regression::PodEnded(full_name(pod), message));
             }
         }
-        if self.was_ready && !api::is_ready(node) {
+        if !api::is_ready(node) {
             let (_, message) = conditions::condition(node, "Ready").unwrap_or_default();
             return Err(Regression::NotReady(printable(message, MESSAGE_BYTES_MAX)));
         }

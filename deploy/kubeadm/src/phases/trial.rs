@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use keelson_base::settings::CHECK_VARIABLE;
 
 use super::services::files_of;
@@ -13,6 +13,7 @@ use crate::io::{files, process};
 use crate::model::configuration::{Arg, Configuration, Volume, parse_flags, with_extra_args};
 use crate::model::settings::Settings;
 use crate::model::{addons, encryption, layout};
+use crate::render::objects;
 use crate::render::units::{self, Unit};
 
 const RUN_LIMIT: Duration = Duration::from_secs(60);
@@ -30,6 +31,7 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
     if old.cluster.agentless {
         return Ok(());
     }
+    refuse_other_runtime(old, new)?;
     let bin_dir = layout::bin_dir()?;
     let [old, new] = [old, new].map(|settings| Settings {
         bin_dir: bin_dir.clone(),
@@ -69,6 +71,20 @@ pub(crate) fn require_known_flags(file: &Configuration) -> anyhow::Result<()> {
             return Err(WouldNotStart { unit, cause }.into());
         }
     }
+    Ok(())
+}
+
+/// The kubelet's flag would override the field without a word.
+fn refuse_other_runtime(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    let endpoint = |settings: &Settings| {
+        let config = objects::node_kubelet_configuration(settings).ok()?;
+        Some(config["containerRuntimeEndpoint"].as_str()?.to_owned())
+    };
+    let (wanted, socket) = (endpoint(new).unwrap_or_default(), &new.node.cri_socket);
+    ensure!(
+        wanted.is_empty() || wanted == *socket || Some(&wanted) == endpoint(old).as_ref(),
+        "containerRuntimeEndpoint would have no effect: this node keeps {socket}, with which it was set up"
+    );
     Ok(())
 }
 

@@ -136,7 +136,7 @@ impl<'a> Gate<'a> {
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
         let began = Instant::now();
-        let mut first_crash = None;
+        let mut first_crash: Option<Instant> = None;
         let healthy = async || {
             // Waiting would only keep the repair from taking the node's lock.
             if let Err(error) = require_address(self.settings) {

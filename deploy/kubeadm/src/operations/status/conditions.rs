@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn names_only_undecided_requests_of_nodes() {
         let approved = json!([{"type": "Approved", "status": "True"}]);
-        let requests = [
+        let requests: [CertificateSigningRequest; 4] = [
             ("csr-a", "system:node:a", json!([])),
             ("csr-b", "system:node:b", approved),
             ("$(c)", "system:node:c", json!([])),
