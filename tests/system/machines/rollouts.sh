@@ -257,6 +257,8 @@ maintenance_stops_when_unsafe() {
     quietly k patch poddisruptionbudget web -p '{"spec": {"minAvailable": 2}}'
     machine c3 systemctl stop kube-store
     fails_with 'all control nodes must be healthy' maintain --node c2 --reboot
+    quietly maintain --node c3 --reboot --dry-run
+    quietly upgrade --skip-nodes c3
     machine c3 systemctl start kube-store
     touch "$work/w1/root/fail"
     fails_with 'nodes not reached: w2' maintain --node w1,w2 --hook $shared/hook

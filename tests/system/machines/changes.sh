@@ -1,0 +1,110 @@
+#!/usr/bin/env bash
+# Rolls out each change of changes.tsv on a control node and two workers. A mistake must be refused or stop at the
+# first node, and a harmless change must pass beside a crashing pod. A replicated application answers throughout.
+#   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite=changes bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+shared=/usr/local/bin
+declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
+    [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1)
+
+units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]?/var/lib/kubelet/config.yaml | sha256sum; }
+
+make_cluster() {
+    local name number=0
+    prepare deb
+    for name in c1 w1 w2; do
+        new_machine $name $((++number))
+        install_deb $name
+        # Its flag would override the eviction thresholds.
+        : > "$work/$name/etc/default/kubelet"
+    done
+    quietly machine c1 kubeadm init --token $token
+    for name in w1 w2; do quietly join $name 10.98.7.1; done
+    use_admin_of c1
+    quietly k taint nodes c1 node-role.kubernetes.io/control-plane-
+    healthy c1
+    deploy_application
+    for name in c1 w1 w2; do
+        quietly k create deployment "crashing-$name" --image keelson.local/web:1 -- false
+        quietly k patch deployment "crashing-$name" -p "{\"spec\": {\"template\": {\"spec\": {\"nodeName\": \"$name\"}}}}"
+    done
+}
+
+# A request may meet a replica that is just ending, so it is repeated twice.
+watch_application() {
+    local service
+    service=$(k get service web -o jsonpath='{.spec.clusterIP}')
+    touch "$work/load" "$work/outages"
+    while [ -e "$work/load" ]; do
+        nsenter --net --target "$(machine_leader w2)" curl --noproxy '*' --silent --fail --output /dev/null --max-time 2 \
+            --retry 2 --retry-all-errors "http://$service" || date >> "$work/outages"
+        sleep 0.5
+    done &
+}
+
+# roll_out KIND TEXT
+roll_out() {
+    if [ "$1" = hook ]; then
+        printf '#!/bin/sh -e\ntouch /root/hook-ran\n%s\n' "$2" > "$programs/hook"
+        rm -f "$work"/w?/root/hook-ran
+        machine c1 kubeadm maintain --yes --node w1,w2 --hook $shared/hook --node-timeout 90s
+    else
+        printf 'apiVersion: %s\nkind: %s\n%s\n' "${versions[$1]}" "$1" "$2" > "$programs/change.yaml"
+        machine c1 kubeadm upgrade cluster --yes --config $shared/change.yaml --health-timeout 40s
+    fi
+}
+
+# mistake KIND TEXT UNDO
+mistake() {
+    local before
+    before=$(units)
+    if roll_out "$1" "$2" > "$work/output" 2>&1 || grep -q 'Starting on w2' "$work/output"; then
+        cat "$work/output" >&2
+        return 1
+    fi
+    tail -n 2 "$work/output"
+    equals "$before" units
+    if [ "$1" = hook ]; then
+        test -e "$work/w1/root/hook-ran"
+        machine w1 sh -ec "$3"
+        quietly machine c1 kubeadm maintain --yes --node w1 --hook $shared/nothing
+    elif grep -q 'Starting on w1' "$work/output"; then
+        echo "it passed the first node" >&2
+        return 1
+    fi
+}
+
+harmless() { timed "it" roll_out "$1" "$2"; }
+
+every_change_is_judged() {
+    local class name kind text undo
+    echo '#!/bin/sh' > "$programs/nothing"
+    watch_application
+    while IFS=$'\t' read -r -u 3 class name kind text undo; do
+        [[ $class != \#* && $name =~ ${ONLY:-.} ]] || continue
+        say "$class: $name"
+        "$class" "$kind" "$text" "$undo"
+        healthy c1
+        quietly k rollout status deployment/web --timeout=180s
+        equals "" cat "$work/outages"
+    done 3< "$here/changes.tsv"
+    rm "$work/load"
+}
+
+a_misspelt_flag_stops_nothing() {
+    local before
+    before=$(machine c1 pidof kube-apiserver)
+    echo '{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration,
+        apiServer: {extraArgs: [{name: event-tll, value: 4h}]}}' > "$programs/typo.yaml"
+    fails_with event-tll machine c1 kubeadm config validate --config $shared/typo.yaml
+    fails_with 'would not start' machine c1 kubeadm upgrade cluster --dry-run --config $shared/typo.yaml
+    fails_with 'would not start' machine c1 kubeadm upgrade apply --yes --config $shared/typo.yaml
+    equals "$before" machine c1 pidof kube-apiserver
+}
+
+run_steps make_cluster a_misspelt_flag_stops_nothing every_change_is_judged
