@@ -29,6 +29,7 @@ make_cluster() {
     quietly k taint nodes c1 node-role.kubernetes.io/control-plane-
     healthy c1
     deploy_application
+    quietly k create poddisruptionbudget web --selector app=web --min-available 2
     for name in c1 w1 w2; do
         quietly k create deployment "crashing-$name" --image keelson.local/web:1 -- false
         quietly k patch deployment "crashing-$name" -p "{\"spec\": {\"template\": {\"spec\": {\"nodeName\": \"$name\"}}}}"
