@@ -13,6 +13,7 @@ pub mod hardening;
 pub mod holds;
 pub mod images;
 pub mod layout;
+pub mod local_settings;
 pub mod manifests;
 pub mod merge;
 pub(crate) mod metrics_ports;

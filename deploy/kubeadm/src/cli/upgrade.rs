@@ -7,6 +7,7 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 
 use super::node::{LayoutArgs, warn_without_effect};
+use crate::commands::upgrade::target::Scope;
 use crate::commands::upgrade::{self, Plan};
 use crate::host::orders;
 use crate::model::configuration::{self, or_seconds};
@@ -20,7 +21,7 @@ pub enum UpgradeCommand {
     Plan(UpgradeArgs),
     /// Upgrade the first control node and the cluster-wide configuration
     Apply(UpgradeArgs),
-    /// Upgrade another control node or a worker
+    /// Upgrade another control node or a worker; with --config, change only this node, even without the API
     Node(UpgradeArgs),
     /// Upgrade or reconfigure all nodes from this control node
     Cluster(super::rollout::UpgradeClusterArgs),
@@ -44,6 +45,9 @@ pub struct UpgradeArgs {
     /// A directory of patches that replace the recorded ones of the same components.
     #[arg(long)]
     patches: Option<PathBuf>,
+    /// Return to the cluster's settings after 'kubeadm upgrade node --config'.
+    #[arg(long, conflicts_with_all = ["config", "patches"])]
+    discard_local_settings: bool,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
@@ -147,8 +151,8 @@ async fn plan(
         .transpose()?;
     configuration::warn_about_version(args.target.as_deref());
     ensure!(
-        cluster_wide || args.config.is_none(),
-        "pass --config to 'kubeadm upgrade apply' on a control node"
+        !(cluster_wide && args.discard_local_settings),
+        "pass --discard-local-settings to 'kubeadm upgrade node'"
     );
     let settings = if cluster_wide {
         args.paths.control_node()?
@@ -159,7 +163,18 @@ async fn plan(
         Some(path) => Some(serde_json::from_str(&crate::io::files::read(path)?)?),
         None => None,
     };
-    let plan = Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), cluster_wide).await?;
+    let scope = if cluster_wide {
+        Scope::Cluster
+    } else if args.discard_local_settings {
+        Scope::Discard
+    } else if args.config.is_some()
+        || args.patches.is_some() && !upgrade::local::is_api_ready(&settings).await
+    {
+        Scope::Local
+    } else {
+        Scope::Node
+    };
+    let plan = Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), scope).await?;
     plan.print();
     Ok(plan)
 }

@@ -219,7 +219,12 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .map(|name| layout.conf(name));
     // A kept member needs to find the others.
     let servers = (!kept::path(layout).exists()).then(|| layout.api_servers());
-    let others = [layout.proxy_config(), layout.rollback(), layout.record()];
+    let others = [
+        layout.proxy_config(),
+        layout.rollback(),
+        crate::model::local_settings::path(layout),
+        layout.record(),
+    ];
     kubeconfigs
         .iter()
         .map(|name| layout.conf(name))

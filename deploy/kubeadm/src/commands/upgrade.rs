@@ -4,6 +4,7 @@
 
 pub(super) mod gate;
 pub(crate) mod host;
+pub(crate) mod local;
 pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(super) mod snapshot;
@@ -41,7 +42,8 @@ impl Plan {
         patches: Option<&std::path::Path>,
         cluster_wide: bool,
     ) -> anyhow::Result<Self> {
-        Self::with_cluster(old, None, file, patches, cluster_wide).await
+        let scope = if cluster_wide { Scope::Cluster } else { Scope::Node };
+        Self::with_cluster(old, None, file, patches, scope).await
     }
 
     /// As [`Plan::new`]. The settings of a signed order replace those in the API.
@@ -50,10 +52,9 @@ impl Plan {
         ordered: Option<Cluster>,
         file: &Configuration,
         patches: Option<&std::path::Path>,
-        cluster_wide: bool,
+        scope: Scope,
     ) -> anyhow::Result<Self> {
         crate::model::adoption::require_finished(&old.layout)?;
-        let scope = if cluster_wide { Scope::Cluster } else { Scope::Node };
         let target = Target::observe(&Machine, old, ordered, file, patches, scope).await?;
         let outdated = target.outdated_units(&Machine)?;
         Ok(Self { target, outdated })
@@ -69,6 +70,13 @@ impl Plan {
             ),
         );
         say("upgrade", changes::describe(&self.target.changes));
+        let local = self.target.local.names().join(", ");
+        if !local.is_empty() {
+            say(
+                "upgrade",
+                format!("Local settings, which only this node has: {local}"),
+            );
+        }
         let restart: Vec<_> = self.outdated.restart.iter().map(|unit| unit.name).collect();
         for (what, names) in [("restart", &restart), ("remove", &self.outdated.remove)] {
             let names = if names.is_empty() {
@@ -85,7 +93,7 @@ impl Plan {
 
     /// Restarting a store member while another is down could cost the quorum.
     pub fn check_health(&self) -> anyhow::Result<()> {
-        if self.target.old.has_store() && self.outdated.restarts_store() {
+        if self.target.needs_healthy_store(&self.outdated) && self.outdated.restarts_store() {
             Machine.require_healthy_voters(&self.target.old)
         } else {
             Ok(())
@@ -105,6 +113,12 @@ impl Plan {
         }
         let engine = Engine::without_lock(&Machine, &self.target.old.layout, false);
         engine.run(&mut Upgrade::to(&self.target, limit, force)).await?;
+        if self.target.scope == Scope::Local {
+            let line = "SUCCESS! Only this node has changed. To change all nodes, run 'kubeadm upgrade cluster' with \
+                the same file";
+            say("upgrade", line);
+            return Ok(());
+        }
         compression::enable_after_upgrade(&self.target.new).await;
         say(
             "upgrade",

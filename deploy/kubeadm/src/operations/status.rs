@@ -36,6 +36,7 @@ pub(crate) const ANNOTATION: &str = "keelson.io/status";
 /// How many components, problems and notices of one report are kept.
 const ENTRIES_MAX: usize = 32;
 const PROBLEM_BYTES_MAX: usize = 400;
+const LOCAL_SETTINGS_BYTES_MAX: usize = 160;
 /// How long a published report is trusted. Agents renew it after half of this.
 pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
 
@@ -130,6 +131,9 @@ impl Report {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Facts {
     pub settings_hash: Option<String>,
+    /// The names of the settings that were changed on this node alone.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub local_settings: String,
     /// The version of the registry setting that the node has applied or failed to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registries_version: Option<String>,
@@ -206,6 +210,7 @@ impl Published {
             },
             facts: Facts {
                 settings_hash: facts.settings_hash.as_deref().map(word),
+                local_settings: printable(&facts.local_settings, LOCAL_SETTINGS_BYTES_MAX),
                 registries_version: facts.registries_version.as_deref().map(word),
                 notices: lines(facts.notices),
                 holds: lines(facts.holds),

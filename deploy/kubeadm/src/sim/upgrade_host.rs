@@ -51,6 +51,10 @@ impl UpgradeHost for SimHost<'_> {
         }
     }
 
+    async fn restart_if_cut_off(&self, _: &Settings, _: &str) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn confirm_stable(&self, _: &Self::Gate<'_>) -> Result<()> {
         self.change(|_| Ok(()))
     }

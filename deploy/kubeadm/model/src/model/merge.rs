@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Lists of which a file changes only the entries that it names.
-const MERGED_LISTS: [&str; 7] = [
+pub(super) const MERGED_LISTS: [&str; 7] = [
     "extraArgs",
     "extraEnvs",
     "extraVolumes",

@@ -32,6 +32,8 @@ pub(crate) trait UpgradeHost: Host {
     async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a>;
     /// Restarts a unit and waits until it is healthy.
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()>;
+    /// Restarts a unit without the gate if what it depends on is down. Returns whether it did.
+    async fn restart_if_cut_off(&self, settings: &Settings, unit: &str) -> Result<bool>;
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()>;
     /// Restarts a member that cannot be healthy yet, because the store is at its quota.
     async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()>;
@@ -69,6 +71,10 @@ impl UpgradeHost for Machine {
 
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {
         gate.restart(unit).await
+    }
+
+    async fn restart_if_cut_off(&self, settings: &Settings, unit: &str) -> Result<bool> {
+        super::local::restart_if_cut_off(settings, unit).await
     }
 
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()> {
@@ -112,6 +118,9 @@ impl UpgradeHost for Machine {
     }
 
     async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()> {
+        if target.scope == Scope::Local {
+            return super::local::prepare(&target.new);
+        }
         if target.old.node.control_plane {
             identity::establish(&target.old).await?;
         }
@@ -195,7 +204,7 @@ impl UpgradeHost for Machine {
     }
 }
 
-async fn connect(settings: &Settings) -> Result<kube::Client> {
+pub(super) async fn connect(settings: &Settings) -> Result<kube::Client> {
     if settings.node.control_plane {
         api::any_admin(settings).await
     } else {

@@ -113,7 +113,10 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
         let unit = self.outdated.restart.iter().find(|unit| unit.name == name);
         let unit = unit.with_context(|| format!("this node has no unit {name}"))?;
         host.install(&self.target()?.new, unit)?;
-        let name = unit.name;
+        let (name, target) = (unit.name, self.target()?);
+        if target.scope == Scope::Local && host.restart_if_cut_off(&target.new, name).await? {
+            return Ok(());
+        }
         host.restart(self.gate()?, name).await
     }
 }
@@ -129,7 +132,7 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
     fn command(&self) -> String {
         match self.target.map(|target| target.scope) {
             Some(Scope::Cluster | Scope::Quota) => "kubeadm upgrade apply",
-            Some(Scope::Node) => "kubeadm upgrade node",
+            Some(Scope::Node | Scope::Local | Scope::Discard) => "kubeadm upgrade node",
             None => "kubeadm upgrade rollback",
         }
         .to_owned()
@@ -150,7 +153,7 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
             plan.then(Step::Commit);
             return Ok(plan);
         }
-        if target.old.has_store() {
+        if target.needs_healthy_store(outdated) {
             plan.prepare(Step::BackUp);
         }
         plan.then(Step::Prepare);
@@ -195,8 +198,9 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
                 restarted.context("the store does not start with the new quota")
             }
             Step::ConfirmStable => host.confirm_stable(self.gate()?).await,
-            Step::Upload => host.upload_cluster(&self.target()?.new).await,
+            Step::Upload => host.upload_cluster(&self.target()?.shared()?).await,
             Step::Commit => {
+                super::local::save(host, self.target()?)?;
                 host.save_settings(&self.target()?.new)?;
                 host.remove(&self.layout.rollback())
             }

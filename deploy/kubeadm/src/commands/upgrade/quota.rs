@@ -76,6 +76,7 @@ pub(crate) async fn raise_if_exceeded(
         new: new.clone(),
         changes: Vec::new(),
         scope: Scope::Quota,
+        local: super::local::load(&Machine, old)?,
     };
     Engine::without_lock(&Machine, &old.layout, false)
         .run(&mut Upgrade::to(&target, limit, true))

@@ -14,6 +14,7 @@ use crate::certificates::kubeconfig;
 use crate::engine::UnitAction;
 use crate::host::services::unit_file;
 use crate::model::layout::Layout;
+use crate::model::local_settings;
 use crate::model::settings::Settings;
 use crate::render::units;
 
@@ -53,7 +54,12 @@ impl Snapshot {
             servers: BTreeMap::new(),
             running: host.running(settings)?,
         };
-        let others = [layout.record(), layout.kubelet_config(), layout.proxy_config()];
+        let others = [
+            layout.record(),
+            layout.kubelet_config(),
+            layout.proxy_config(),
+            local_settings::path(layout),
+        ];
         for path in units::ALL
             .iter()
             .map(|name| unit_file(layout, name))
@@ -98,7 +104,9 @@ impl Snapshot {
         host.remove_units(settings, &added)?;
         for (path, text) in &self.files {
             match text {
-                Some(text) if *path == layout.record() => host.write_secret(path, text)?,
+                Some(text) if *path == layout.record() || *path == local_settings::path(layout) => {
+                    host.write_secret(path, text)?
+                }
                 Some(text) => host.write_config(settings, path, text)?,
                 None => host.remove(path)?,
             }

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::host::UpgradeHost;
+use super::local;
 use crate::model::addons::optional;
 use crate::model::changes::Change;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
+use crate::model::local_settings::LocalSettings;
 use crate::model::settings::Settings;
 use crate::operations::legacy;
 use crate::phases::services::files_of;
@@ -19,6 +21,8 @@ pub(crate) struct Target {
     pub(crate) new: Settings,
     pub(crate) changes: Vec<Change>,
     pub(crate) scope: Scope,
+    /// The part of `new` that only this node has.
+    pub(crate) local: LocalSettings,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -28,12 +32,17 @@ pub(crate) enum Scope {
     Cluster,
     /// Only the quota of the node's store member.
     Quota,
+    /// Only the node's settings, starting from its record instead of the API. Its programs stay.
+    Local,
+    /// As `Node`, and the node gives up its local settings.
+    Discard,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct OutdatedUnits {
     pub(super) restart: Vec<Unit>,
     pub(super) remove: Vec<&'static str>,
+    interrupts_store: bool,
 }
 
 impl OutdatedUnits {
@@ -58,14 +67,23 @@ impl Target {
             unfinished: None,
             ..old.clone()
         };
-        new.cluster = match ordered {
+        let local = match scope {
+            Scope::Discard => LocalSettings::default(),
+            _ => local::load(host, &old)?,
+        };
+        let shared = match ordered {
             Some(cluster) => cluster,
+            None if scope == Scope::Local => local.remove_from(&old.cluster)?,
             None => {
-                let mut fetched = host.fetch_cluster(&old).await?;
+                let mut fetched = host.fetch_cluster(&old).await.context(local::ADVICE)?;
                 fetched.fill_missing_documents(&old.cluster);
                 fetched
             }
         };
+        new.cluster = local.apply_to(&shared)?;
+        if scope == Scope::Local {
+            (new.bin_dir, new.cluster) = (old.bin_dir.clone(), old.cluster.clone());
+        }
         ensure!(
             scope == Scope::Cluster || !new.cluster.agentless,
             "run 'kubeadm upgrade apply' on the control node first"
@@ -74,12 +92,31 @@ impl Target {
             legacy::keep_local_settings(&old, &mut new)?;
         }
         let changes = reconfigure(&old, &mut new, file, patches, scope)?;
+        let local = match scope {
+            Scope::Local => LocalSettings::between(&shared, &new.cluster),
+            _ if local.is_empty() => local,
+            _ => local.remaining(&shared.with(file)?, &new.cluster),
+        };
         Ok(Self {
             old,
             new,
             changes,
             scope,
+            local,
         })
+    }
+
+    /// The new settings without those that only this node has.
+    pub(super) fn shared(&self) -> anyhow::Result<Settings> {
+        Ok(Settings {
+            cluster: self.local.remove_from(&self.new.cluster)?,
+            ..self.new.clone()
+        })
+    }
+
+    /// A local change cannot cost the quorum unless it stops a member that is running.
+    pub(super) fn needs_healthy_store(&self, outdated: &OutdatedUnits) -> bool {
+        self.old.has_store() && (self.scope != Scope::Local || outdated.interrupts_store)
     }
 
     /// The units whose files or binaries differ from what is running.
@@ -104,11 +141,19 @@ impl Target {
             let same_binary = running
                 .get(unit.name)
                 .is_some_and(|pid| host.replaced_program(*pid).is_none());
+            // A unit that is down for another reason must not block a local change.
+            let same_binary = same_binary || self.scope == Scope::Local;
             if !same_files || !same_binary || unit.name == units::AGENT || old.cluster.agentless {
                 restart.push(unit);
             }
         }
-        Ok(OutdatedUnits { restart, remove })
+        let interrupts_store =
+            running.contains_key("kube-store") && restart.iter().any(|unit| unit.name == "kube-store");
+        Ok(OutdatedUnits {
+            restart,
+            remove,
+            interrupts_store,
+        })
     }
 }
 
@@ -133,6 +178,9 @@ pub(crate) fn reconfigure(
         .keelson
         .network
         .check_change(&new.cluster.keelson.network)?;
+    if scope == Scope::Local {
+        local::refuse_shared_settings(old, new)?;
+    }
     if !old.cluster.keelson.network.is_encrypted() {
         crate::host::wireguard::require(&new.cluster)?;
     }
@@ -149,7 +197,7 @@ pub(crate) fn reconfigure(
         let cluster = (scope == Scope::Cluster).then_some(&mut new.cluster);
         crate::model::patches::update(&mut new.node.patches, cluster, dir, file.replaces())?;
     }
-    if new.node.control_plane {
+    if new.node.control_plane || scope == Scope::Local {
         refuse_unsafe_changes(old, new)?;
     }
     units::check(new)?;

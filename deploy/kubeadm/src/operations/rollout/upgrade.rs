@@ -19,6 +19,7 @@ use crate::io::output::{say, warn};
 use crate::io::{files, stream};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{Configuration, Period};
+use crate::model::local_settings::{self, LocalSettings};
 use crate::model::orders::{Action, CATCH_UP_LIFETIME, PORT, Package, Upgrade};
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
@@ -76,7 +77,9 @@ async fn check_and_upgrade(
 }
 
 async fn print_changes(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
-    let (mut old, mut new) = (rollout.settings.clone(), rollout.settings.clone());
+    let mut old = rollout.settings.clone();
+    old.cluster = local_settings::shared(&old)?;
+    let mut new = old.clone();
     if let Some(file) = &request.file {
         new.cluster = old.cluster.with(file)?;
     }
@@ -138,7 +141,8 @@ async fn select(rollout: &Rollout, request: &Request, packages: &[Package]) -> a
     for member in &members {
         package_for(member, packages)?;
     }
-    let own = Settings::load(&rollout.settings.layout)?.context("this node's record is missing")?;
+    let mut own = Settings::load(&rollout.settings.layout)?.context("this node's record is missing")?;
+    own.cluster = local_settings::shared(&own)?;
     ensure!(
         request.overwrite_config
             || observe::settings_hash(&rollout.client().await?, &own).await == local::settings_hash(&own),
@@ -256,6 +260,11 @@ fn action_for(settings: &Settings, request: &Request, member: &Member) -> anyhow
     let record: Value =
         files::read_json(&settings.layout.record())?.context("this node's record is missing")?;
     let (mut cluster, is_first) = (record["cluster"].clone(), member.name == settings.node.name);
+    let own: Settings = serde_json::from_value(record)?;
+    let local = LocalSettings::load(&own)?;
+    if !local.is_empty() {
+        cluster = serde_json::to_value(local.remove_from(&own.cluster)?)?;
+    }
     // The order holds the result, because the package's kubeadm may be one that replaces documents.
     if let Some(file) = request.file.as_ref().filter(|_| is_first) {
         cluster = serde_json::to_value(serde_json::from_value::<Cluster>(cluster)?.with(file)?)?;

@@ -20,6 +20,22 @@ pub(super) fn log(unit: &str) -> String {
     format!("see 'journalctl -u {unit}' on that node")
 }
 
+/// The notice about a node whose settings are not the cluster's. `local` names those that were changed on it alone.
+pub(super) fn for_settings(are_current: Option<bool>, local: &str) -> Option<String> {
+    match (are_current, local) {
+        (Some(true), _) | (None, "") => None,
+        (Some(false), "") => Some(
+            "it runs with old settings; review the cluster's with 'kubeadm upgrade node --dry-run' on that node, then \
+             run that without --dry-run"
+                .to_owned(),
+        ),
+        _ => Some(format!(
+            "it has local settings ({local}); give them to all nodes with 'kubeadm upgrade cluster --config FILE', or \
+             run 'kubeadm upgrade node --discard-local-settings' on that node"
+        )),
+    }
+}
+
 /// The step for the error with which a program ended.
 pub(super) fn for_code(code: Code) -> Option<&'static str> {
     match code {
@@ -47,4 +63,18 @@ pub(super) fn for_store(error: &str) -> Option<&'static str> {
     known
         .into_iter()
         .find_map(|(text, step)| error.contains(text).then_some(step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_settings_are_not_called_old() {
+        for are_current in [Some(false), None] {
+            let notice = for_settings(are_current, "kubelet.maxPods").unwrap();
+            assert!(notice.contains("(kubelet.maxPods)") && notice.contains("upgrade cluster --config"));
+        }
+        assert_eq!(for_settings(Some(true), "kubelet.maxPods"), None);
+    }
 }

@@ -52,11 +52,12 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
         );
     }
     let log = format!("see {}", settings.log_of(unit));
+    let change = format!("{log}; 'kubeadm upgrade node --config FILE' changes a setting there");
     match services::fatal_cause(&settings.layout, unit) {
         Some(cause) => format!(
             "does not start: {}; {}",
             crate::io::text::printable(first_sentence(&cause.message), QUOTED_BYTES_MAX),
-            advice::for_code(cause.code).unwrap_or(&log)
+            advice::for_code(cause.code).unwrap_or(&change)
         ),
         None => format!("{NOT_RUNNING}; {log}"),
     }

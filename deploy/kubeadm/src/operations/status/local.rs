@@ -9,8 +9,9 @@ use sha2::{Digest, Sha256};
 use super::{Facts, Health, Published, Report, advice, causes, holds};
 use crate::host::health::{self, Disk, Endpoint};
 use crate::host::{damage, firewall, orders, services};
-use crate::io::text::describe;
+use crate::io::text::{describe, printable};
 use crate::model::layout::Layout;
+use crate::model::local_settings::LocalSettings;
 use crate::model::settings::{Settings, is_assigned};
 use crate::model::{addons, configuration};
 use crate::operations::backup::{node_files, remote};
@@ -35,6 +36,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     .await??;
     let mut facts = Facts {
         settings_hash: settings_hash(settings),
+        local_settings: local_settings(settings),
         orders: receipt,
         holds: holds::measure(settings),
         node_disk: Disk::of(&settings.layout.kubelet()),
@@ -88,6 +90,15 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         facts.notices.insert(units::AGENT.to_owned(), notice);
     }
     Ok(holds::excuse_addons(Published { report, facts }))
+}
+
+fn local_settings(settings: &Settings) -> String {
+    let names = LocalSettings::load(settings).map_or_else(
+        |_| "their list is damaged".to_owned(),
+        |local| local.names().join(", "),
+    );
+    // Below the limit, so that a published report is not shortened again and then taken to be outdated.
+    printable(&names, super::LOCAL_SETTINGS_BYTES_MAX - 10)
 }
 
 /// Explains the units that are not running, and adds lost unit files, failed uploads and damaged credentials.

@@ -30,6 +30,7 @@ impl Details {
     pub(crate) fn settings_column(&self) -> &'static str {
         match self.settings_are_current {
             Some(true) => "current",
+            Some(false) | None if !self.facts.local_settings.is_empty() => "local",
             Some(false) => "old",
             None => "-",
         }

@@ -201,6 +201,7 @@ impl Verdict {
             // Only the settings stay as they were while nobody reports.
             facts = Facts {
                 settings_hash: facts.settings_hash,
+                local_settings: facts.local_settings,
                 ..Facts::default()
             };
             status.report.problems.clear();
@@ -452,6 +453,7 @@ fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observatio
         node_disk,
         store_disk,
         settings_hash,
+        local_settings,
         ..
     } = &mut details.facts;
     for (unit, disk) in [("kubelet", *node_disk), (STORE, *store_disk)] {
@@ -482,11 +484,8 @@ fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observatio
     }
     let hashes = settings_hash.as_ref().zip(seen.settings_hash.as_ref());
     details.settings_are_current = hashes.map(|(own, wanted)| own == wanted);
-    if details.settings_are_current == Some(false) {
-        let notice = "it runs with old settings; run 'kubeadm upgrade node' on that node";
-        notices
-            .entry(units::AGENT.to_owned())
-            .or_insert(notice.to_owned());
+    if let Some(notice) = advice::for_settings(details.settings_are_current, local_settings) {
+        notices.entry(units::AGENT.to_owned()).or_insert(notice);
     }
 }
 
