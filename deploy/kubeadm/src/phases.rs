@@ -3,6 +3,7 @@
 pub mod addons;
 pub mod certs;
 pub(crate) mod firewall;
+pub(crate) mod paths;
 pub mod preflight;
 pub(crate) mod ranges;
 pub mod runtime;

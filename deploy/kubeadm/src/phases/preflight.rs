@@ -182,6 +182,7 @@ pub async fn components(run: &Run) -> Vec<Failure> {
         runtime::labels_containers(settings).await,
     ));
     failures.extend(super::ranges::check(settings));
+    failures.extend(super::paths::check(settings));
     failures.extend(super::firewall::check(run));
     super::addons::warn_about_cloud_provider(run);
     if super::addons::expected(run).contains(&INGRESS) {

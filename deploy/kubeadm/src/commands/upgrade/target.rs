@@ -201,6 +201,7 @@ pub(crate) fn reconfigure(
         refuse_unsafe_changes(old, new)?;
     }
     units::check(new)?;
+    crate::phases::paths::check_change(old, new)?;
     let mut all = Vec::from_iter(
         [&stored, old]
             .into_iter()
