@@ -84,6 +84,13 @@ impl Reset<'_> {
     }
 }
 
+/// The kubelet's directories outside its standard root directory.
+fn moved_kubelet_directories(layout: &Layout, settings: Option<&Settings>) -> Vec<PathBuf> {
+    let roots = crate::phases::paths::other_kubelet_roots(layout, settings);
+    let absolute = roots.iter().filter(|root| root.is_absolute());
+    absolute.flat_map(|root| mounts::of_kubelet(root)).collect()
+}
+
 /// Stops the node's services and removes its pods, rules and files; every failure at the end.
 pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     let settings = Settings::load(reset.layout).ok().flatten();
@@ -261,8 +268,11 @@ pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]
     services::remove(manager, layout, UNITS)?;
     plugin_link::remove(layout)?;
     unmount_below(&layout.kubelet())?;
+    let moved = moved_kubelet_directories(layout, Settings::load(layout).ok().flatten().as_ref());
+    moved.iter().try_for_each(|dir| unmount_below(dir))?;
     created
         .iter()
+        .chain(&moved)
         .chain(&[layout.kubelet(), layout.releases()])
         .try_for_each(|dir| mounts::remove_dir_except(dir, &precious::below(dir, layout, None)))?;
     let closed = firewall::is_managed(layout).then(|| firewall::close(layout, false));
@@ -299,6 +309,29 @@ mod tests {
         );
         assert!(busy.exists(), "another node's pod");
         assert_eq!(cgroup_of(&root.path().join("pids/kubepods"), "2"), Some(busy));
+    }
+
+    #[tokio::test]
+    async fn removes_only_the_kubelets_files_from_a_chosen_root_directory() {
+        let (dir, mut settings) = crate::testing::control_node();
+        let root = dir.path().join("disk");
+        let flag = format!("--root-dir={}", root.display());
+        settings.node.kubelet_extra_args = crate::model::configuration::parse_flags([flag]);
+        settings.save().unwrap();
+        for file in ["pods/1/token", "other"] {
+            crate::io::files::write_public(&root.join(file), "x").unwrap();
+        }
+        let reset = Reset {
+            manager: ServiceManager::None,
+            layout: &settings.layout,
+            cri_socket: "unix:///nowhere",
+            bin_dir: Path::new("/nowhere"),
+            cgroup_root: dir.path(),
+            keep_data: false,
+            store_dir: None,
+        };
+        run(&reset).await.unwrap();
+        assert!(!root.join("pods").exists() && root.join("other").exists());
     }
 
     #[tokio::test]

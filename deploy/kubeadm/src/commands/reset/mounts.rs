@@ -20,6 +20,11 @@ pub fn unmount_below(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// What a kubelet keeps in a root directory that the operator chose, and that may hold other things.
+pub(super) fn of_kubelet(root: &Path) -> [PathBuf; 4] {
+    ["pods", "plugins", "plugins_registry", "pod-resources"].map(|name| root.join(name))
+}
+
 /// Deletes a directory's contents, and the directory unless it is a mount point.
 pub fn remove_dir(dir: &Path) -> anyhow::Result<()> {
     remove_dir_except(dir, &[])

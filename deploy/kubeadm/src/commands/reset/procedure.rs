@@ -97,7 +97,8 @@ impl Procedure<Machine> for Resetting<'_> {
     }
 
     async fn observe(&mut self, _: &Machine) -> anyhow::Result<Facts> {
-        let (layout, directories) = (self.reset.layout, self.reset.directories());
+        let (layout, mut directories) = (self.reset.layout, self.reset.directories());
+        directories.extend(super::moved_kubelet_directories(layout, self.settings));
         // The system's directories are a node's by definition; a state directory can be any.
         let has_started = !layout.is_local()
             || layout.record().exists()
@@ -154,7 +155,12 @@ impl Procedure<Machine> for Resetting<'_> {
                 self.note(plugin_link::remove(layout).map_err(Into::into));
                 self.note(registries::remove(manager, layout, self.reset.cri_socket));
             }
-            Step::Unmount => self.note(mounts::unmount_below(&layout.kubelet())),
+            Step::Unmount => {
+                self.note(mounts::unmount_below(&layout.kubelet()));
+                for dir in super::moved_kubelet_directories(layout, self.settings) {
+                    self.note(mounts::unmount_below(&dir));
+                }
+            }
             Step::RemoveNetwork => self.remove_network(),
             Step::RemoveCgroups => self.remove_cgroups(),
             Step::CloseFirewall => self.note(firewall::close(layout, false)),
