@@ -174,7 +174,10 @@ fn kube_store(settings: &Settings) -> Unit {
             with_id_file(settings, &extra.extra_envs),
         ]
         .concat(),
-        sandbox: Some(records_id(settings, Sandbox::user("keelson-store", owns))),
+        sandbox: Some(records_id(
+            settings,
+            Sandbox::user(super::render::STORE_USER, owns),
+        )),
         ..unit(
             settings,
             "kube-store",

@@ -14,6 +14,10 @@ pub const HEADER: &str = "# Written by kubeadm and replaced on upgrade.";
 /// Marks a unit that passes its listening sockets to its next process.
 pub const RESTART_SIGNAL: &str = "RestartKillSignal=SIGHUP";
 
+pub(super) const STORE_USER: &str = "keelson-store";
+/// What the store keeps in its data directory.
+const STORE_FILES: &str = "member member.* recovering fixtures lock";
+
 /// Restrictions shared by every sandboxed unit.
 const CONFINED: &str = "NoNewPrivileges=yes
 ProtectHome=read-only
@@ -186,10 +190,14 @@ fn hand_over(sandbox: &Sandbox, id_dir: Option<&str>) -> Vec<String> {
     }
     // With -R, chown does not follow links that the service may have put in its directory.
     for dir in sandbox.owns.iter().filter(|path| sandbox.writes.contains(path)) {
-        lines.push(format!(
-            "ExecStartPre=-+chown -R {user} {}",
-            argument(&format!("{dir}/"))
-        ));
+        let command = if user == STORE_USER && Some(dir.as_str()) != id_dir {
+            // The data directory may be a disk that also holds backups or other users' files.
+            let script = format!("cd \"$0\" && chown -Rf {user} {STORE_FILES}");
+            format!("sh -c {} {}", argument(&script), argument(dir))
+        } else {
+            format!("chown -R {user} {}", argument(&format!("{dir}/")))
+        };
+        lines.push(format!("ExecStartPre=-+{command}"));
     }
     lines
 }
@@ -291,6 +299,19 @@ fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn store_is_given_only_its_own_files() {
+        let sandbox = Sandbox {
+            writes: vec!["/mnt/ssd".to_owned()],
+            ..Sandbox::user(STORE_USER, vec!["/mnt/ssd".to_owned()])
+        };
+        let text = hand_over(&sandbox, None).join("\n");
+        assert!(
+            text.contains(STORE_FILES) && !text.contains("/mnt/ssd/"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn arguments_stay_single_literal_words() {
