@@ -127,6 +127,7 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
                     .map(|address| format!("--cluster-dns={address}")),
             );
             flags.push(format!("--cluster-domain={}", cluster.dns_domain()));
+            flags.extend(kubelet_resolvers(settings).map(|file| format!("--resolv-conf={file}")));
             sandbox = Sandbox {
                 capabilities: vec!["CAP_NET_BIND_SERVICE"],
                 ..Sandbox::user("keelson-dns", vec![conf])
@@ -155,6 +156,17 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
         sandbox: (!cluster.agentless).then_some(sandbox),
         ..unit(settings, addon.unit, description, with_extra_args(flags, extra))
     }
+}
+
+/// The file of resolvers that the kubelet was given. Upstream's DNS pods inherit it.
+fn kubelet_resolvers(settings: &Settings) -> Option<String> {
+    let flags = &settings.node.kubelet_extra_args;
+    let flag = flags.iter().rfind(|arg| arg.name == "resolv-conf");
+    let file = flag.map(|arg| arg.value.clone()).or_else(|| {
+        let kubelet = crate::render::objects::node_kubelet_configuration(settings).ok()?;
+        kubelet["resolvConf"].as_str().map(str::to_owned)
+    });
+    file.filter(|file| file.starts_with('/') && file != "/etc/resolv.conf")
 }
 
 pub fn balancer(settings: &Settings) -> Unit {
@@ -219,5 +231,26 @@ pub fn agent(settings: &Settings) -> Unit {
             "Keelson certificate renewal, backups and status",
             flags,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_dns_uses_the_kubelets_resolvers_unless_it_has_its_own() {
+        let files = |settings: &Settings| {
+            let mut command = addon(settings, addons::DNS).command;
+            command.retain(|word| word.starts_with("--resolv-conf"));
+            command
+        };
+        let mut settings = crate::testing::sample();
+        assert!(files(&settings).is_empty());
+        settings.cluster.kubelet = Some(serde_json::json!({"resolvConf": "/a"}));
+        assert_eq!(files(&settings), ["--resolv-conf=/a"]);
+        settings.cluster.keelson.dns.extra_args =
+            crate::model::configuration::parse_flags(["--resolv-conf=/b"]);
+        assert_eq!(files(&settings), ["--resolv-conf=/b"]);
     }
 }
