@@ -2,14 +2,89 @@
 
 use serde_json::{Value, json};
 
-use super::objects;
+use super::{objects, units};
 use crate::model::changes::{self, Change};
-use crate::model::configuration::{drop_unset, overlay};
+use crate::model::cluster::Cluster;
+use crate::model::configuration::{Arg, drop_unset, overlay, parse_flags};
 use crate::model::patches;
 use crate::model::settings::Settings;
 
+const ISSUER: &str = "service-account-issuer";
+
 pub fn between(old: &Settings, new: &Settings) -> Vec<Change> {
-    changes::between(&documents(old), &documents(new))
+    changes::between(
+        &documents(&with_default_flags(old, new)),
+        &documents(&with_default_flags(new, old)),
+    )
+}
+
+/// The consequences of a change that its list does not make plain, and that the health gate cannot see.
+pub fn warnings(old: &Settings, new: &Settings) -> Vec<&'static str> {
+    let [old, new] = [old, new].map(|settings| flags_of(settings, "kube-apiserver"));
+    let restricts_nodes = |flags: &[Arg]| {
+        let lists = |name: &str| {
+            let mut plugins = values(flags, name).into_iter().flat_map(|list| list.split(','));
+            plugins.any(|plugin| plugin.trim() == "NodeRestriction")
+        };
+        lists("enable-admission-plugins") && !lists("disable-admission-plugins")
+    };
+    let mut found = Vec::new();
+    if restricts_nodes(&old) && !restricts_nodes(&new) {
+        found.push(
+            "this turns off NodeRestriction, so every kubelet can change other nodes and their pods; to keep it, \
+             list it in enable-admission-plugins",
+        );
+    }
+    let (before, after) = (values(&old, ISSUER), values(&new, ISSUER));
+    if before.iter().any(|issuer| !after.contains(issuer)) {
+        found.push(
+            "the API will refuse the tokens that running pods have from the former service-account-issuer; to keep \
+             them valid, give the flag twice, with the new issuer first",
+        );
+    }
+    found
+}
+
+fn values<'a>(flags: &'a [Arg], name: &str) -> Vec<&'a str> {
+    let named = flags.iter().filter(|arg| arg.name == name);
+    named.map(|arg| arg.value.as_str()).collect()
+}
+
+fn flags_of(settings: &Settings, name: &str) -> Vec<Arg> {
+    let all = units::of(settings).unwrap_or_default();
+    let unit = all.iter().find(|unit| unit.name == name);
+    unit.map(|unit| parse_flags(unit.command.iter().skip(1)))
+        .unwrap_or_default()
+}
+
+fn extra_args(cluster: &mut Cluster) -> [(&'static str, &mut Vec<Arg>); 7] {
+    let Cluster { config, keelson, .. } = cluster;
+    [
+        ("kube-store", &mut config.etcd.local.extra_args),
+        ("kube-apiserver", &mut config.api_server.extra_args),
+        (
+            "kube-controller-manager",
+            &mut config.controller_manager.extra_args,
+        ),
+        ("kube-scheduler", &mut config.scheduler.extra_args),
+        ("kube-proxy", &mut keelson.proxy.extra_args),
+        ("cluster-dns", &mut keelson.dns.extra_args),
+        ("keelson-network", &mut keelson.network.extra_args),
+    ]
+}
+
+/// Adds kubeadm's own value of each flag that only the `other` settings name.
+fn with_default_flags(settings: &Settings, other: &Settings) -> Settings {
+    let (mut filled, mut other) = (settings.clone(), other.cluster.clone());
+    let lists = extra_args(&mut filled.cluster).into_iter();
+    for ((unit, own), (_, named)) in lists.zip(extra_args(&mut other)) {
+        named.retain(|arg| own.iter().all(|set| set.name != arg.name));
+        if !named.is_empty() {
+            let flags = flags_of(settings, unit).into_iter();
+            own.extend(flags.filter(|flag| named.iter().any(|arg| arg.name == flag.name)));
+        }
+    }
+    filled
 }
 
 /// The changes as text for the operator.
@@ -36,6 +111,30 @@ fn documents(settings: &Settings) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn with_flags(flags: &[&str]) -> Settings {
+        let mut settings = crate::testing::sample();
+        settings.cluster.config.api_server.extra_args = parse_flags(flags);
+        settings
+    }
+
+    #[test]
+    fn shows_kubeadms_own_value_of_a_flag() {
+        let (plain, changed) = (with_flags(&[]), with_flags(&["--enable-admission-plugins=X"]));
+        assert!(describe(&plain, &changed).ends_with("[enable-admission-plugins]: NodeRestriction -> X"));
+        assert!(describe(&changed, &plain).ends_with("[enable-admission-plugins]: X -> NodeRestriction"));
+    }
+
+    #[test]
+    fn warns_about_node_restriction_and_a_dropped_issuer() {
+        let new = "--service-account-issuer=https://a.example";
+        let old = "--service-account-issuer=https://kubernetes.default.svc.cluster.local";
+        let count = |flags: &[&str]| warnings(&with_flags(&[]), &with_flags(flags)).len();
+        assert_eq!(count(&["--enable-admission-plugins=X"]), 1);
+        assert_eq!(count(&["--disable-admission-plugins=NodeRestriction"]), 1);
+        assert_eq!(count(&["--enable-admission-plugins=X,NodeRestriction"]), 0);
+        assert_eq!((count(&[new]), count(&[new, old])), (1, 0));
+    }
 
     #[test]
     fn empty_proxy_setting_equals_an_unset_one() {

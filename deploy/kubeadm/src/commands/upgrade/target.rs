@@ -202,6 +202,9 @@ pub(crate) fn reconfigure(
     }
     units::check(new)?;
     crate::phases::paths::check_change(old, new)?;
+    for line in crate::render::changes::warnings(old, new) {
+        crate::io::output::warn(line);
+    }
     let mut all = Vec::from_iter(
         [&stored, old]
             .into_iter()
