@@ -131,6 +131,10 @@ impl UpgradeHost for SimHost<'_> {
         })
     }
 
+    fn remove_dropped_names(&self, _: &Target) -> Result<()> {
+        Ok(())
+    }
+
     fn server_of(&self, kubeconfig: &Path) -> Result<String> {
         self.read(kubeconfig)
     }

@@ -5,6 +5,7 @@
 
 pub(super) mod earlier_cas;
 mod expiration;
+mod names;
 
 use std::path::Path;
 
@@ -15,6 +16,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub use self::expiration::describe_expiration;
+pub use self::names::remove_dropped_names;
 use crate::certificates::chain;
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};

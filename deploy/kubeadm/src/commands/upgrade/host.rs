@@ -54,6 +54,8 @@ pub(crate) trait UpgradeHost: Host {
     /// Creates the directories and links that earlier releases lacked.
     fn complete_layout(&self, settings: &Settings) -> Result<()>;
     fn prune_releases(&self, target: &Target) -> Result<()>;
+    /// Takes the SANs that the settings have lost out of the certificates.
+    fn remove_dropped_names(&self, target: &Target) -> Result<()>;
     fn server_of(&self, kubeconfig: &Path) -> Result<String>;
     /// The name of a process's program, if its file has been overwritten or removed.
     fn replaced_program(&self, pid: u32) -> Option<String>;
@@ -181,6 +183,10 @@ impl UpgradeHost for Machine {
 
     fn prune_releases(&self, target: &Target) -> Result<()> {
         release::prune(&target.new.layout, &[&target.old.bin_dir, &target.new.bin_dir])
+    }
+
+    fn remove_dropped_names(&self, target: &Target) -> Result<()> {
+        certs::remove_dropped_names(&target.old, &target.new)
     }
 
     fn server_of(&self, kubeconfig: &Path) -> Result<String> {

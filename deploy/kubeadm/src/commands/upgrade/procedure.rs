@@ -200,6 +200,8 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
             Step::ConfirmStable => host.confirm_stable(self.gate()?).await,
             Step::Upload => host.upload_cluster(&self.target()?.shared()?).await,
             Step::Commit => {
+                // Only the old record still tells which names were dropped.
+                host.remove_dropped_names(self.target()?)?;
                 super::local::save(host, self.target()?)?;
                 host.save_settings(&self.target()?.new)?;
                 host.remove(&self.layout.rollback())
