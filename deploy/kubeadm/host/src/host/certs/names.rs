@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn removes_a_dropped_name_unless_the_node_needs_it() {
-        let (_dir, new) = kubeadm_model::testing::control_node();
+        let (_dir, new) = crate::testing::control_node();
         let mut old = new.clone();
         old.cluster.config.api_server.cert_sans = ["gone.example", "fd00:0::1", "localhost"]
             .map(str::to_owned)

@@ -48,8 +48,17 @@ fn sandbox(settings: &Settings, account: &'static str) -> Sandbox {
         settings.layout.backups(),
         settings.layout.kubelet(),
     ];
+    // A chosen root directory may hold more than the pods' Secrets.
+    let flags = &settings.node.kubelet_extra_args;
+    let root = flags
+        .iter()
+        .rfind(|arg| arg.name == "root-dir")
+        .map(|arg| Path::new(&arg.value));
+    let pods = root
+        .filter(|root| root.is_absolute() && *root != settings.layout.kubelet())
+        .map(|root| root.join("pods"));
     Sandbox {
-        hides: hidden.map(|dir| text(&dir)).into(),
+        hides: hidden.into_iter().chain(pods).map(|dir| text(&dir)).collect(),
         ..Sandbox::user(account, Vec::new())
     }
 }
