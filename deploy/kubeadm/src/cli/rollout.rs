@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args};
 use keelson_machinery::time::parse_std_duration;
 
 use super::node::LayoutArgs;
+use crate::commands::upgrade::local;
 use crate::commands::upgrade::target::Scope;
 use crate::io::{files, text};
 use crate::model::configuration::Period;
@@ -97,7 +98,11 @@ pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
         overwrite_config: args.overwrite_config,
         health_timeout: args.health_timeout.map(Period),
     };
-    upgrade::run(&rollout, &request, || args.rollout.proceed()).await
+    let outcome = upgrade::run(&rollout, &request, || args.rollout.proceed()).await;
+    if outcome.is_err() && !local::is_api_ready(&own).await {
+        return outcome.context(local::ADVICE);
+    }
+    outcome
 }
 
 #[derive(Args, Debug)]

@@ -2,6 +2,7 @@
 
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::model::cluster::Cluster;
+use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
 use crate::phases::step::Step;
@@ -77,10 +78,23 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
     if !whole {
-        return run.execute_alone(steps).await;
+        return run_alone(run, steps).await;
     }
     let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
     engine.run(&mut Init { run, phases: steps }).await
+}
+
+/// On a node that is set up, settings that single phases change and do not upload become local settings.
+async fn run_alone(run: &mut Run, phases: &[&Phase]) -> anyhow::Result<()> {
+    let is_local = !run.options.dry_run && !phases.iter().any(|phase| phase.matches("upload-config"));
+    let before = Settings::load(&run.settings.layout).ok().flatten();
+    let Some(before) = before.filter(|own| is_local && own.unfinished.is_none() && !own.cluster.agentless)
+    else {
+        return run.execute_alone(phases).await;
+    };
+    let local = LocalSettings::load(&before)?;
+    let outcome = run.execute_alone(phases).await;
+    outcome.and(local_settings::note_change(&before, &local))
 }
 
 pub(crate) fn plan(phases: &[&Phase]) -> Plan<Step> {

@@ -47,7 +47,9 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
     api::maintain(&client, &[rbac::admins(), rbac::kubelet_client()]).await?;
     api::maintain(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;
-    versions::upload(&client, &settings.cluster, &settings.endpoint()).await
+    versions::upload(&client, &settings.cluster, &settings.endpoint()).await?;
+    // The cluster now has the values of this run. An upgrade writes the list again when it commits.
+    files::remove_file(&crate::model::local_settings::path(&settings.layout))
 }
 
 pub async fn kubelet_config(run: &mut Run, _: &str) -> anyhow::Result<()> {

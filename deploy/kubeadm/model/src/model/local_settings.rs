@@ -44,6 +44,18 @@ pub fn shared(settings: &Settings) -> anyhow::Result<Cluster> {
     LocalSettings::load(settings)?.remove_from(&settings.cluster)
 }
 
+/// Notes as local what a command has changed in the node's record, which held `before`.
+pub fn note_change(before: &Settings, local: &LocalSettings) -> anyhow::Result<()> {
+    let Some(now) = Settings::load(&before.layout)? else {
+        return Ok(());
+    };
+    let local = LocalSettings::between(&local.remove_from(&before.cluster)?, &now.cluster);
+    if local.is_empty() {
+        return files::remove_file(&path(&now.layout));
+    }
+    files::write_secret(&path(&now.layout), &serde_json::to_string_pretty(&local)?)
+}
+
 impl LocalSettings {
     pub fn load(settings: &Settings) -> anyhow::Result<Self> {
         let path = path(&settings.layout);
@@ -247,6 +259,17 @@ mod tests {
         let local = local.remaining(&later, &kept);
         assert_eq!(local.names(), ["apiServer.extraArgs[audit-policy-file]"]);
         assert!(local.remaining(&kept, &kept).is_empty());
+    }
+
+    #[test]
+    fn notes_a_change_of_the_record() {
+        let (_dir, before) = crate::testing::control_node();
+        let mut after = before.clone();
+        after.cluster.kubelet = Some(json!({"maxPods": 7}));
+        after.save().unwrap();
+        note_change(&before, &LocalSettings::default()).unwrap();
+        assert_eq!(LocalSettings::load(&after).unwrap().names(), ["kubelet.maxPods"]);
+        assert!(shared(&after).unwrap().kubelet.is_none());
     }
 
     #[test]

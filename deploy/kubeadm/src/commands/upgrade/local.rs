@@ -14,7 +14,7 @@ use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
 use crate::operations::{api, encryption};
 
-pub(super) const ADVICE: &str = "cannot read the cluster's settings; to change this node while the API is down, run \
+pub(crate) const ADVICE: &str = "cannot read the cluster's settings; to change this node while the API is down, run \
     'kubeadm upgrade node --config FILE'";
 /// How long a program has to refuse its settings.
 const SETTLE: Duration = Duration::from_secs(5);

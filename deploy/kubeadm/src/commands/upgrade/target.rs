@@ -42,7 +42,7 @@ pub(crate) enum Scope {
 pub(crate) struct OutdatedUnits {
     pub(super) restart: Vec<Unit>,
     pub(super) remove: Vec<&'static str>,
-    interrupts_store: bool,
+    pub(super) interrupts_store: bool,
 }
 
 impl OutdatedUnits {
