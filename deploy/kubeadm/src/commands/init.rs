@@ -1,10 +1,13 @@
 //! `kubeadm init`: the phases that create the first control node.
 
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
+use crate::host::store_client::Store;
 use crate::model::cluster::Cluster;
 use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
+use crate::operations::api;
 use crate::operations::machine::Machine;
+use crate::operations::rollout::turn;
 use crate::phases::step::Step;
 use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table, upload};
 
@@ -77,8 +80,22 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     let (checks, steps) = phases::split_preflight(selected);
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
+    let restarts_store = run.settings.has_store() && steps.iter().any(|phase| phase.name == "etcd/local");
+    let turn = match restarts_store && !run.options.dry_run {
+        true => turn::take(&run.settings).await?,
+        false => None,
+    };
     if !whole {
-        return run_alone(run, steps).await;
+        run_alone(run, steps).await?;
+        if turn.is_some() {
+            // The phase does not wait for the member, but the next node must.
+            let store = Store::of(&run.settings);
+            _ = api::retry(run.settings.node.timeouts.store(), async || {
+                store.require_healthy()
+            })
+            .await;
+        }
+        return Ok(());
     }
     let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
     engine.run(&mut Init { run, phases: steps }).await

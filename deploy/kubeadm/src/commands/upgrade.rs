@@ -27,6 +27,7 @@ use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::operations::compression;
 use crate::operations::machine::Machine;
+use crate::operations::rollout::turn;
 
 /// A node's settings before and after, and how they differ.
 pub struct Plan {
@@ -111,6 +112,7 @@ impl Plan {
             Err(error) if force => warn(format!("{error:#}")),
             tried => tried.context("nothing was changed")?,
         }
+        let _turn = turn::take(&self.target.old).await?;
         let engine = Engine::without_lock(&Machine, &self.target.old.layout, false);
         engine.run(&mut Upgrade::to(&self.target, limit, force)).await?;
         if self.target.scope == Scope::Local {
@@ -144,6 +146,10 @@ impl Plan {
 
 /// Undoes an upgrade that was interrupted. Returns whether there was one.
 pub async fn roll_back(layout: &Layout) -> anyhow::Result<bool> {
+    let _turn = match Settings::load(layout) {
+        Ok(Some(settings)) if layout.rollback().exists() => turn::take(&settings).await?,
+        _ => None,
+    };
     Engine::without_lock(&Machine, layout, false)
         .roll_back(&mut Upgrade::unfinished(layout, true))
         .await

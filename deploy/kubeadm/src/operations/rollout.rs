@@ -7,6 +7,7 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod rotation;
 mod survivors;
+pub(crate) mod turn;
 pub(crate) mod upgrade;
 
 use std::time::{Duration, Instant};

@@ -11,6 +11,7 @@ use crate::commands::{repair, upgrade};
 use crate::model::token::Token;
 use crate::operations::expiry;
 use crate::operations::machine::Machine;
+use crate::operations::rollout::turn;
 use crate::phases::ranges;
 
 #[derive(Debug, Subcommand)]
@@ -93,6 +94,10 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     if matches!(goal, Goal::Address(_)) {
         repair::address::follow_second_address(&mut repair.settings);
     }
+    let _turn = match dry_run || matches!(goal, Goal::Quorum { .. }) {
+        true => None,
+        false => turn::take(&repair.settings).await?,
+    };
     engine.run(&mut repair).await?;
     if !engine.is_dry_run() {
         repair.report(&Machine);

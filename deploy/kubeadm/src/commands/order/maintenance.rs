@@ -13,6 +13,7 @@ use crate::io::{files, process};
 use crate::model::checks::State;
 use crate::model::orders::Maintenance;
 use crate::model::settings::Settings;
+use crate::operations::rollout::turn;
 use crate::operations::status::checks::Checker;
 use crate::operations::status::{Health, local};
 use crate::operations::{api, drain};
@@ -21,6 +22,8 @@ use crate::operations::{api, drain};
 const REBOOT_LIMIT: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(settings: &Settings, work: &Maintenance, job: &Job) -> anyhow::Result<()> {
+    // A reboot leaves the turn held, until this node is back or the Lease expires.
+    let turn = turn::take(settings).await?;
     if let Some(hook) = work.hook.as_ref().filter(|_| job.reboot_from.is_none()) {
         ensure!(job.attempts == 1, "the hook was interrupted and is not run again");
         run_hook(settings, hook, work.hook_timeout.0)?;
@@ -46,6 +49,7 @@ pub(super) async fn run(settings: &Settings, work: &Maintenance, job: &Job) -> a
         requested?;
         bail!("the machine did not reboot");
     }
+    drop(turn);
     if work.uncordon {
         api::retry(REBOOT_LIMIT, async || uncordon_if_healthy(settings).await)
             .await

@@ -9,6 +9,7 @@ use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::QUORUM_ADVICE;
+use crate::operations::rollout::turn;
 use crate::operations::{api, cluster};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -25,6 +26,7 @@ pub async fn leave(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     if settings.has_store() {
+        let _turn = turn::take(settings).await?;
         say("reset", "Removing this node's store member");
         nodes.push(settings.api_address());
         let store = Store::on(settings, &nodes);

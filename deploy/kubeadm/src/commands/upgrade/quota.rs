@@ -71,6 +71,7 @@ pub(crate) async fn raise_if_exceeded(
         "upgrade",
         "The store is at its quota; restarting kube-store with the new one first",
     );
+    let _turn = crate::operations::rollout::turn::take(old).await?;
     let target = Target {
         old: old.clone(),
         new: new.clone(),

@@ -14,11 +14,11 @@ use crate::io::text::word;
 
 const NAME: &str = "keelson-rollout";
 const DURATION_S: i32 = 120;
-const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
 #[error("another rollout is running on {0}; if it was interrupted, wait {DURATION_S} s")]
-struct Held(String);
+pub(super) struct Held(pub(super) String);
 
 impl Rollout {
     /// Runs the work while this node holds the Lease.
@@ -58,14 +58,24 @@ impl Rollout {
 
     async fn claim(&self) -> anyhow::Result<()> {
         let leases = self.leases().await?;
-        let found = leases.get_opt(NAME).await?.unwrap_or_default();
-        let lease = next_lease(found, &self.settings.node.name, Timestamp::now())?;
-        match lease.metadata.resource_version {
-            Some(_) => leases.replace(NAME, &Default::default(), &lease).await?,
-            None => leases.create(&Default::default(), &lease).await?,
-        };
-        Ok(())
+        claim_named(&leases, NAME, &self.settings.node.name, Timestamp::now()).await
     }
+}
+
+/// Takes or renews a Lease. Fails with [`Held`] if another node has it.
+pub(super) async fn claim_named(
+    leases: &Api<Lease>,
+    name: &str,
+    node: &str,
+    now: Timestamp,
+) -> anyhow::Result<()> {
+    let mut lease = next_lease(leases.get_opt(name).await?.unwrap_or_default(), node, now)?;
+    lease.metadata.name = Some(name.to_owned());
+    match lease.metadata.resource_version {
+        Some(_) => leases.replace(name, &Default::default(), &lease).await?,
+        None => leases.create(&Default::default(), &lease).await?,
+    };
+    Ok(())
 }
 
 fn next_lease(mut lease: Lease, node: &str, now: Timestamp) -> Result<Lease, Held> {
@@ -76,7 +86,6 @@ fn next_lease(mut lease: Lease, node: &str, now: Timestamp) -> Result<Lease, Hel
     if let Some(other) = spec.holder_identity.filter(|holder| is_recent && holder != node) {
         return Err(Held(word(&other)));
     }
-    lease.metadata.name = Some(NAME.to_owned());
     lease.spec = Some(LeaseSpec {
         holder_identity: Some(node.to_owned()),
         lease_duration_seconds: Some(DURATION_S),

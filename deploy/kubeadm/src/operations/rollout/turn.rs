@@ -1,0 +1,284 @@
+//! The Lease that lets one control node at a time stop its store member and its API server.
+//!
+//! A command waits for its turn. If the API takes no writes, it goes on without one, because it may be the repair.
+
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::Api;
+use kube::api::{DeleteParams, Preconditions};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::lease::{self, Held};
+use crate::host::store_client::Store;
+use crate::io::output::{say, warn};
+use crate::io::text::describe;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::model::store::client_url;
+use crate::operations::api;
+
+const NAME: &str = "keelson-control-turn";
+const PHASE: &str = "quorum";
+/// How long the API may fail before it counts as down. An election takes less.
+const API_LIMIT: Duration = Duration::from_secs(15);
+/// How long another node's command may leave the API or its store member down. It covers a reboot.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(300);
+const QUEUE_LIMIT: Duration = Duration::from_secs(1800);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Held until it is dropped. A thread renews it, because backups and hooks block the command's own.
+pub(crate) struct Turn(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some((stop, keeper)) = self.0.take() {
+            drop(stop);
+            _ = keeper.join();
+        }
+    }
+}
+
+/// Waits for this node's turn. `None` if it needs none, or the API is down. The caller holds the node's lock.
+pub(crate) async fn take(settings: &Settings) -> anyhow::Result<Option<Turn>> {
+    if !is_needed(settings) {
+        return Ok(None);
+    }
+    let (began, mut queue) = (Instant::now(), Queue::default());
+    loop {
+        let answer = Answer::of(claim(settings).await);
+        match queue.next(answer, began.elapsed()) {
+            Next::Begin => break,
+            Next::Retry => {}
+            Next::Announce(holder) => {
+                say(PHASE, format!("Waiting for the command on {holder} to finish"));
+            }
+            Next::GoWithout(cause) => {
+                warn(format!(
+                    "cannot take turns with the other control nodes, so change only one at a time: {cause}"
+                ));
+                return Ok(None);
+            }
+            Next::GiveUp => bail!(
+                "a command on another control node has not finished, so this one did not begin; see \
+                 'kubeadm status', and run this command again"
+            ),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let turn = keep(settings.clone())?;
+    if queue.last_busy.is_some() && settings.has_store() {
+        api::retry(RECOVERY_LIMIT, async || require_other_voters(settings))
+            .await
+            .context(
+                "the command on another control node left the store weakened, so this one did not begin",
+            )?;
+    }
+    Ok(Some(turn))
+}
+
+/// A member that does not respond adds nothing to the quorum, and its repair must not wait.
+fn is_needed(settings: &Settings) -> bool {
+    let responds = || {
+        let probes = Store::of(settings).probe().unwrap_or_default();
+        probes.iter().any(|probe| !probe.cluster_id.is_empty())
+    };
+    settings.node.control_plane
+        && !Servers::other_control_nodes(settings).is_empty()
+        && (!settings.has_store() || responds())
+}
+
+fn require_other_voters(settings: &Settings) -> anyhow::Result<()> {
+    let mut nodes = Servers::other_control_nodes(settings);
+    nodes.push(settings.api_address());
+    let (mut voters, own) = (
+        Store::on(settings, &nodes).voters()?,
+        client_url(settings.node.address),
+    );
+    voters.endpoints.retain(|endpoint| *endpoint != own);
+    if voters.endpoints.is_empty() {
+        return Ok(());
+    }
+    voters.require_healthy()
+}
+
+/// The outcome of one attempt to claim the Lease.
+enum Answer {
+    Claimed,
+    HeldBy(String),
+    /// Another node wrote the Lease first.
+    Conflict,
+    Failed(String),
+}
+
+impl Answer {
+    fn of(outcome: anyhow::Result<()>) -> Self {
+        let Err(error) = outcome else { return Self::Claimed };
+        if let Some(Held(holder)) = error.downcast_ref::<Held>() {
+            return Self::HeldBy(holder.clone());
+        }
+        match error.downcast_ref::<kube::Error>() {
+            Some(kube::Error::Api(status)) if status.code == 409 => Self::Conflict,
+            _ => Self::Failed(describe(&error)),
+        }
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Next {
+    Begin,
+    Retry,
+    /// Retry, after naming a new holder.
+    Announce(String),
+    GoWithout(String),
+    GiveUp,
+}
+
+/// What a waiting command has seen.
+#[derive(Default)]
+struct Queue {
+    holder: Option<String>,
+    /// When another node was last seen to have its turn.
+    last_busy: Option<Duration>,
+}
+
+impl Queue {
+    /// `now` counts from the first attempt.
+    fn next(&mut self, answer: Answer, now: Duration) -> Next {
+        match answer {
+            Answer::Claimed => Next::Begin,
+            _ if now >= QUEUE_LIMIT => Next::GiveUp,
+            Answer::HeldBy(holder) if self.holder.as_ref() != Some(&holder) => {
+                (self.holder, self.last_busy) = (Some(holder.clone()), Some(now));
+                Next::Announce(holder)
+            }
+            Answer::HeldBy(_) | Answer::Conflict => {
+                self.last_busy = Some(now);
+                Next::Retry
+            }
+            // An outage during another node's turn may be that node's restart.
+            Answer::Failed(cause) => match self.last_busy {
+                Some(seen) if now >= seen + RECOVERY_LIMIT => Next::GiveUp,
+                None if now >= API_LIMIT => Next::GoWithout(cause),
+                _ => Next::Retry,
+            },
+        }
+    }
+}
+
+/// A new connection each time, as this node's API server may be restarting.
+async fn leases(settings: &Settings) -> anyhow::Result<Api<Lease>> {
+    Ok(Api::namespaced(api::any_admin(settings).await?, "kube-system"))
+}
+
+async fn claim(settings: &Settings) -> anyhow::Result<()> {
+    let attempt = async {
+        let leases = leases(settings).await?;
+        lease::claim_named(&leases, NAME, &settings.node.name, Timestamp::now()).await
+    };
+    let outcome = timeout(API_LIMIT, attempt).await;
+    outcome.unwrap_or_else(|_| Err(anyhow!("no response")))
+}
+
+fn keep(settings: Settings) -> anyhow::Result<Turn> {
+    let (stop, stopped) = oneshot::channel();
+    let keeper =
+        std::thread::Builder::new().spawn(move || {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime.block_on(renew_until(&settings, stopped)),
+                Err(error) => warn(format!("cannot renew the Lease {NAME}: {error}")),
+            }
+        });
+    Ok(Turn(Some((stop, keeper.context("start a thread")?))))
+}
+
+async fn renew_until(settings: &Settings, mut stopped: oneshot::Receiver<()>) {
+    while timeout(lease::RENEW_INTERVAL, &mut stopped).await.is_err() {
+        if let Answer::HeldBy(holder) = Answer::of(claim(settings).await) {
+            warn(format!("this node's turn has expired, and {holder} has taken it"));
+            return;
+        }
+    }
+    // If this fails, the Lease expires.
+    _ = api::retry(API_LIMIT, async || release(settings).await).await;
+}
+
+async fn release(settings: &Settings) -> anyhow::Result<()> {
+    let leases = leases(settings).await?;
+    let found = leases.get_opt(NAME).await?.unwrap_or_default();
+    let holder = found.spec.and_then(|spec| spec.holder_identity);
+    if holder.as_ref() == Some(&settings.node.name) {
+        let unchanged = DeleteParams {
+            preconditions: Some(Preconditions {
+                resource_version: found.metadata.resource_version,
+                uid: None,
+            }),
+            ..DeleteParams::default()
+        };
+        leases.delete(NAME, &unchanged).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_steps(steps: Vec<(u64, Answer, Next)>) {
+        let mut queue = Queue::default();
+        for (second, answer, expected) in steps {
+            let next = queue.next(answer, Duration::from_secs(second));
+            assert_eq!(next, expected, "at {second} s");
+        }
+    }
+
+    fn down() -> Answer {
+        Answer::Failed("refused".into())
+    }
+
+    fn held_by(node: &str) -> Answer {
+        Answer::HeldBy(node.into())
+    }
+
+    #[test]
+    fn waits_for_each_holder_in_turn() {
+        assert_steps(vec![
+            (0, Answer::Conflict, Next::Retry),
+            (1, held_by("a"), Next::Announce("a".into())),
+            (2, held_by("a"), Next::Retry),
+            (60, held_by("b"), Next::Announce("b".into())),
+            (120, Answer::Claimed, Next::Begin),
+        ]);
+    }
+
+    #[test]
+    fn repair_goes_on_while_the_api_is_down() {
+        assert_steps(vec![
+            (0, down(), Next::Retry),
+            (15, down(), Next::GoWithout("refused".into())),
+        ]);
+    }
+
+    #[test]
+    fn outage_during_another_turn_is_no_permission() {
+        assert_steps(vec![
+            (0, held_by("a"), Next::Announce("a".into())),
+            (299, down(), Next::Retry),
+            (300, down(), Next::GiveUp),
+        ]);
+    }
+
+    #[test]
+    fn wait_is_bounded() {
+        assert_steps(vec![(1800, held_by("a"), Next::GiveUp)]);
+    }
+
+    #[tokio::test]
+    async fn only_control_node_needs_no_turn() {
+        assert!(take(&crate::testing::sample()).await.unwrap().is_none());
+    }
+}
