@@ -10,6 +10,7 @@ use super::node::{LayoutArgs, warn_without_effect};
 use crate::commands::upgrade::target::Scope;
 use crate::commands::upgrade::{self, Plan};
 use crate::host::orders;
+use crate::io::output::say;
 use crate::model::configuration::{self, or_seconds};
 use crate::operations::api;
 use crate::operations::status::observe;
@@ -51,7 +52,8 @@ pub struct UpgradeArgs {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
-    /// Upgrade even if a store member is unhealthy or the backup fails, or to raise an exceeded quota. Implies --yes.
+    /// Upgrade even if nothing differs, a store member is unhealthy or the backup fails, or to raise an exceeded quota.
+    /// Implies --yes.
     #[arg(short, long)]
     force: bool,
     /// Print what would be done without changing anything.
@@ -175,14 +177,30 @@ async fn plan(
         Scope::Node
     };
     let plan = Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), scope).await?;
-    plan.print();
+    if is_done(args, &plan) {
+        say(
+            "upgrade",
+            "unchanged: this node already runs this release with the cluster's settings",
+        );
+    } else {
+        plan.print();
+    }
     Ok(plan)
+}
+
+fn is_done(args: &UpgradeArgs, plan: &Plan) -> bool {
+    !args.force && plan.is_unchanged()
 }
 
 async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     let file = args.file()?;
     if args.dry_run {
-        return plan(args, &file, cluster_wide).await?.dry_run().await;
+        let plan = plan(args, &file, cluster_wide).await?;
+        return if is_done(args, &plan) {
+            Ok(())
+        } else {
+            plan.dry_run().await
+        };
     }
     let layout = args.paths.layout();
     let _lock = layout.lock()?;
@@ -195,6 +213,9 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
         upgrade::quota::raise_if_exceeded(&node, &file, limit).await?;
     }
     let plan = plan(args, &file, cluster_wide).await?;
+    if is_done(args, &plan) {
+        return Ok(());
+    }
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
     }

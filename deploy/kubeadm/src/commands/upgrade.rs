@@ -9,6 +9,7 @@ pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(super) mod snapshot;
 pub(crate) mod target;
+mod unchanged;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ pub(crate) mod members;
 pub(crate) mod rotation;
 mod survivors;
 pub(crate) mod turn;
+pub(crate) mod unchanged;
 pub(crate) mod upgrade;
 
 use std::time::{Duration, Instant};

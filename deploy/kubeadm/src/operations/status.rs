@@ -139,6 +139,9 @@ pub(crate) struct Facts {
     pub registries_version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub orders: Option<Receipt>,
+    /// The name of the node's release directory, if a rollout has installed that package.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub package: Option<String>,
     pub node_disk: Option<Disk>,
     pub store_disk: Option<Disk>,
     /// What deserves attention in a healthy unit.
@@ -212,6 +215,7 @@ impl Published {
                 settings_hash: facts.settings_hash.as_deref().map(word),
                 local_settings: printable(&facts.local_settings, LOCAL_SETTINGS_BYTES_MAX),
                 registries_version: facts.registries_version.as_deref().map(word),
+                package: facts.package.as_deref().map(word),
                 notices: lines(facts.notices),
                 holds: lines(facts.holds),
                 orders: facts.orders.map(Receipt::sanitized),

@@ -19,14 +19,14 @@ use crate::model::layout::Layout;
 use crate::model::orders::{Package, Upgrade};
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
+use crate::operations::rollout::unchanged::release_name;
+use crate::operations::status::local::INSTALLED;
 use crate::operations::{api, transfer};
 use crate::render::units;
 
 /// How long the API and the package's server may be unreachable, as after a boot.
 const CONNECT_LIMIT: Duration = Duration::from_secs(180);
 const UPGRADE_LIMIT: Duration = Duration::from_secs(3600);
-/// Marks a release directory whose package is installed.
-const INSTALLED: &str = "installed";
 
 pub(super) async fn run(
     settings: &Settings,
@@ -38,7 +38,7 @@ pub(super) async fn run(
     let scratch = Scratch::beside(&layout.releases())?;
     let (mut dir, mut unpacked) = (settings.bin_dir.clone(), None);
     if let Some(package) = package {
-        dir = layout.releases().join(format!("package-{:.16}", package.sha256));
+        dir = layout.releases().join(release_name(package));
         if dir != settings.bin_dir || !dir.join(INSTALLED).exists() {
             let fetched = fetch(layout, package, scratch.path())
                 .await

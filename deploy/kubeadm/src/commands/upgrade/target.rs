@@ -43,6 +43,8 @@ pub(crate) struct OutdatedUnits {
     pub(super) restart: Vec<Unit>,
     pub(super) remove: Vec<&'static str>,
     pub(super) interrupts_store: bool,
+    /// No unit differs. The agent is among those to restart even so.
+    pub(super) are_current: bool,
 }
 
 impl OutdatedUnits {
@@ -133,7 +135,7 @@ impl Target {
             .extend(of_addons.filter(|unit| running.contains_key(unit.name) || !remove.contains(&unit.name)));
         remove
             .retain(|name| !units::optional::is_unit(name) && !wanted.iter().any(|unit| unit.name == *name));
-        let mut restart = Vec::new();
+        let (mut restart, mut are_current) = (Vec::new(), remove.is_empty());
         for unit in wanted.into_iter().filter(|unit| unit.name != "containerd") {
             let same_files = files_of(new, &unit)?
                 .iter()
@@ -143,6 +145,7 @@ impl Target {
                 .is_some_and(|pid| host.replaced_program(*pid).is_none());
             // A unit that is down for another reason must not block a local change.
             let same_binary = same_binary || self.scope == Scope::Local;
+            are_current &= same_files && same_binary;
             if !same_files || !same_binary || unit.name == units::AGENT || old.cluster.agentless {
                 restart.push(unit);
             }
@@ -153,6 +156,7 @@ impl Target {
             restart,
             remove,
             interrupts_store,
+            are_current,
         })
     }
 }

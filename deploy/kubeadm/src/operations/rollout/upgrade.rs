@@ -65,6 +65,13 @@ async fn check_and_upgrade(
         );
         packages.push(package);
     }
+    if super::unchanged::is_done(rollout, request, &packages).await? {
+        say(
+            "rollout",
+            "unchanged: the nodes already run this release with these settings",
+        );
+        return Ok(());
+    }
     print_changes(rollout, request).await?;
     let mut upgrade = ClusterUpgrade {
         rollout,

@@ -21,6 +21,8 @@ use crate::render::{objects, units};
 const WITHDRAWN: &str = "withdrawn: ";
 /// How it marks a state that must not stop a rollout, such as nodes that do not encrypt yet.
 const NOTICE: &str = "notice: ";
+/// Marks a release directory whose package is installed.
+pub(crate) const INSTALLED: &str = "installed";
 
 /// This node's current report. It needs no API server.
 pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
@@ -39,6 +41,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         local_settings: local_settings(settings),
         orders: receipt,
         holds: holds::measure(settings),
+        package: installed_package(settings),
         node_disk: Disk::of(&settings.layout.kubelet()),
         store_disk: settings
             .has_store()
@@ -99,6 +102,13 @@ fn local_settings(settings: &Settings) -> String {
     );
     // Below the limit, so that a published report is not shortened again and then taken to be outdated.
     printable(&names, super::LOCAL_SETTINGS_BYTES_MAX - 10)
+}
+
+fn installed_package(settings: &Settings) -> Option<String> {
+    let dir = &settings.bin_dir;
+    dir.join(INSTALLED)
+        .exists()
+        .then(|| crate::io::files::name(dir).to_owned())
 }
 
 /// Explains the units that are not running, and adds lost unit files, failed uploads and damaged credentials.
