@@ -2,6 +2,7 @@
 
 pub mod addons;
 pub mod certs;
+pub(crate) mod existing;
 pub(crate) mod firewall;
 pub(crate) mod paths;
 pub mod preflight;

@@ -37,7 +37,7 @@ control_plane_comes_up() {
     say "kubeadm init is done"
     cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
     until_true 60 "the first node is Ready" equals 1 ready_nodes
-    fails_with '[ERROR Port-6443]: Port 6443 is in use' machine one kubeadm init
+    fails_with 'already a node (control node one)' machine one kubeadm init
 }
 
 secrets_are_private() {
@@ -89,7 +89,7 @@ machine_joins() {
     grep -qF 'This node has joined the cluster:' "$work/join.log"
     say "kubeadm join is done"
     until_true 60 "both nodes are Ready" equals 2 ready_nodes
-    fails_with '[ERROR FileAvailable--etc-kubernetes-kubelet.conf]: /etc/kubernetes/kubelet.conf already exists' machine two "${join[@]}"
+    fails_with 'already a node (worker two)' machine two "${join[@]}"
 }
 
 # Only one optional add-on's program is installed.

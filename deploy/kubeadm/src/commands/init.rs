@@ -78,6 +78,7 @@ pub(crate) fn default_ranges(settings: &mut Settings) {
 /// Runs the selected phases. `whole` is false for `kubeadm init phase`.
 pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> anyhow::Result<()> {
     let (checks, steps) = phases::split_preflight(selected);
+    phases::existing::refuse_init(run, checks)?;
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
     let restarts_store = run.settings.has_store() && steps.iter().any(|phase| phase.name == "etcd/local");

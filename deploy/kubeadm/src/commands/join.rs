@@ -40,6 +40,7 @@ pub fn applies_to_workers(phase: &Phase) -> bool {
 /// Runs the selected phases. `whole` is false for `kubeadm join phase`.
 pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> anyhow::Result<()> {
     let (preflight, steps) = phases::split_preflight(selected);
+    phases::existing::refuse_join(run, preflight)?;
     run.execute(preflight).await?;
     let fresh = whole && !run.options.resuming;
     if fresh {

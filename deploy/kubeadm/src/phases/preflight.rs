@@ -297,7 +297,7 @@ pub fn port_free(port: u16) -> Option<Failure> {
 /// Checks failed and were not ignored.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Refused(String);
+pub struct Refused(pub(super) String);
 
 impl Refused {
     /// Upstream's exit code.
