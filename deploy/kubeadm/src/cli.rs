@@ -185,8 +185,8 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 
 async fn dispatch(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Init(args) => init::run(*args).await,
-        Command::Join(args) => join::run(*args).await,
+        Command::Init(args) => init::ensure::run(*args).await,
+        Command::Join(args) => join::ensure::run(*args).await,
         Command::Adopt(command) => Box::pin(adopt::run(command)).await,
         Command::Token(command) => token::run(command).await,
         Command::Certs(command) => certs::run(command).await,
@@ -322,6 +322,24 @@ mod tests {
         assert_eq!(request.unwrap().verify_signature(), Ok(()));
         let error = kubeadm(dir.path(), "certs generate-csr").await.unwrap_err();
         assert!(error.to_string().contains("already exists"));
+    }
+
+    #[tokio::test]
+    async fn ensure_accepts_only_the_same_settings() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = Vec::from_iter(crate::commands::init::PHASES.iter().map(|phase| phase.name)).join(",");
+        let line = |domain: &str| format!("init --ensure --service-dns-domain={domain} --skip-phases={all}");
+        let record = || std::fs::read_to_string(dir.path().join("keelson-node.json")).unwrap();
+        kubeadm(dir.path(), &line("own.example")).await.unwrap();
+        let first = record();
+        assert!(first.contains(r#""taints": []"#));
+        kubeadm(dir.path(), &line("own.example")).await.unwrap();
+        let error = kubeadm(dir.path(), &line("other.example")).await.unwrap_err();
+        assert!(
+            error.to_string().contains("own.example -> other.example"),
+            "{error}"
+        );
+        assert_eq!(record(), first);
     }
 
     #[tokio::test]

@@ -1,5 +1,7 @@
 //! The flags of `kubeadm init`.
 
+pub(super) mod ensure;
+
 use clap::Args;
 
 use super::firewall::FirewallArgs;

@@ -1,5 +1,7 @@
 //! The flags of `kubeadm join`.
 
+pub(super) mod ensure;
+
 use std::path::PathBuf;
 
 use anyhow::ensure;

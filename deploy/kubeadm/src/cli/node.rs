@@ -90,6 +90,11 @@ impl<const SEARCH: bool> LayoutArgs<SEARCH> {
         Ok(settings)
     }
 
+    /// The record of a node whose setup has finished.
+    pub(super) fn finished(&self) -> anyhow::Result<Option<Settings>> {
+        Ok(Settings::load(&self.layout())?.filter(|recorded| recorded.unfinished.is_none()))
+    }
+
     /// The record of an interrupted run of `command`.
     pub fn interrupted(&self, command: &str) -> anyhow::Result<Option<Settings>> {
         Ok(
@@ -230,6 +235,12 @@ pub struct WorkflowArgs {
     /// Replace whole documents and all patches: what --config and --patches omit returns to its default.
     #[arg(long, global = true)]
     replace: bool,
+    /// Also let the node run pods, set up kubectl and wait until it is ready; if it is such a node already, succeed.
+    #[arg(long)]
+    pub(super) ensure: bool,
+    /// Whether a new control node gets no taint unless the file names some.
+    #[arg(skip)]
+    pub(super) omits_taint: bool,
     /// Phases to skip.
     #[arg(long, value_delimiter = ',')]
     skip_phases: Vec<String>,
@@ -254,6 +265,9 @@ impl WorkflowArgs {
             .skip_phases
             .extend(self.skip_phases.iter().filter(|name| !name.is_empty()).cloned());
         local.dry_run |= self.dry_run;
+        if self.omits_taint {
+            local.node_registration.taints.get_or_insert_default();
+        }
         set(&mut local.patches.directory, &self.patches);
         set(&mut local.certificate_key, &self.certificate_key);
     }
