@@ -131,7 +131,7 @@ fn remedy(path: &str) -> &'static str {
         "ClusterConfiguration.networking",
         "ClusterConfiguration.etcd.local.dataDir",
     ]) {
-        "create a new cluster, because a running one keeps this setting"
+        "create a new cluster, unless you are only adding a second IP family with 'kubeadm upgrade cluster'"
     } else if is_below(&["node.address"]) {
         "run 'kubeadm repair address'"
     } else if is_below(&["node.patches"]) {

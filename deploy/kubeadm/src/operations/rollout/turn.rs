@@ -26,6 +26,7 @@ const NAME: &str = "keelson-control-turn";
 const PHASE: &str = "quorum";
 /// How long the API may fail before it counts as down. An election takes less.
 const API_LIMIT: Duration = Duration::from_secs(15);
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(8);
 /// How long another node's command may leave the API or its store member down. It covers a reboot.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(300);
 const QUEUE_LIMIT: Duration = Duration::from_secs(1800);
@@ -180,7 +181,7 @@ async fn claim(settings: &Settings) -> anyhow::Result<()> {
         let leases = leases(settings).await?;
         lease::claim_named(&leases, NAME, &settings.node.name, Timestamp::now()).await
     };
-    let outcome = timeout(API_LIMIT, attempt).await;
+    let outcome = timeout(ATTEMPT_LIMIT, attempt).await;
     outcome.unwrap_or_else(|_| Err(anyhow!("no response")))
 }
 
