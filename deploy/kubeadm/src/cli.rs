@@ -266,6 +266,7 @@ mod tests {
             "kubeadm config print init-defaults --component-configs KubeletConfiguration",
             "kubeadm config validate --config c.yaml --allow-experimental-api",
             "kubeadm config print init-defaults",
+            "kubeadm maintain --abandon",
             "kubeadm reset -f --v=5",
             "kubeadm version -o short",
         ] {

@@ -15,7 +15,7 @@ use crate::model::configuration::Period;
 use crate::model::orders::Maintenance;
 use crate::model::rotation::Phase;
 use crate::operations::drain;
-use crate::operations::rollout::{Rollout, maintenance, rotation, upgrade};
+use crate::operations::rollout::{Rollout, abandon, maintenance, rotation, upgrade};
 
 const HOOK_BYTES_MAX: u64 = 32 << 10;
 
@@ -139,11 +139,17 @@ pub struct MaintainArgs {
     /// Also maintain a control node without which the API stops.
     #[arg(long)]
     allow_api_outage: bool,
+    /// Give up the unfinished maintenance that began on this node, and uncordon the nodes at which it stopped.
+    #[arg(long, groups = ["targets", "work"], conflicts_with_all = ["hook", "reboot"])]
+    abandon: bool,
     #[command(flatten)]
     rollout: RolloutArgs,
 }
 
 pub async fn maintain(args: MaintainArgs) -> anyhow::Result<()> {
+    if args.abandon {
+        return abandon::run(&args.rollout.begin()?, args.rollout.dry_run).await;
+    }
     ensure!(
         !args.hook_timeout.is_zero() && !args.drain_timeout.is_zero(),
         "timeouts must be positive"

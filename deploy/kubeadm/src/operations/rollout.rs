@@ -1,5 +1,6 @@
 //! The administrator's side of a rollout: signs an order for each node in turn, and watches the receipts.
 
+pub(crate) mod abandon;
 pub(crate) mod adoption;
 pub(crate) mod batch;
 mod lease;

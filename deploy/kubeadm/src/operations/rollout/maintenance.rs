@@ -11,7 +11,7 @@ use crate::model::orders::{Action, Maintenance};
 use crate::operations::drain;
 use crate::operations::machine::Machine;
 
-const NAME: &str = "maintenance";
+pub(super) const NAME: &str = "maintenance";
 
 pub(crate) struct Request {
     /// Empty: all that match the selector.
@@ -61,6 +61,7 @@ struct Maintain<'a> {
 impl Procedure<Machine> for Maintain<'_> {
     const NAME: &'static str = NAME;
     const RESUME: Resume = Resume::Replan;
+    const BACK: Option<&'static str> = Some("kubeadm maintain --abandon");
 
     /// How many control nodes could stop.
     type Facts = usize;

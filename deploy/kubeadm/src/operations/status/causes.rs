@@ -71,8 +71,12 @@ pub(super) fn unfinished(settings: &Settings) -> Option<String> {
             let age = path.metadata().ok()?.modified().ok()?.elapsed().ok()?;
             journal::position(&Machine, path).filter(|_| age > STALLED_AFTER)
         })?;
+    let other_way = match position.command.as_str() {
+        "kubeadm maintain" => ", or give it up there with 'kubeadm maintain --abandon'",
+        _ => "",
+    };
     Some(format!(
-        "'{}' has not finished; unless it is running, run it again on that node",
+        "'{}' has not finished; unless it is running, run it again on that node{other_way}",
         position.command
     ))
 }

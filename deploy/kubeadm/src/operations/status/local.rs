@@ -90,7 +90,14 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());
     }
     if let Some(notice) = facts.orders.as_ref().and_then(|receipt| receipt.history.notice()) {
-        facts.notices.insert(units::AGENT.to_owned(), notice);
+        // The node whose order failed may also be the one that ran the command.
+        let has_failed = facts
+            .orders
+            .as_ref()
+            .is_some_and(|receipt| receipt.history.error.is_some());
+        let unfinished = causes::unfinished(settings).filter(|_| has_failed);
+        let parts = Vec::from_iter(unfinished.into_iter().chain([notice]));
+        facts.notices.insert(units::AGENT.to_owned(), parts.join("; "));
     }
     Ok(holds::excuse_addons(Published { report, facts }))
 }
