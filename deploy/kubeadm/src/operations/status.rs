@@ -8,6 +8,7 @@ pub(crate) mod expiring;
 mod holds;
 pub(crate) mod local;
 pub(crate) mod observe;
+pub(crate) mod pod_range;
 mod summary;
 mod tables;
 pub(crate) mod verdict;

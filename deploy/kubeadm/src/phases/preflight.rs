@@ -11,12 +11,16 @@ use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, is_assigned};
+use crate::operations::status::pod_range::PodRange;
 
 /// Runs the checks; those named in `--ignore-preflight-errors` only warn.
 pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     say(phase, "Running pre-flight checks");
     let mut failures = machine(run);
     failures.extend(components(run).await);
+    if let Some(warning) = PodRange::of(&run.settings.cluster).and_then(PodRange::warning) {
+        warn(warning);
+    }
     if let Some(ip) = run
         .settings
         .cluster

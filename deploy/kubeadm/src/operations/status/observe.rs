@@ -156,6 +156,7 @@ async fn add_probes(
     }
     Observations {
         control_nodes: control,
+        pod_range: super::pod_range::PodRange::of(&settings.cluster),
         write_error: write.as_ref().map(describe),
         unreachable_kubelets: kubelets,
         unreached_by_api,

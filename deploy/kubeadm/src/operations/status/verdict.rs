@@ -86,6 +86,7 @@ pub(crate) struct Observations {
     pub pending_requests: BTreeMap<String, String>,
     /// The hash of the cluster's current settings.
     pub settings_hash: Option<String>,
+    pub pod_range: Option<super::pod_range::PodRange>,
 }
 
 impl Observations {
@@ -133,6 +134,7 @@ impl Verdict {
         }
         verdict.apply_probes(&seen.control_nodes, seen.write_error.as_deref());
         verdict.apply_leaders(seen);
+        verdict.apply_pod_range(seen);
         verdict.apply_checks();
         for (name, node) in &mut verdict.nodes {
             let details = verdict.details.entry(name.clone()).or_default();
