@@ -239,6 +239,11 @@ async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
             phases::upload::join_command(&endpoint, &made.reveal(), &ca)?,
             control.unwrap_or_default()
         );
+        if let Ok(settings) = create.admin.paths.control_node()
+            && let Some(warning) = crate::operations::discovery::join_warning(&settings.cluster)
+        {
+            crate::io::output::warn(warning);
+        }
     } else {
         println!("{}", made.reveal());
     }

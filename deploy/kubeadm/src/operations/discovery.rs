@@ -27,6 +27,10 @@ const SIGNATURE_WAIT: Duration = Duration::from_secs(20);
 /// How long to retry a server that has not responded yet.
 const SERVER_WAIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
+const FILE_ADVICE: &str = "the API server refuses anonymous requests, as with anonymous-auth=false, so a token cannot \
+    discover the cluster. Run \"kubectl get configmap -n kube-public cluster-info -o jsonpath='{.data.kubeconfig}' > \
+    discovery.conf\" on a control node, copy that file to the new machine, and join with \
+    'kubeadm join --discovery-file discovery.conf --token TOKEN'";
 const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
 /// The result of discovery.
@@ -266,15 +270,41 @@ async fn fetch(endpoint: &str, config: ClientConfig) -> anyhow::Result<Value> {
         .to_bytes();
     if !status.is_success() {
         bail!(
-            "{endpoint} returned {status} for the cluster-info ConfigMap: was this cluster created by kubeadm?"
+            "{endpoint} returned {status} for the cluster-info ConfigMap: {}",
+            advice_for(status)
         );
     }
     serde_json::from_slice(&body).context("parse cluster-info")
 }
 
+fn advice_for(status: http::StatusCode) -> &'static str {
+    match status.as_u16() {
+        401 | 403 => FILE_ADVICE,
+        _ => "was this cluster created by kubeadm?",
+    }
+}
+
+/// What to say beside a join command that cannot work with these settings.
+pub(crate) fn join_warning(cluster: &crate::model::cluster::Cluster) -> Option<&'static str> {
+    let flags = &cluster.config.api_server.extra_args;
+    let flag = flags.iter().rfind(|arg| arg.name == "anonymous-auth")?;
+    flag.value.eq_ignore_ascii_case("false").then_some(FILE_ADVICE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_the_discovery_file_without_anonymous_access() {
+        assert!(advice_for(http::StatusCode::UNAUTHORIZED).contains("--discovery-file"));
+        assert!(!advice_for(http::StatusCode::NOT_FOUND).contains("--discovery-file"));
+        let mut cluster = crate::model::cluster::Cluster::default();
+        assert_eq!(join_warning(&cluster), None);
+        cluster.config.api_server.extra_args =
+            crate::model::configuration::parse_flags(["--anonymous-auth=false"]);
+        assert_eq!(join_warning(&cluster), Some(FILE_ADVICE));
+    }
     use crate::certificates::pki::{Policy, ensure_ca};
 
     fn signed(token: &Token, text: &str) -> Value {

@@ -191,6 +191,9 @@ pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {
     println!(
         "Then you can join any number of worker nodes by running the following on each as root:\n\n{join}"
     );
+    if let Some(warning) = crate::operations::discovery::join_warning(&run.settings.cluster) {
+        crate::io::output::warn(warning);
+    }
     Ok(())
 }
 
