@@ -1,6 +1,7 @@
 //! `kubeadm status`, and the per-node report behind it, which agents keep in a Node annotation.
 
 mod advice;
+pub(crate) mod awaited;
 mod causes;
 pub(crate) mod checks;
 pub(crate) mod conditions;
