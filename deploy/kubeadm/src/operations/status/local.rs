@@ -12,6 +12,7 @@ use crate::host::{damage, firewall, orders, services};
 use crate::io::text::{describe, printable};
 use crate::model::layout::Layout;
 use crate::model::local_settings::LocalSettings;
+use crate::model::orders::Receipt;
 use crate::model::settings::{Settings, is_assigned};
 use crate::model::{addons, configuration};
 use crate::operations::backup::{node_files, remote};
@@ -89,15 +90,8 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let notice = "an upgrade has not finished; if it was interrupted, run it again on that node";
         facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());
     }
-    if let Some(notice) = facts.orders.as_ref().and_then(|receipt| receipt.history.notice()) {
-        // The node whose order failed may also be the one that ran the command.
-        let has_failed = facts
-            .orders
-            .as_ref()
-            .is_some_and(|receipt| receipt.history.error.is_some());
-        let unfinished = causes::unfinished(settings).filter(|_| has_failed);
-        let parts = Vec::from_iter(unfinished.into_iter().chain([notice]));
-        facts.notices.insert(units::AGENT.to_owned(), parts.join("; "));
+    if let Some(notice) = facts.orders.as_ref().and_then(|own| order_notice(settings, own)) {
+        facts.notices.insert(units::AGENT.to_owned(), notice);
     }
     Ok(holds::excuse_addons(Published { report, facts }))
 }
@@ -109,6 +103,13 @@ fn local_settings(settings: &Settings) -> String {
     );
     // Below the limit, so that a published report is not shortened again and then taken to be outdated.
     printable(&names, super::LOCAL_SETTINGS_BYTES_MAX - 10)
+}
+
+/// The node whose order failed may also be the one that ran the command.
+fn order_notice(settings: &Settings, receipt: &Receipt) -> Option<String> {
+    let notice = receipt.history.notice()?;
+    let unfinished = causes::unfinished(settings).filter(|_| receipt.history.error.is_some());
+    Some(Vec::from_iter(unfinished.into_iter().chain([notice])).join("; "))
 }
 
 fn installed_package(settings: &Settings) -> Option<String> {
