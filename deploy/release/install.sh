@@ -1,5 +1,6 @@
 #!/bin/sh
-# Installs or upgrades Keelson from its download site, and starts nothing. Every download must match the key below.
+# Installs or upgrades Keelson from its download site. Every download must match the key below.
+# It starts nothing, unless its arguments end with a command for kubeadm, which it runs with --ensure.
 # The braces make the shell read the whole script first, so a download that was cut short runs nothing.
 {
 set -eu
@@ -10,7 +11,7 @@ fingerprint='@FINGERPRINT@'
 key='
 @KEY@
 '
-usage='usage: install.sh [--version VERSION] [--method apt|dnf|tar] [--url MIRROR]'
+usage='usage: install.sh [--version VERSION] [--method apt|dnf|tar] [--url MIRROR] [init|join ARGUMENT...]'
 # The key and the time of the newest index that this machine has accepted.
 record=/var/lib/keelson-release
 index_bytes_max=1048576
@@ -78,6 +79,7 @@ while [ $# -gt 0 ]; do
         --version) version=${2:?$usage}; version=${version#v} ;;
         --method) method=${2:?$usage} ;;
         --url) url=${2:?$usage}; url=${url%/} ;;
+        init | join) break ;;
         -h | --help) echo "$usage"; exit 0 ;;
         *) fail "$usage" ;;
     esac
@@ -112,10 +114,16 @@ fi
 work=$(mktemp -d /var/lib/keelson-download.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 1' HUP INT TERM
+start=$PWD
 cd "$work"
 read_index
 field release | awk -v version="$version" -v arch="$arch" '$2 == arch && (version == "" || $1 == version)' | tail -n 1 > chosen
 read -r version _ sum size path < chosen || fail "$url has no such release for $arch"
 "with_$method"
+if [ $# -gt 0 ]; then
+    cd "$start"
+    kubeadm "$@" --ensure
+    exit
+fi
 [ "$method" = tar ] || echo "Installed Keelson $version. Continue with 'kubeadm init', 'kubeadm join' or 'kubeadm upgrade'."
 }
