@@ -33,6 +33,7 @@ references_of() {
     case $1 in
         acme) echo pebble ;;
         adopt | adopt-* | file-access) echo coredns ;;
+        ansible) echo programs ;;
         node-containerd2 | setups) echo containerd ;;
         kind) echo kind ;;
         offsite) echo age seaweedfs ;;
@@ -46,6 +47,7 @@ packages_of() {
     case $1 in
         acme) echo wrk ;;
         adopt-ipvs) echo ipset ;;
+        ansible) echo openssh-client ;;
         download) echo apt-utils createrepo-c gnupg gpgv rpm ;;
         hosts) echo rpm ;;
         kind) echo aardvark-dns iptables netavark podman ;;
@@ -70,7 +72,7 @@ sources_of() {
         */endurance) own='tests/system tests/bench' ;;
         # These run commands or read tables of the manual.
         */upgrade | */upgrade-older) own='tests/system tests/bench docs' ;;
-        */examples | */hosts | */first-steps-vm | */guestbook) own='tests/system docs README.md' ;;
+        */ansible | */examples | */hosts | */first-steps-vm | */guestbook) own='tests/system docs README.md' ;;
         *) own=tests/system ;;
     esac
     echo ':!tests :!docs :!*.md :!.github :!.ci'

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Makes the root file system that test machines are copied from: Debian 12 with systemd and containerd, as an
 # operator would install it, and nothing of ours.
-#   base.sh DIR
+#   base.sh DIR      KEELSON_BASE_PACKAGES names further packages, separated by commas
 set -euo pipefail
 base=${1:?usage: base.sh DIR}
-"$(dirname "$(realpath "$0")")/debian.sh" "$base" busybox-static
+"$(dirname "$(realpath "$0")")/debian.sh" "$base" "busybox-static${KEELSON_BASE_PACKAGES:+,$KEELSON_BASE_PACKAGES}"
 command -v systemd-nspawn > /dev/null ||
     { apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends systemd-container > /dev/null; }
 made_by=$(sha256sum < "$0")
