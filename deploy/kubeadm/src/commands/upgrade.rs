@@ -113,7 +113,7 @@ impl Plan {
             Err(error) if force => warn(format!("{error:#}")),
             tried => tried.context("nothing was changed")?,
         }
-        let _turn = turn::take(&self.target.old).await?;
+        let _turn = turn::take_for(&self.target.old, self.outdated.restarts_store()).await?;
         let engine = Engine::without_lock(&Machine, &self.target.old.layout, false);
         engine.run(&mut Upgrade::to(&self.target, limit, force)).await?;
         if self.target.scope == Scope::Local {

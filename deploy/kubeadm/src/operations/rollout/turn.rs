@@ -2,6 +2,7 @@
 //!
 //! A command waits for its turn. If the API takes no writes, it goes on without one, because it may be the repair.
 
+use std::net::{IpAddr, SocketAddr};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::lease::{self, Held};
-use crate::host::store_client::Store;
+use crate::host::store_client::{Probe, Store};
 use crate::io::output::{say, warn};
 use crate::io::text::describe;
 use crate::model::servers::Servers;
@@ -30,6 +31,8 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(8);
 /// How long another node's command may leave the API or its store member down. It covers a reboot.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(300);
 const QUEUE_LIMIT: Duration = Duration::from_secs(1800);
+/// Without the API, how far apart control nodes begin. A member restarts in less.
+const STAGGER: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Held until it is dropped. A thread renews it, because backups and hooks block the command's own.
@@ -46,6 +49,11 @@ impl Drop for Turn {
 
 /// Waits for this node's turn. `None` if it needs none, or the API is down. The caller holds the node's lock.
 pub(crate) async fn take(settings: &Settings) -> anyhow::Result<Option<Turn>> {
+    take_for(settings, true).await
+}
+
+/// As [`take`], for a command that may leave the store member running.
+pub(crate) async fn take_for(settings: &Settings, stops_store: bool) -> anyhow::Result<Option<Turn>> {
     if !is_needed(settings) {
         return Ok(None);
     }
@@ -62,6 +70,9 @@ pub(crate) async fn take(settings: &Settings) -> anyhow::Result<Option<Turn>> {
                 warn(format!(
                     "cannot take turns with the other control nodes, so change only one at a time: {cause}"
                 ));
+                if stops_store && settings.has_store() {
+                    stagger(settings).await;
+                }
                 return Ok(None);
             }
             Next::GiveUp => bail!(
@@ -91,6 +102,38 @@ fn is_needed(settings: &Settings) -> bool {
     settings.node.control_plane
         && !Servers::other_control_nodes(settings).is_empty()
         && (!settings.has_store() || responds())
+}
+
+/// Keeps commands that began together apart without the Lease, if there is a quorum to lose. It never refuses.
+async fn stagger(settings: &Settings) {
+    let has_quorum = |store: &Store| store.probe().is_ok_and(|all| all.iter().all(Probe::has_quorum));
+    let others = Servers::other_control_nodes(settings);
+    let delay = delay_of(settings.node.address, &others);
+    if delay.is_zero() || !has_quorum(&Store::of(settings)) {
+        return;
+    }
+    say(
+        PHASE,
+        format!(
+            "Waiting {} s, in case the other control nodes run this command too",
+            delay.as_secs()
+        ),
+    );
+    tokio::time::sleep(delay).await;
+    let members = Store::on(settings, &others);
+    _ = api::retry(STAGGER, async || {
+        has_quorum(&members).then_some(()).context("a member is down")
+    })
+    .await;
+}
+
+/// Control nodes go in the order of their addresses.
+fn delay_of(own: IpAddr, others: &[SocketAddr]) -> Duration {
+    others
+        .iter()
+        .filter(|other| other.ip() < own)
+        .map(|_| STAGGER)
+        .sum()
 }
 
 fn require_other_voters(settings: &Settings) -> anyhow::Result<()> {
@@ -271,6 +314,12 @@ mod tests {
             (299, down(), Next::Retry),
             (300, down(), Next::GiveUp),
         ]);
+    }
+
+    #[test]
+    fn nodes_begin_apart_without_the_api() {
+        let nodes = [9, 10, 11].map(|host: u8| SocketAddr::from(([192, 0, 2, host], 6443)));
+        assert_eq!(nodes.map(|own| delay_of(own.ip(), &nodes).as_secs()), [0, 20, 40]);
     }
 
     #[test]
