@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A signed download site, served in the test network. On a blank machine, one install command and 'kubeadm init' give a
+# A signed download site, served in the test network. On a blank machine, one install command gives a
 # healthy cluster. apt, dnf and the tarball's installer refuse altered packages and indexes.
 #   download.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # Needs what deploy/release/publish.sh needs.
@@ -104,14 +104,14 @@ one_command_gives_a_cluster() {
     local began
     blank_machine blank 1
     began=${EPOCHREALTIME/./}
-    timed "the installation" install_on blank
-    timed "kubeadm init" machine blank kubeadm init
+    timed "the installation and init" install_on blank init
     quietly machine blank kubeadm status --wait 10m
     say "from the download to a healthy cluster: $(milliseconds_since "$began") ms"
     shows 'ok installed' machine blank dpkg --status keelson
-    shows ' Ready ' machine blank kubectl --kubeconfig /etc/kubernetes/admin.conf get nodes
+    shows ' Ready ' machine blank kubectl get nodes
     has_notices blank
     shows 'already the newest version' install_on blank
+    shows '[ensure] unchanged' install_on blank init
 }
 
 run_steps publish_site serve_site apt_refuses_altered_files tarball_is_verified dnf_verifies_and_installs one_command_gives_a_cluster
