@@ -1,5 +1,6 @@
 //! `kubeadm restore` and `reconnect`: a new control plane from a backup, and workers finding it.
 
+mod live;
 pub(crate) mod plan;
 
 use std::path::Path;
@@ -131,7 +132,10 @@ impl Procedure<Machine> for Restore<'_> {
         let selected = phases::select(init::PHASES, &[], &skipped)?;
         let (checks, rest) = phases::split_preflight(&selected);
         match step {
-            Step::Check => run.execute(checks).await,
+            Step::Check => {
+                live::refuse(manifest, &run.settings, &run.options.ignore_preflight_errors).await?;
+                run.execute(checks).await
+            }
             Step::WriteKeys => {
                 run.record(Some(self.mark))?;
                 files::remove_file(&run.settings.layout.manifests_checksum())?;
