@@ -78,7 +78,26 @@ pub struct RestoreArgs {
     /// Only verify the backup, and print the settings that would change.
     #[arg(long)]
     dry_run: bool,
+    /// Only start the backup in isolation, without a network, and list what it holds.
+    #[arg(long, conflicts_with_all = UNUSED_BY_REHEARSAL)]
+    rehearse: bool,
 }
+
+/// A rehearsal uses the backed-up node's own settings.
+const UNUSED_BY_REHEARSAL: [&str; 12] = [
+    "apiserver_advertise_address",
+    "apiserver_bind_port",
+    "cert_dir",
+    "control_plane_endpoint",
+    "cri_socket",
+    "dry_run",
+    "ignore_preflight_errors",
+    "node_name",
+    "node_networks",
+    "open_firewall",
+    "service_manager",
+    "virtual_ip",
+];
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let layout = args.node.paths.layout();
@@ -93,6 +112,9 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         ),
     );
     restore::warn_about_gaps(&manifest);
+    if args.rehearse {
+        return restore::rehearsal::run(&manifest, scratch.path());
+    }
     let mut file = Configuration::default();
     let settings = settings(&args, &manifest, &mut file);
     if let Ok(settings) = &settings {

@@ -9,7 +9,7 @@ mod executor;
 mod findings;
 pub(crate) mod finish;
 mod installation;
-mod inventory;
+pub(super) mod inventory;
 pub(crate) mod plan;
 pub(crate) mod procedure;
 mod replica;

@@ -1,9 +1,13 @@
 //! `kubeadm restore` and `reconnect`: a new control plane from a backup, and workers finding it.
 
+mod contents;
+mod isolation;
 mod live;
 pub(crate) mod plan;
+pub(crate) mod rehearsal;
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 
@@ -204,13 +208,18 @@ fn finish(run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {
 pub(super) fn restore_store(settings: &Settings, snapshot: &Path) -> anyhow::Result<()> {
     // The store has never been started, so this is what an interrupted restore left.
     crate::commands::reset::remove_dir(&settings.store_dir().join("member"))?;
+    fill_store(store_client::command()?, settings, snapshot)
+}
+
+/// `program` is `kube-store`.
+fn fill_store(mut program: Command, settings: &Settings, snapshot: &Path) -> anyhow::Result<()> {
     // Clients remember revisions newer than the snapshot; skipping past them forces a fresh list. The bump grows
     // with the clock so that this also holds when the same backup is restored twice.
     let bump = jiff::Timestamp::now().as_millisecond();
     let mut placement = settings.cluster.config.etcd.local.extra_args.clone();
     placement.retain(|arg| arg.name == "wal-dir");
     process::output(
-        store_client::command()?
+        program
             .arg("restore")
             .arg(snapshot)
             .args(crate::model::configuration::with_extra_args(

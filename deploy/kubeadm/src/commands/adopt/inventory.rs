@@ -74,14 +74,14 @@ async fn for_each(
     Ok(())
 }
 
-pub(super) struct Pages<'a> {
+pub(crate) struct Pages<'a> {
     client: &'a Client,
     path: &'a str,
     next: Option<ListParams>,
 }
 
 impl<'a> Pages<'a> {
-    pub(super) fn new(client: &'a Client, path: &'a str, selection: ListParams) -> Self {
+    pub(crate) fn new(client: &'a Client, path: &'a str, selection: ListParams) -> Self {
         Self {
             client,
             path,
@@ -90,7 +90,7 @@ impl<'a> Pages<'a> {
     }
 
     /// The name and content of each object on the next page.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<Vec<(String, Value)>>> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Vec<(String, Value)>>> {
         let Some(page) = self.next.take() else {
             return Ok(None);
         };
@@ -116,7 +116,7 @@ impl<'a> Pages<'a> {
 }
 
 /// The stable built-in collections, and each custom one in one version: if it is served, the stored one.
-pub(super) async fn stored_collections(client: &Client) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn stored_collections(client: &Client) -> anyhow::Result<Vec<String>> {
     let built_in = built_in_collections(client).await?.into_iter();
     let mut paths = Vec::from_iter(built_in.filter_map(|(path, is_stable)| is_stable.then_some(path)));
     let custom = |spec: &Value| {
