@@ -98,11 +98,14 @@ voters() {
 }
 
 # without_files BACKUP COPY: the backup as 0.3.0 would have written it.
-without_files() (
+without_files() { edit_backup "$1" "$2" 'del(.files)'; }
+
+# edit_backup BACKUP COPY FILTER: applies a jq filter to the backup's settings and keys.
+edit_backup() (
     cd "$(mktemp -d -p "$work")" || return
     tar -xf "$1" snapshot.db
     tar -xOf "$1" cluster.json > whole.json
-    jq 'del(.files)' whole.json > cluster.json
+    jq "$3" whole.json > cluster.json
     sha256sum cluster.json snapshot.db > SHA256SUMS
     tar -cf "$2" SHA256SUMS cluster.json snapshot.db
 )

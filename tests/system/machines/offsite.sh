@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Encrypted backups in SeaweedFS, over HTTPS: retention, the age program, failures in the status, and a restore on a
-# blank machine.
+# Encrypted backups in SeaweedFS, over HTTPS: retention, the age program, failures in the status, a rehearsal and a
+# refused restore beside the running cluster, and a restore on a blank machine.
 #   offsite.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 set -euo pipefail
@@ -18,6 +18,8 @@ server=10.98.7.8 secret=s3-secret-marker
 filer() { outside curl --noproxy '*' -fsS --max-time 10 "http://$server:8888/buckets/$1" "${@:2}"; }
 stored() { machine old kubeadm backup-target list -o json | jq -r --arg reason "$1" '.[] | select(.reason == $reason).name'; }
 restore() { machine new kubeadm restore --target $shared/target.yaml "$@"; }
+# Only the machines resolve the cluster's name.
+use_admin_at() { sed "s|//api.test:|//$2:|" "$work/$1/etc/kubernetes/admin.conf" > "$work/admin.conf"; }
 
 start_bucket() {
     prepare_machines
@@ -50,8 +52,9 @@ END
 init_cluster() {
     new_machine old 1
     echo '{apiVersion: kubeadm.keelson.io/v1alpha1, kind: KeelsonConfiguration, backup: {interval: 5s}}' > "$files/init.yaml"
-    quietly machine old kubeadm init --config $shared/init.yaml --addons none
-    use_admin_of old
+    echo '10.98.7.1 api.test' >> "$work/old/etc/hosts"
+    quietly machine old kubeadm init --config $shared/init.yaml --addons none --control-plane-endpoint api.test
+    use_admin_at old 10.98.7.1
     quietly k create secret generic marker --from-literal value=abc
     until_true 120 "the bucket exists" filer backups/ -X POST
     until_true 120 "it accepts objects" machine old kubeadm backup-target set --dry-run $shared/target.yaml
@@ -108,20 +111,57 @@ secret_stays_private() {
     absent grep -q -e $secret -e X-Amz "$work/public"
 }
 
+rehearsal_changes_nothing() {
+    local name rehearse=(kubeadm restore --rehearse)
+    new_machine new 2
+    echo '10.98.7.1 api.test' >> "$work/new/etc/hosts"
+    inventory new > "$work/new.before"
+    quietly machine old kubeadm backup /root/whole.tar
+    cp "$work/old/root/whole.tar" "$files/"
+    edit_backup "$files"/{whole,keyless}.tar 'del(.keys["encryption.yaml"])'
+    edit_backup "$files"/{whole,misspelt}.tar '.settings.cluster.config.apiServer.extraArgs += [{name: "event-tll", value: "4h"}]'
+    machine old nft 'add table ip test; add chain ip test in { type filter hook input priority 0; }; add rule ip test in ip saddr 10.98.7.2 ip daddr 10.98.7.1 counter'
+    for name in new old; do
+        timed "a rehearsal on $name" machine $name "${rehearse[@]}" $shared/whole.tar
+        grep -qF 'The backup would start' "$work/output"
+        grep -qE '^nodes +1$' "$work/output"
+        equals '' machine $name find /var/lib -maxdepth 1 -name '.kubeadm*'
+    done
+    fails_with 'failed its rehearsal' machine new "${rehearse[@]}" $shared/keyless.tar
+    fails_with event-tll machine new "${rehearse[@]}" $shared/misspelt.tar
+    shows 'packets 0 ' machine old nft list table ip test
+    machine old nft delete table ip test
+    shows 'The backup would start' restore --rehearse latest --identity $shared/key
+    unchanged new "rehearsals changed nothing"
+    healthy old
+}
+
+restore_is_refused_beside_the_cluster() {
+    local spare=(machine new kubeadm restore "$shared/whole.tar")
+    fails_with 'answers at api.test:6443' "${spare[@]}" --ignore-preflight-errors all
+    fails_with 'answers at 10.98.7.1:6443' "${spare[@]}" --control-plane-endpoint 10.98.7.2
+    fails_with 'would register there' "${spare[@]}" --ignore-preflight-errors LiveCluster,LiveStore
+    machine old systemctl stop keelson-agent kube-apiserver
+    fails_with '[ERROR LiveStore]' "${spare[@]}"
+    machine old systemctl start kube-apiserver keelson-agent
+    unchanged new "refused restores changed nothing"
+    healthy old
+    equals node/old k get nodes -o name
+}
+
 blank_machine_is_restored() {
     filer "backups/test/$(stored manual)" -o "$work/cut"
     truncate -s -100 "$work/cut"
     quietly filer backups/test/cut -F "file=@$work/cut"
     machine_off old
-    new_machine new 2
-    inventory new > "$work/new.before"
+    sed -i 's/^10.98.7.1 api/10.98.7.2 api/' "$work/new/etc/hosts"
     shows _scheduled machine new kubeadm backup-target list --target $shared/target.yaml
     fails_with 'encrypted for another key' restore latest --identity $shared/other-key
     fails_with 'damaged or incomplete' restore cut --identity $shared/key
     fails_with NoSuchKey restore missing --identity $shared/key
     unchanged new "failed restores changed nothing"
     timed restore restore latest --identity $shared/key
-    use_admin_of new
+    use_admin_at new 10.98.7.2
     equals YWJj k get secret marker -o jsonpath='{.data.value}'
     quietly k delete node old
     until_true 90 "the restored node uploads its backups" shows new_ machine new kubeadm backup-target list
@@ -131,4 +171,4 @@ blank_machine_is_restored() {
 }
 
 run_steps start_bucket init_cluster backups_are_uploaded_and_pruned age_program_agrees failures_show_in_the_status \
-    secret_stays_private blank_machine_is_restored
+    secret_stays_private rehearsal_changes_nothing restore_is_refused_beside_the_cluster blank_machine_is_restored
