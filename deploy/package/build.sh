@@ -145,7 +145,7 @@ stage_kubectl() {
 }
 
 stage_documentation() {
-    local share=$root/usr/share name
+    local share=$root/usr/share name linked=(CHANGELOG.md SECURITY.md deploy/{addons,examples,hardened,monitoring})
     mkdir -p "$share"/{man/man1,man/man8,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     run kubeadm man-pages "$share/man/man1"
     for name in "${programs[@]:1}"; do
@@ -160,6 +160,11 @@ stage_documentation() {
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
     mkdir -p "$share/doc/keelson"
     (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) -exec cp --parents --no-preserve=mode -t "$share/doc/keelson" {} +)
+    (cd "$repo" && cp -r --parents --no-preserve=mode -t "$share/doc/keelson" "${linked[@]}")
+    chmod 755 "$share/doc/keelson/deploy/monitoring/setup.sh"
+    # The pages are one level higher here than in the repository.
+    find "$share/doc/keelson" -name '*.md' -exec sed -Ei \
+        's#\]\(((\.\./)*)\.\./(CHANGELOG\.md|SECURITY\.md|deploy/(addons|examples|hardened|monitoring))#](\1\3#g; s#\]\(docs/#](#g' {} +
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
     install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"
