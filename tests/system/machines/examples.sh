@@ -33,6 +33,8 @@ extract_examples() {
         file { sub(/age1\.\.\./, recipient); print > (out "/" file) }' {} +
     cp "$repo/deploy/monitoring/kubeadm.yaml" "$programs/examples/monitoring.yaml"
     cp "$repo/deploy/hardened/audit-policy.yaml" "$work/one/etc/kubernetes/"
+    install -D -m 600 -t "$work/one/etc/kubernetes/hardened" "$repo"/deploy/hardened/*.yaml
+    install -d -m 700 "$work/one/var/log/kubernetes/audit"
     cp "$work/one/etc/kubernetes/pki/ca.crt" "$programs/examples/mirror-ca.crt"
     echo password > "$programs/examples/mirror-password"
     sed "s/@RECIPIENT@/$recipient/" "$here/examples/target.yaml" > "$programs/target.yaml"
