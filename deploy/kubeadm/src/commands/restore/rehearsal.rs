@@ -138,7 +138,8 @@ fn write_files(manifest: &Manifest, settings: &Settings) -> anyhow::Result<()> {
         pki::ensure_leaf(&dir, &leaf, policy)?;
     }
     for identity in kubeconfig::identities(settings) {
-        if !layout.conf(identity.file).exists() {
+        let is_used = ["super-admin", "controller-manager", "scheduler"].contains(&identity.file);
+        if is_used && !layout.conf(identity.file).exists() {
             kubeconfig::write(settings, &identity)?;
         }
     }
