@@ -6,6 +6,7 @@
 pub(super) mod earlier_cas;
 mod expiration;
 mod names;
+mod renewable;
 
 use std::path::Path;
 
@@ -17,6 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub use self::expiration::describe_expiration;
 pub use self::names::remove_dropped_names;
+use self::renewable::ENTRIES;
 use crate::certificates::chain;
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
@@ -58,84 +60,6 @@ const fn embedded(name: &'static str, title: &'static str) -> Entry {
         ca: "ca",
     }
 }
-
-/// Every certificate of a control plane that this command renews, by name.
-const ENTRIES: &[Entry] = &[
-    embedded(
-        "admin.conf",
-        "certificate embedded in the kubeconfig file for the admin to use and for kubeadm itself",
-    ),
-    leaf(
-        "apiserver",
-        "apiserver",
-        "ca",
-        "certificate for serving the Kubernetes API",
-    ),
-    leaf(
-        "apiserver-etcd-client",
-        "apiserver-etcd-client",
-        "etcd/ca",
-        "certificate the apiserver uses to access etcd",
-    ),
-    leaf(
-        "apiserver-kubelet-client",
-        "apiserver-kubelet-client",
-        "ca",
-        "certificate for the API server to connect to kubelet",
-    ),
-    embedded(
-        "cluster-dns.conf",
-        "certificate embedded in the kubeconfig file for the cluster DNS to use",
-    ),
-    embedded(
-        "controller-manager.conf",
-        "certificate embedded in the kubeconfig file for the controller manager to use",
-    ),
-    leaf(
-        "etcd-healthcheck-client",
-        "etcd/healthcheck-client",
-        "etcd/ca",
-        "certificate for liveness probes to healthcheck etcd",
-    ),
-    leaf(
-        "etcd-peer",
-        "etcd/peer",
-        "etcd/ca",
-        "certificate for etcd nodes to communicate with each other",
-    ),
-    leaf(
-        "etcd-server",
-        "etcd/server",
-        "etcd/ca",
-        "certificate for serving etcd",
-    ),
-    leaf(
-        "front-proxy-client",
-        "front-proxy-client",
-        "front-proxy-ca",
-        "certificate for the front proxy client",
-    ),
-    embedded(
-        "keelson-agent.conf",
-        "certificate embedded in the kubeconfig file for the agent to use",
-    ),
-    embedded(
-        "kube-proxy.conf",
-        "certificate embedded in the kubeconfig file for kube-proxy to use",
-    ),
-    embedded(
-        "network.conf",
-        "certificate embedded in the kubeconfig file for the pod network to use",
-    ),
-    embedded(
-        "scheduler.conf",
-        "certificate embedded in the kubeconfig file for the scheduler manager to use",
-    ),
-    embedded(
-        "super-admin.conf",
-        "certificate embedded in the kubeconfig file for the super-admin",
-    ),
-];
 
 /// Listed, but not renewed here.
 const KUBELET: Entry = embedded("kubelet.conf", "the kubelet's client certificate");
