@@ -114,15 +114,16 @@ async fn maintain_one(
     never_restored: &BTreeSet<String>,
 ) -> anyhow::Result<()> {
     let (api, name) = (api_of(client, wanted)?, owned::name(wanted));
+    let params = PatchParams {
+        field_manager: Some(withdrawals::MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
     for _ in 0..CONFLICTS_MAX {
         let found = api.get_opt(name).await?.map(|found| json!(found));
         let outcome = match withdrawals::plan(wanted, found.as_ref(), never_restored) {
             Write::Nothing => return Ok(()),
             Write::Create(object) => return ensure(client, &object).await,
-            Write::Patch(patch) => {
-                api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
-                    .await
-            }
+            Write::Patch(patch) => api.patch(name, &params, &Patch::Merge(patch)).await,
         };
         match outcome {
             Ok(_) => return Ok(()),

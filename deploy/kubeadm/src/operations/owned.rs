@@ -110,8 +110,13 @@ pub(crate) async fn restore(client: &Client, settings: &Settings, copy: &Value) 
             return Ok(());
         }
         let objects = api::api_of(client, copy)?;
+        // The copy may hold an operator's edits.
+        let params = kube::api::PostParams {
+            field_manager: Some(withdrawals::MANAGER.to_owned()),
+            ..Default::default()
+        };
         match objects
-            .create(&Default::default(), &serde_json::from_value(copy.clone())?)
+            .create(&params, &serde_json::from_value(copy.clone())?)
             .await
         {
             Ok(_) => {

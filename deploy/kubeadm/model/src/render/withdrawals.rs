@@ -11,6 +11,10 @@ use crate::model::owned::name;
 
 /// Its keys name the objects that kubeadm does not create again.
 pub const CONFIG_MAP: &str = "keelson-never-restored";
+/// The field manager of writes that keep an operator's edits.
+pub const MANAGER: &str = "keelson-agent";
+/// The field manager of writes that replace a whole list, as all of an earlier release's do.
+const REPLACING_MANAGER: &str = "kubeadm";
 /// The subjects or rules that kubeadm asked for when it last wrote the object.
 const GRANTED: &str = "keelson.io/granted";
 /// Deleting these is the usual way to revoke `admin.conf`, and to turn off the approval of new nodes and anonymous
@@ -74,6 +78,13 @@ pub fn plan(wanted: &Value, found: Option<&Value>, never_restored: &BTreeSet<Str
 }
 
 fn last_granted(wanted: &Value, found: &Value, field: &str) -> Vec<Value> {
+    // A rollback replaces the list, and leaves the annotation as it was.
+    let is_replaced = items(&found["metadata"]["managedFields"]).iter().any(|entry| {
+        entry["manager"] == REPLACING_MANAGER && entry["fieldsV1"][format!("f:{field}")].is_object()
+    });
+    if is_replaced {
+        return items(&found[field]).to_vec();
+    }
     let recorded = found["metadata"]["annotations"][GRANTED].as_str();
     if let Some(granted) = recorded.and_then(|text| serde_json::from_str(text).ok()) {
         return granted;
@@ -138,6 +149,23 @@ mod tests {
             assert_eq!(
                 found["subjects"],
                 binding("b", &["kept", "added", "new"])["subjects"]
+            );
+        }
+    }
+
+    #[test]
+    fn does_not_take_a_rollback_for_a_withdrawal() {
+        let wanted = binding("b", &["new"]);
+        for (manager, expected) in [("kubeadm", "new"), ("kubectl-edit", "old"), (MANAGER, "old")] {
+            let mut found = written(&wanted, None);
+            found["subjects"] = binding("b", &["old"])["subjects"].take();
+            found["metadata"]["managedFields"] =
+                json!([{"manager": manager, "fieldsV1": {"f:subjects": {}}}]);
+            let patch = written(&wanted, Some(&found));
+            assert_eq!(
+                patch["subjects"],
+                binding("b", &[expected])["subjects"],
+                "{manager}"
             );
         }
     }
