@@ -3,6 +3,7 @@
 use super::Plan;
 use super::target::{Scope, Target};
 use crate::engine::journal;
+use crate::model::local_settings::LocalSettings;
 use crate::operations::status::local::settings_hash;
 
 impl Plan {
@@ -21,6 +22,8 @@ fn keeps_the_record(target: &Target) -> bool {
         && old.bin_dir == new.bin_dir
         && old.unfinished.is_none()
         && !old.cluster.agentless
+        // A local setting that the cluster has taken over has yet to be forgotten.
+        && LocalSettings::load(old).is_ok_and(|stored| stored == target.local)
         // The status advises an upgrade for as long as these differ.
         && settings_hash(old) == settings_hash(new)
 }
@@ -40,6 +43,7 @@ mod tests {
                     new: settings,
                     changes: Vec::new(),
                     scope: Scope::Node,
+                    local: LocalSettings::default(),
                 },
                 outdated: OutdatedUnits {
                     are_current: true,
@@ -55,6 +59,11 @@ mod tests {
         assert!(!is_unchanged(|plan| plan.target.new.bin_dir = "/next".into()));
         assert!(!is_unchanged(|plan| {
             plan.target.new.cluster.kubelet = Some(serde_json::json!({"maxPods": 7}));
+        }));
+        assert!(!is_unchanged(|plan| {
+            let mut own = plan.target.old.cluster.clone();
+            own.kubelet = Some(serde_json::json!({"maxPods": 7}));
+            plan.target.local = LocalSettings::between(&plan.target.old.cluster, &own);
         }));
         assert!(!is_unchanged(|plan| {
             let path = journal::path(&plan.target.old.layout, "upgrade");
