@@ -55,6 +55,10 @@ impl UpgradeHost for SimHost<'_> {
         Ok(false)
     }
 
+    fn stays_off(&self, _: &Settings, unit: &str) -> bool {
+        self.machine().is_held(unit)
+    }
+
     async fn confirm_stable(&self, _: &Self::Gate<'_>) -> Result<()> {
         self.change(|_| Ok(()))
     }

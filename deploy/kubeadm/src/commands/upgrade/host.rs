@@ -34,6 +34,8 @@ pub(crate) trait UpgradeHost: Host {
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()>;
     /// Restarts a unit without the gate if what it depends on is down. Returns whether it did.
     async fn restart_if_cut_off(&self, settings: &Settings, unit: &str) -> Result<bool>;
+    /// Whether the operator keeps a stopped unit off.
+    fn stays_off(&self, settings: &Settings, unit: &str) -> bool;
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()>;
     /// Restarts a member that cannot be healthy yet, because the store is at its quota.
     async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()>;
@@ -77,6 +79,10 @@ impl UpgradeHost for Machine {
 
     async fn restart_if_cut_off(&self, settings: &Settings, unit: &str) -> Result<bool> {
         super::local::restart_if_cut_off(settings, unit).await
+    }
+
+    fn stays_off(&self, settings: &Settings, unit: &str) -> bool {
+        crate::host::unit_holds::stays_off(settings.manager, &settings.layout, unit)
     }
 
     async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()> {

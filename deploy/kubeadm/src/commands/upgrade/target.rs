@@ -145,7 +145,7 @@ impl Target {
                 .is_some_and(|pid| host.replaced_program(*pid).is_none());
             // A unit that is down for another reason must not block a local change.
             let same_binary = same_binary || self.scope == Scope::Local;
-            are_current &= same_files && same_binary;
+            are_current &= same_files && (same_binary || host.stays_off(old, unit.name));
             if !same_files || !same_binary || unit.name == units::AGENT || old.cluster.agentless {
                 restart.push(unit);
             }

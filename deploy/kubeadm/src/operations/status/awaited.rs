@@ -6,8 +6,8 @@ use super::verdict::Verdict;
 use crate::host::{health, services};
 use crate::model::addons::optional::{INGRESS, Optional};
 use crate::model::addons::placement::Placement;
-use crate::model::checks;
 use crate::model::settings::Settings;
+use crate::model::{checks, holds};
 use crate::operations::addons::{placement, selection};
 
 #[derive(Default)]
@@ -42,10 +42,14 @@ impl Awaited {
             let belongs_here = |addon: &&Optional| {
                 runs("kube-apiserver") || (addon.on_workers && self.placement.admits(addon.unit, name))
             };
+            let is_held = |unit: &str| {
+                let held = verdict.details.get(name).map(|details| &details.facts.holds);
+                held.is_some_and(|held| held.contains_key(unit) || held.contains_key(holds::ADDONS))
+            };
             self.enabled
                 .iter()
                 .filter(belongs_here)
-                .all(|addon| runs(addon.unit))
+                .all(|addon| runs(addon.unit) || is_held(addon.unit))
                 && (!is_open || !runs(INGRESS.unit) || has_check(name))
         })
     }
@@ -83,5 +87,20 @@ mod tests {
             .checks
             .insert(checks::INGRESS.into(), checks::Check::passed());
         assert!(awaited.is_reported(&verdict));
+    }
+
+    #[test]
+    fn does_not_wait_for_a_held_addon() {
+        let awaited = Awaited {
+            enabled: vec![INGRESS],
+            ..Awaited::default()
+        };
+        for hold in [INGRESS.unit, holds::ADDONS] {
+            let mut verdict = Verdict::default();
+            verdict.nodes.insert("worker".into(), Default::default());
+            let facts = &mut verdict.details.entry("worker".into()).or_default().facts;
+            facts.holds.insert(hold.into(), String::new());
+            assert!(awaited.is_reported(&verdict), "{hold}");
+        }
     }
 }
