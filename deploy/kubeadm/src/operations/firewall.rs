@@ -93,7 +93,7 @@ fn is_followed(layout: &Layout) -> bool {
 
 /// What this machine's firewalls admitted after the last change. On another machine it would be false, so no backup
 /// has it.
-fn admitted_file(layout: &Layout) -> PathBuf {
+pub(crate) fn admitted_file(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-firewall-admitted.json")
 }
 

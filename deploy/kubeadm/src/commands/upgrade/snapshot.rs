@@ -16,6 +16,7 @@ use crate::host::services::unit_file;
 use crate::model::layout::Layout;
 use crate::model::local_settings;
 use crate::model::settings::Settings;
+use crate::operations::firewall;
 use crate::render::units;
 
 #[derive(Deserialize, Serialize)]
@@ -59,6 +60,8 @@ impl Snapshot {
             layout.kubelet_config(),
             layout.proxy_config(),
             local_settings::path(layout),
+            // An earlier release removes the rules that it does not know, which must not look like an operator's work.
+            firewall::admitted_file(layout),
         ];
         for path in units::ALL
             .iter()
