@@ -84,7 +84,8 @@ pub struct RestoreArgs {
 }
 
 /// A rehearsal uses the backed-up node's own settings.
-const UNUSED_BY_REHEARSAL: [&str; 12] = [
+const UNUSED_BY_REHEARSAL: [&str; 13] = [
+    "api_clients",
     "apiserver_advertise_address",
     "apiserver_bind_port",
     "cert_dir",
