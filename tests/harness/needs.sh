@@ -72,7 +72,7 @@ sources_of() {
         */endurance) own='tests/system tests/bench' ;;
         # These run commands or read tables of the manual.
         */upgrade | */upgrade-older) own='tests/system tests/bench docs' ;;
-        */ansible | */examples | */hosts | */first-steps-vm | */guestbook) own='tests/system docs README.md' ;;
+        */ansible | */examples | */hosts | */first-steps-vm | */guestbook | */revocation) own='tests/system docs README.md' ;;
         *) own=tests/system ;;
     esac
     echo ':!tests :!docs :!*.md :!.github :!.ci'
