@@ -147,7 +147,7 @@ wait
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
-in_turn reference-pages unit integration doc-tests store-transcripts store-faults campaign
+in_turn reference-pages unit integration doc-tests store-transcripts store-settings store-faults campaign
 in_turn kubelet &
 in_turn controllers envtest
 wait $!

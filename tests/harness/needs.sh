@@ -21,7 +21,7 @@ tests_of() {
     case $1 in
         unit | integration) echo --all-targets ;;
         kubeadm-simulation | combinations | histories) echo --lib ;;
-        store-faults) echo --lib --test=store_processes ;;
+        store-faults | store-settings) echo --lib --test=store_processes ;;
         store-transcripts) echo --test=store ;;
         policies | wireguard) echo --test=network ;;
         scenarios | faults | addons | old-etcd | prometheus | logs | opensearch | programs | node-containerd2 | swaps) echo --test=scenarios ;;

@@ -5,6 +5,7 @@
 isolated() { tests/harness/isolated.sh "$@"; }
 
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
+store_settings_tests='(package(keelson-store-tests) & test(/^(flags|foreign|limits|operators|refusals)::/))'
 wireguard_tests='(package(keelson-network-tests) & test(/^wireguard::/))'
 
 lint_scripts() {
@@ -65,7 +66,8 @@ run_suite() {
         integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" ;;
         doc-tests) isolated cargo test --workspace --doc --frozen -q ;;
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
-        store-faults) isolated "${nextest[@]}" 'package(keelson-store-tests)' ;;
+        store-faults) isolated "${nextest[@]}" "package(keelson-store-tests) & !$store_settings_tests" ;;
+        store-settings) isolated "${nextest[@]}" "$store_settings_tests" ;;
         campaign) "$bin/keelson-campaign" --seed 48 --faults 10 --bin-dir "$bin" ;;
         envtest) deploy/envtest/test.sh "$bin" ;;
         kubelet) "$bin/keelson-node-differential" run --lives 16 && "$bin/keelson-node-differential" handover ;;
