@@ -140,20 +140,17 @@ if selects long; then
 fi
 
 # Each of these uses one core.
-in_turn rustfmt shellcheck dashboard-checks &
-in_turn workflows book kubectl-choice runner release-resume dependencies python-lints
+in_turn shellcheck &
+in_turn rustfmt dashboard-checks workflows book kubectl-choice runner release-resume dependencies python-lints
 wait
 [ "$mode" = due ] || stop_on_failure
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
 in_turn reference-pages unit integration doc-tests store-transcripts store-settings store-faults campaign
-in_turn kubelet &
-in_turn controllers envtest
-wait $!
 # These mostly wait, and each has its own namespaces, so two groups run side by side.
-in_turn two-machines down addons dashboard nginx &
-in_turn scenarios first-steps gateway manual
+in_turn kubelet two-machines down addons dashboard nginx &
+in_turn controllers envtest scenarios first-steps gateway manual
 wait
 in_turn "${names[@]}"
 stop_on_failure
