@@ -2,6 +2,7 @@
 
 mod classes;
 mod orphans;
+mod preemptions;
 pub(crate) mod static_pods;
 mod supervision;
 mod views;
@@ -50,6 +51,8 @@ pub struct Pods {
     /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
     awaited: Mutex<Option<HashSet<String>>>,
     pub(crate) placements: Arc<Placements>,
+    /// Taken under the table's lock.
+    victims: Mutex<preemptions::Victims>,
     classes: Classes,
     /// The watch of the API server's pods.
     watched: OnceLock<Informer<Pod>>,
@@ -63,6 +66,7 @@ impl Pods {
     ) -> Arc<Self> {
         Arc::new(Pods {
             classes: Classes::start(host.cgroups.clone()),
+            victims: Mutex::new(preemptions::Victims::load(&placements.root)),
             host,
             workers: Mutex::default(),
             unclaimed: Mutex::default(),
@@ -429,7 +433,7 @@ impl Pods {
         workers: &HashMap<String, Handle>,
     ) -> Result<Vec<oneshot::Receiver<()>>, Refusal> {
         let settled = pod::is_terminal_phase(pod::phase(pod)) || pod::deletion_time(pod).is_some();
-        if settled || self.adopted.contains(pod::uid(pod)) {
+        if settled || self.adopted.contains(pod::uid(pod)) || self.was_preempted(pod) {
             return Ok(Vec::new());
         }
         if *self.host.shutting_down.borrow() {
@@ -465,7 +469,9 @@ impl Pods {
         let victims = match admission::check(pod, &others, &view) {
             Ok(()) => Ok(Vec::new()),
             Err(refusal) if admission::precedes_placement(&refusal) => return Err(refusal),
-            Err(refusal) => preemption::victims(pod, &others, &view).ok_or(refusal),
+            Err(refusal) => {
+                preemption::all_victims(pod, &others, &view, |other| self.was_preempted(other)).ok_or(refusal)
+            }
         };
         let is_victim = |uid: &str| victims.iter().flatten().any(|victim| pod::uid(victim) == uid);
         let is_live = |uid: &str| self.is_live(uid, workers) && !is_victim(uid);
@@ -473,44 +479,7 @@ impl Pods {
         let placement = self.placements.plan(pod, &is_live)?;
         let victims = victims?;
         self.placements.commit(pod::uid(pod), placement)?;
-        Ok(victims
-            .into_iter()
-            .map(|victim| self.preempt(&workers[pod::uid(victim)]))
-            .collect())
-    }
-
-    /// A restart forgets preemptions. Two pods that stay have the same exclusive CPUs only after one.
-    fn resume_preemptions(&self, pod: &Pod, workers: &HashMap<String, Handle>) {
-        let Some(cpus) = &self.host.cpus else { return };
-        let stays = |uid: &str| {
-            workers
-                .get(uid)
-                .is_some_and(|handle| handle.is_active() && !handle.mailbox.is_terminating())
-        };
-        for other in cpus.sharers(pod::uid(pod)) {
-            if stays(pod::uid(pod))
-                && stays(&other)
-                && let Some(victim) = preemption::earlier_victim(pod, &workers[&other].requested)
-            {
-                // The handover check holds the critical pod back.
-                drop(self.preempt(&workers[pod::uid(victim)]));
-            }
-        }
-    }
-
-    fn preempt(&self, victim: &Handle) -> oneshot::Receiver<()> {
-        let (reason, message) = ("Preempting", "Preempted in order to admit critical pod");
-        self.host
-            .pod_event(&victim.requested, EventType::Warning, reason, message);
-        let (held, gone) = oneshot::channel();
-        victim.mailbox.put_eviction(Eviction {
-            reason,
-            message: message.into(),
-            grace_s: pod::grace_period_s(&victim.requested),
-            disrupted: true,
-            held,
-        });
-        gone
+        Ok(self.preempt_all(&victims, workers))
     }
 }
 

@@ -33,6 +33,18 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], node: &NodeView<'_>) -> Option
     admission::check(pod, &kept, node).is_ok().then_some(victims)
 }
 
+/// The pods that must end before `pod` fits: those that were preempted earlier, and as few others as possible.
+pub(crate) fn all_victims<'a>(
+    pod: &Pod,
+    others: &[&'a Pod],
+    node: &NodeView<'_>,
+    was_preempted: impl Fn(&Pod) -> bool,
+) -> Option<Vec<&'a Pod>> {
+    let (mut all, staying): (Vec<&Pod>, Vec<&Pod>) = others.iter().partition(|other| was_preempted(other));
+    all.extend(victims(pod, &staying, node)?);
+    Some(all)
+}
+
 fn may_preempt(pod: &Pod, other: &Pod) -> bool {
     let outranks = pod::spec(other).priority.is_some() && pod::spec(pod).priority > pod::spec(other).priority;
     pod::is_critical(pod) && (!pod::is_critical(other) || outranks)
@@ -51,7 +63,41 @@ pub(crate) fn earlier_victim<'a>(a: &'a Pod, b: &'a Pod) -> Option<&'a Pod> {
 mod tests {
     use super::*;
 
+    use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
     use serde_json::{from_value, json};
+    use std::collections::BTreeSet;
+
+    /// Each restart lists the pods in another order, and some victims have ended meanwhile.
+    #[test]
+    fn restarts_during_a_preemption_add_no_victim() {
+        let sized = |uid: usize, priority: i32, cpus: usize| -> Pod {
+            let container = json!({"resources": {"requests": {"cpu": cpus.to_string()}}});
+            let spec = json!({"priority": priority, "containers": [container]});
+            from_value(json!({"metadata": {"uid": uid.to_string()}, "spec": spec})).unwrap()
+        };
+        for seed in 0..200 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let sizes: [usize; 5] = std::array::from_fn(|_| rng.random_range(1..3));
+            let mut pods = Vec::from_iter((0..5).map(|uid| sized(uid, rng.random_range(0..2), sizes[uid])));
+            let total: usize = sizes.iter().sum();
+            let allocatable = from_value(json!({"cpu": total.to_string()})).unwrap();
+            let node = admission::tests::node(&allocatable);
+            let critical = sized(5, 2_000_000_000, rng.random_range(1..5));
+            let mut preempted = BTreeSet::<String>::new();
+            for restart in 0..3 {
+                pods.shuffle(&mut rng);
+                let others = Vec::from_iter(&pods);
+                let chosen = all_victims(&critical, &others, &node, |other| {
+                    preempted.contains(pod::uid(other))
+                });
+                let chosen = BTreeSet::from_iter(chosen.unwrap().iter().map(|one| pod::uid(one).to_owned()));
+                assert!(restart == 0 || chosen.is_subset(&preempted), "seed {seed}");
+                preempted.extend(chosen);
+                assert!(!preempted.is_empty(), "seed {seed}");
+                pods.retain(|one| !preempted.contains(pod::uid(one)) || rng.random_bool(0.7));
+            }
+        }
+    }
 
     #[test]
     fn only_a_critical_pod_keeps_shared_cpus() {
