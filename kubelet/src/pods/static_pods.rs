@@ -258,11 +258,21 @@ fn parse(text: &str, node: &str) -> Result<Pod, ManifestError> {
         effect: Some("NoExecute".into()),
         ..Toleration::default()
     });
-    spec.init_containers
+    let is_on_host = spec.host_network == Some(true);
+    for container in spec
+        .init_containers
         .iter_mut()
         .flatten()
         .chain(&mut spec.containers)
-        .for_each(default_container);
+    {
+        default_container(container);
+        // As the API server does for other pods.
+        for port in container.ports.iter_mut().flatten() {
+            if is_on_host && port.host_port.unwrap_or(0) == 0 {
+                port.host_port = Some(port.container_port);
+            }
+        }
+    }
     Ok(pod)
 }
 
@@ -320,6 +330,17 @@ mod tests {
         let mirror = mirror(&pod, Some("node-uid".into()));
         assert!(pod::is_mirror(&mirror) && mirror.metadata.uid.is_none());
         assert!(parse("kind: Job\napiVersion: batch/v1\n", "n1").is_err());
+    }
+
+    #[test]
+    fn container_port_on_the_hosts_network_is_a_host_port() {
+        for (is_on_host, count) in [(true, 1), (false, 0)] {
+            let text = MANIFEST
+                .replace("spec: {", &format!("spec: {{hostNetwork: {is_on_host}, "))
+                .replace("image: i", "image: i, ports: [{containerPort: 80}]");
+            let ports = crate::rules::admission::host_ports(&parse(&text, "n1").unwrap());
+            assert_eq!(ports.iter().filter(|port| port.2 == 80).count(), count);
+        }
     }
 
     #[test]
