@@ -195,9 +195,11 @@ impl Volumes {
         Ok(off_thread(untrusted::remove).await??)
     }
 
-    /// The uids of the other pods that have one of this pod's single-node PersistentVolumes.
+    /// The uids of the other pods that have one of this pod's single-node PersistentVolumes or iSCSI disks.
     pub(crate) fn sharers(&self, pod_uid: &str) -> BTreeSet<String> {
-        self.users.lock().sharers(pod_uid)
+        let mut sharers = self.users.lock().sharers(pod_uid);
+        sharers.extend(self.iscsi.sharers(pod_uid));
+        sharers
     }
 
     /// Uids of the pods that have a directory here.

@@ -23,6 +23,8 @@ use tokio::sync::{OwnedMutexGuard, watch};
 pub const DIRECTORY: &str = "kubernetes.io~iscsi";
 const CHECKPOINT: &str = "iscsi.json";
 
+/// The name of the target, and the number of the LUN.
+type Disk = (String, i32);
 type TargetLock = Arc<tokio::sync::Mutex<()>>;
 
 /// Why a volume could not be set up or released.
@@ -52,6 +54,8 @@ pub struct Iscsi {
     root: PathBuf,
     /// By pod uid.
     luns: watch::Sender<BTreeMap<String, Vec<Lun>>>,
+    /// The disks with a file system that the pod writes to, by pod uid.
+    written: Arc<Mutex<BTreeMap<String, BTreeSet<Disk>>>>,
     /// One lock per target, because its LUNs share sessions.
     targets: Arc<Mutex<BTreeMap<String, TargetLock>>>,
 }
@@ -61,6 +65,7 @@ impl Iscsi {
         Iscsi {
             root,
             luns: watch::Sender::default(),
+            written: Arc::default(),
             targets: Arc::default(),
         }
     }
@@ -97,6 +102,14 @@ impl Iscsi {
     /// Records that a pod uses a volume.
     pub fn reserve(&self, pod_uid: &str, source: &Source) -> Result<(), Error> {
         source.lun.validate()?;
+        if source.filesystem.as_ref().is_some_and(|own| !own.read_only) {
+            let disk = (source.lun.iqn.clone(), source.lun.number);
+            self.written
+                .lock()
+                .entry(pod_uid.into())
+                .or_default()
+                .insert(disk);
+        }
         let mut luns = self.of_pod(pod_uid);
         if !luns.contains(&source.lun) {
             luns.push(source.lun.clone());
@@ -105,6 +118,17 @@ impl Iscsi {
                 .send_modify(|all| drop(all.insert(pod_uid.into(), luns)));
         }
         Ok(())
+    }
+
+    /// The uids of the other pods that have a disk whose file system this pod writes to, inline or through a claim.
+    pub(super) fn sharers(&self, pod_uid: &str) -> Vec<String> {
+        let own = self.written.lock().get(pod_uid).cloned().unwrap_or_default();
+        let is_own = |lun: &Lun| own.contains(&(lun.iqn.clone(), lun.number));
+        let all = self.luns.borrow();
+        let sharers = all
+            .iter()
+            .filter(|(uid, luns)| *uid != pod_uid && luns.iter().any(is_own));
+        sharers.map(|(uid, _)| uid.clone()).collect()
     }
 
     /// Attaches a reserved volume. Returns its mount point, or the device of a raw block volume.
@@ -130,6 +154,7 @@ impl Iscsi {
 
     /// Detaches the volumes that only this pod used. Its own mounts must be gone.
     pub async fn release(&self, pod_uid: &str) -> Result<(), Error> {
+        self.written.lock().remove(pod_uid);
         for lun in self.of_pod(pod_uid) {
             let _lock = self.lock(&lun).await;
             let mut remaining = self.luns.borrow().clone();
@@ -179,6 +204,27 @@ fn unmount(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writer_finds_the_earlier_user_of_its_disk_after_a_restart() {
+        let source = |portal: &str, lun: i32, read_only: bool| {
+            let mut source = serde_json::json!({"targetPortal": portal, "iqn": "iqn.x", "lun": lun});
+            source["readOnly"] = read_only.into();
+            Source::inline(serde_json::from_value(source).unwrap())
+        };
+        for (lun, read_only, count) in [(0, false, 1), (0, true, 0), (1, false, 0)] {
+            let root = tempfile::tempdir().unwrap();
+            Iscsi::new(root.path().into())
+                .reserve("old", &source("127.0.0.1", 0, false))
+                .unwrap();
+            let restarted = Iscsi::new(root.path().into());
+            restarted.restore().unwrap();
+            restarted
+                .reserve("new", &source("localhost", lun, read_only))
+                .unwrap();
+            assert_eq!(restarted.sharers("new").len(), count);
+        }
+    }
 
     #[tokio::test]
     async fn shared_volume_stays_in_use_across_a_restart_and_the_first_release() {
