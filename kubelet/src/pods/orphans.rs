@@ -2,7 +2,7 @@
 //!
 //! A pod that ran when the kubelet started counts as leaving until it gets a worker or has stopped.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
@@ -122,6 +122,13 @@ impl ListLeaving for Pods {
             }
         }
         leaving
+    }
+
+    fn memory_rivals(&self, pod_uid: &str) -> BTreeSet<String> {
+        self.placements.memory_rivals(pod_uid).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot compare the pods' pinned memory");
+            BTreeSet::new()
+        })
     }
 }
 

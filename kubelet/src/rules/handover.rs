@@ -39,6 +39,7 @@ impl Leaving {
 #[derive(Default)]
 pub(crate) struct Sharers {
     pub cpus: BTreeSet<String>,
+    pub memory: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
     pub claims: BTreeSet<String>,
 }
@@ -53,6 +54,8 @@ pub(crate) fn obstacle(pod: &Pod, leaving: &[Leaving], sharers: &Sharers) -> Opt
             format!("the host port {number}/{protocol}")
         } else if sharers.cpus.contains(&old.uid) {
             "this pod's exclusive CPUs".into()
+        } else if sharers.memory.contains(&old.uid) {
+            "this pod's pinned memory".into()
         } else if !old.is_written_off {
             return None;
         } else if sharers.volumes.contains(&old.uid) {
@@ -89,6 +92,7 @@ mod tests {
             ("nothing", [false, false]),
             ("port", [true, true]),
             ("cpu", [true, true]),
+            ("memory", [true, true]),
             ("volume", [false, true]),
             ("claim", [false, true]),
             ("name", [false, true]),
@@ -96,6 +100,7 @@ mod tests {
             let sharing = |kind: &str| BTreeSet::from_iter((kind == common).then(|| "old".to_owned()));
             let sharers = Sharers {
                 cpus: sharing("cpu"),
+                memory: sharing("memory"),
                 volumes: sharing("volume"),
                 claims: sharing("claim"),
             };

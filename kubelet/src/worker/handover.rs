@@ -5,11 +5,14 @@ use crate::rules::handover::{self, Leaving, Sharers};
 use crate::rules::pod;
 use crate::settings::limits;
 use jiff::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Lists the pods that have to go and have not stopped yet.
 pub(crate) trait ListLeaving: Send + Sync {
     fn leaving(&self) -> Vec<Leaving>;
+    /// The uids of the pods whose pinned memory leaves too little for this pod.
+    fn memory_rivals(&self, pod_uid: &str) -> BTreeSet<String>;
 }
 
 impl Worker {
@@ -34,13 +37,15 @@ impl Worker {
     }
 
     fn obstacle(&self) -> Option<String> {
-        let leaving = self.others.as_ref()?.leaving();
+        let others = self.others.as_ref()?;
+        let leaving = others.leaving();
         if leaving.is_empty() {
             return None;
         }
         let (host, uid) = (&self.host, pod::uid(&self.pod));
         let sharers = Sharers {
             cpus: host.cpus.iter().flat_map(|cpus| cpus.sharers(uid)).collect(),
+            memory: others.memory_rivals(uid),
             volumes: host.volumes.sharers(uid),
             // An unreadable checkpoint holds the pod back when its claims are prepared.
             claims: host.claims.sharers(&self.pod).unwrap_or_default(),

@@ -17,7 +17,7 @@ use crate::system::checkpoint;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -170,6 +170,20 @@ impl Placements {
             }
         };
         write().map_err(|error| placement::unexpected(&error))
+    }
+
+    /// The uids of the pods whose pinned memory leaves too little for this pod. Admission reuses that of leaving pods.
+    ///
+    /// It reads the pods' directories, because the table has only the pods that count, and needs no lock.
+    pub(crate) fn memory_rivals(&self, pod_uid: &str) -> io::Result<BTreeSet<String>> {
+        let Some(capacity) = &self.numa.memory else {
+            return Ok(BTreeSet::new());
+        };
+        let mut pods = BTreeMap::<String, Vec<Block>>::new();
+        for (uid, record) in checkpoint::read_all_pods::<Record>(&self.root, FILE)? {
+            pods.insert(uid, record.memory.into_values().flatten().collect());
+        }
+        Ok(placement::memory::rivals(capacity, &pods, pod_uid))
     }
 
     /// A static pod can return with the same uid.

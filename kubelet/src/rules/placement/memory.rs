@@ -6,7 +6,7 @@ use super::hints::{self, Affinity, Hint};
 use crate::settings::numa::Memory;
 use crate::system::numa::NodeSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes by resource name.
 pub(super) type Request = BTreeMap<String, u64>;
@@ -174,9 +174,65 @@ impl<'a> Ledger<'a> {
     }
 }
 
+/// The uids of the pods that have memory on nodes where this pod's does not fit beside everyone's. `pods` is by uid.
+pub(crate) fn rivals(
+    capacity: &Memory,
+    pods: &BTreeMap<String, Vec<Block>>,
+    pod_uid: &str,
+) -> BTreeSet<String> {
+    let mut rivals = BTreeSet::new();
+    for own in pods.get(pod_uid).into_iter().flatten() {
+        let competes = |block: &Block| block.resource == own.resource && block.nodes.intersects(own.nodes);
+        let blocks = pods.values().flatten().filter(|block| competes(block));
+        let used = blocks.map(|block| block.bytes).fold(0, u64::saturating_add);
+        let types = own
+            .nodes
+            .ids()
+            .filter_map(|id| capacity.get(&id)?.get(&own.resource));
+        if used > types.map(|one| one.allocatable).sum::<u64>() {
+            let others = pods
+                .iter()
+                .filter(|(uid, blocks)| *uid != pod_uid && blocks.iter().any(competes));
+            rivals.extend(others.map(|(uid, _)| uid.clone()));
+        }
+    }
+    rivals
+}
+
 /// Subtracts up to `wanted`, and returns how much.
 fn take_from(available: &mut u64, wanted: u64) -> u64 {
     let taken = wanted.min(*available);
     *available -= taken;
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::numa::Capacity;
+
+    #[test]
+    fn pods_are_rivals_only_where_their_memory_does_not_fit_together() {
+        let node = |id: u16| {
+            let capacity = Capacity {
+                total: 10,
+                reserved: 0,
+                allocatable: 10,
+            };
+            (id, BTreeMap::from([("memory".to_owned(), capacity)]))
+        };
+        let capacity = Memory::from([node(0), node(1)]);
+        let pod = |uid: &str, id: u16, bytes: u64| {
+            let block = Block {
+                nodes: NodeSet::of([id]),
+                resource: "memory".into(),
+                bytes,
+            };
+            (uid.to_owned(), vec![block])
+        };
+        for (id, bytes, count) in [(0, 5, 1), (0, 4, 0), (1, 10, 0)] {
+            let pods = BTreeMap::from([pod("old", 0, 6), pod("new", id, bytes)]);
+            assert_eq!(rivals(&capacity, &pods, "new").len(), count, "{id} {bytes}");
+        }
+    }
 }
