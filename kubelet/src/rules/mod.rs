@@ -7,6 +7,7 @@ pub mod eviction;
 pub(crate) mod handover;
 pub(crate) mod http_get;
 pub mod node;
+pub(crate) mod partitions;
 pub(crate) mod placement;
 pub mod plan;
 pub mod pod;

@@ -4,15 +4,15 @@ use super::connection::{Client, Connection, Reachable};
 use super::health::{self, Follower};
 use super::{Error, TIMEOUT};
 use crate::resources::volumes::pod_dir;
-use crate::rules::pod;
+use crate::rules::{partitions, pod};
 use crate::system::checkpoint;
 use crate::system::socket::request;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements, ResourceStatus};
-use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 use keelson_proto::cri::v1::CdiDevice;
 use keelson_proto::dra as pb;
 use keelson_rules::devices::{self, ClaimName};
-use kube::Api;
+use kube::api::{Api, ListParams};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -208,6 +208,7 @@ impl Claims {
             .iter()
             .map(|part| self.driver(part))
             .collect::<Result<_, _>>()?;
+        self.check_partitions(pod, &parts).await?;
         let path = self.path(pod::uid(pod));
         let mut guards = Vec::new();
         // In one order for all pods, so that none waits in a circle.
@@ -255,6 +256,32 @@ impl Claims {
                 if let Some(why) = new.conflict(old) {
                     return Err(Error::Claim(new.name.clone(), why));
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Likewise for a device that overlaps a prepared one. Slices are read only if another pod has one of the driver's.
+    async fn check_partitions(&self, pod: &Pod, parts: &[Prepared]) -> Result<(), Error> {
+        let all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
+        let prepared = Vec::from_iter(all.into_iter().flat_map(|(_, parts)| parts));
+        let node = pod::spec(pod).node_name.as_deref().unwrap_or_default();
+        let mut checked = BTreeSet::new();
+        for part in parts {
+            let wanted = exclusive_of(parts, &part.driver);
+            let held = exclusive_of(&prepared, &part.driver);
+            if held.is_empty() || part.exclusive.is_subset(&held) || !checked.insert(part.driver.clone()) {
+                continue;
+            }
+            let own =
+                ListParams::default().fields(&format!("spec.nodeName={node},spec.driver={}", part.driver));
+            let api = Api::<ResourceSlice>::all(self.client.clone());
+            let slices = api.list(&own).await.map_err(|error| {
+                Error::Claim(part.name.clone(), format!("cannot list ResourceSlices: {error}"))
+            })?;
+            if let Some(counter) = partitions::exhausted_counter(&slices.items, &wanted, &held) {
+                let why = format!("the counter {counter} is used up by devices that are still prepared");
+                return Err(Error::Claim(part.name.clone(), why));
             }
         }
         Ok(())
@@ -447,6 +474,11 @@ fn exclusive_devices(claim: &ResourceClaim, driver: &str) -> BTreeSet<String> {
     });
     own.map(|result| format!("{}/{}", result.pool, result.device))
         .collect()
+}
+
+fn exclusive_of(parts: &[Prepared], driver: &str) -> BTreeSet<String> {
+    let own = parts.iter().filter(|part| part.driver == driver);
+    own.flat_map(|part| part.exclusive.iter().cloned()).collect()
 }
 
 fn select(mut parts: Vec<Prepared>, pod: &Pod, container: &Container) -> Vec<Prepared> {
