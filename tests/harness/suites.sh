@@ -90,7 +90,7 @@ run_suite() {
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
         kubelet-long)
-            "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 &&
+            "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 --successors 3 &&
                 "$bin/keelson-node-differential" handover --seed "$seed" --rounds 60 ;;
         controllers-bugs) isolated "$bin/keelson-controller-differential" --directed ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;

@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt};
+use rand::prelude::*;
 use serde_json::{Value, json};
 
 use crate::api::{self, Api, MERGE, STRATEGIC};
 use crate::host::{self, Host};
 use crate::journal::{Entry, Instance, Journal, SANDBOX, Shared};
 use crate::life::{Action, Life, Runtime, is_plain_init, items, padded, text};
-use crate::mocks::{cri::Proxy, csi, pod_ports};
+use crate::mocks::cri::{Backend, Proxy};
+use crate::mocks::{csi, pod_ports};
 use crate::observe::{Observer, Recording};
 use crate::{process, settle};
 
@@ -45,6 +47,8 @@ struct Driver {
     /// Holds the rounds so far.
     partial: PathBuf,
     started: Instant,
+    /// Upstream's kubelet does not keep the invariant of `mocks::exclusive`.
+    upstream: bool,
 }
 
 pub async fn record(
@@ -53,6 +57,7 @@ pub async fn record(
     kubelet: &Path,
     upstream: bool,
     out: &Path,
+    (seed, successors): (u64, u8),
 ) -> Result<()> {
     let lives: Vec<_> = lives.into_iter().map(Arc::new).collect();
     let (api, journal) = (Api::new()?, Journal::new(&lives));
@@ -78,9 +83,14 @@ pub async fn record(
         recording: Recording::default(),
         partial: out.with_extension("partial"),
         started: Instant::now(),
+        upstream,
+    };
+    let rounds = async {
+        driver.run().await?;
+        driver.replace_by_force(seed, successors).await
     };
     tokio::select! {
-        outcome = driver.run() => outcome?,
+        outcome = rounds => outcome?,
         (outcome, ..) = futures::future::select_all(watches) => outcome??,
     }
     Ok(std::fs::rename(driver.partial, out)?)
@@ -185,6 +195,50 @@ impl Driver {
         self.for_each_life(async |life| self.api.delete(&life.pod_path(), &life.deletion).await.map(drop))
             .await?;
         self.finish_round("deletion").await
+    }
+
+    /// Gives each deleted pod a line of successors under new names, which are not recorded. Each but the last is
+    /// force-deleted, and the kubelet is killed soon afterwards.
+    async fn replace_by_force(&mut self, seed: u64, successors: u8) -> Result<()> {
+        if self.upstream || successors == 0 {
+            return Ok(());
+        }
+        let mut lives = self.lives.clone();
+        lives.retain(|life| self.journal.lock().entry(life.number).pod.is_null());
+        let mut random = StdRng::seed_from_u64(seed ^ lives.first().map_or(0, |life| u64::from(life.number)));
+        for number in 0..successors {
+            for life in &lives {
+                let namespace = life.namespace();
+                if let Some(earlier) = number.checked_sub(1) {
+                    let path = format!("/api/v1/namespaces/{namespace}/pods/successor-{earlier}");
+                    self.api.delete(&path, &json!({"gracePeriodSeconds": 0})).await?;
+                }
+                let mut pod = life.pod.clone();
+                pod["metadata"]["name"] = json!(format!("successor-{number}"));
+                // They would keep the old pod in the API, where it may share its volumes.
+                pod["metadata"]["finalizers"] = json!([]);
+                self.api.create(&namespace, &pod).await?;
+            }
+            if number > 0 {
+                tokio::time::sleep(QUIET.mul_f64(random.random_range(0.0..1.0))).await;
+                self.start_kubelet().await?;
+            }
+            self.wait_for_lull().await;
+            tokio::time::sleep(QUIET).await;
+            self.check_exclusive()?;
+            eprintln!(
+                "keelson: successor {number} after {} s",
+                self.started.elapsed().as_secs()
+            );
+        }
+        Ok(())
+    }
+
+    fn check_exclusive(&self) -> Result<()> {
+        match &self.proxy.backend {
+            Backend::Scripted(runtime) if !self.upstream => runtime.check_exclusive(),
+            _ => Ok(()),
+        }
     }
 
     async fn wait_for_lull(&self) {
@@ -358,6 +412,7 @@ impl Driver {
 
     async fn finish_round(&mut self, name: &str) -> Result<()> {
         self.settle().await?;
+        self.check_exclusive()?;
         let lives = self.observer().lives().await?;
         self.recording.rounds.push((name.to_owned(), lives));
         std::fs::write(&self.partial, serde_json::to_vec(&self.recording)?)?;

@@ -47,7 +47,7 @@ enum Task {
     },
     /// Prints the generated lives
     Show(Lives),
-    /// Replaces pods by force and restarts Keelson's kubelet: no two pods may have one volume, device, CPU or host port
+    /// Ends pods in every way and restarts Keelson's kubelet: no two pods may have one volume, device, CPU or host port
     Handover(Handover),
 }
 
@@ -86,6 +86,9 @@ struct Lives {
     /// Scripted actions in each life
     #[arg(long, default_value_t = 2)]
     steps: usize,
+    /// Pods that follow each life's pod under Keelson's kubelet, each replacing the one before by force
+    #[arg(long, default_value_t = 0)]
+    successors: u8,
     #[arg(long, value_enum, default_value_t = Runtime::Scripted)]
     runtime: Runtime,
 }
@@ -124,7 +127,15 @@ fn main() -> Result<ExitCode> {
             upstream,
             out,
         } => {
-            let record = driver::record(lives.generate()?, lives.runtime, &kubelet, upstream, &out);
+            let successors = (lives.seed, lives.successors);
+            let record = driver::record(
+                lives.generate()?,
+                lives.runtime,
+                &kubelet,
+                upstream,
+                &out,
+                successors,
+            );
             tokio::runtime::Runtime::new()?.block_on(record)?;
         }
         Task::Handover(options) => run_handover(&options)?,
@@ -262,6 +273,7 @@ fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> 
         format!("--first={}", lives.first),
         format!("--lives={}", lives.lives),
         format!("--steps={}", lives.steps),
+        format!("--successors={}", lives.successors),
         format!("--runtime={:?}", lives.runtime).to_lowercase(),
         format!("--kubelet={}", kubelet.display()),
         format!("--out={}", out.display()),

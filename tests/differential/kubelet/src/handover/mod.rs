@@ -1,92 +1,67 @@
-//! Lives in which a pod is replaced by force, under Keelson's kubelet alone: upstream's does not keep the invariant.
+//! Lives in which pods succeed each other, under Keelson's kubelet alone: upstream's does not keep the invariant.
 //!
-//! Each life has one thing that only one pod may have. In each round all pods are replaced, and the kubelet is killed
-//! at a point that the seed chooses. No container may get what a running container of another pod has.
+//! Each life has one thing that only one pod may have. In each round all pods end and get successors, and the kubelet
+//! is killed, as the history says. The runtime checks the invariant (`mocks::exclusive`).
 
+mod history;
 mod node;
+mod objects;
 
 use std::fs;
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use rand::prelude::*;
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::api::{self, Api};
-use crate::host::{self, FILES, Host, WORK};
-use node::{DRIVER, Node, RESOURCE, STOP_MS};
+use crate::api::{self, Api, MERGE};
+use crate::host::{self, Host, KUBELET_ROOT, WORK};
+use crate::life::text;
+use crate::mocks::csi;
+use history::{Ending, Restart, Round, THINGS, Thing};
+use node::{Node, RESOURCE};
 
-const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
-const LIVES: [&str; 7] = ["volume", "port", "static", "plugin", "claim", "name", "cpu"];
+/// An eviction takes a minute, and another one after a restart.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
+const POLL: Duration = Duration::from_millis(100);
+const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// When the kubelet is killed and started again.
-#[derive(Clone, Copy, Debug)]
-enum Restart {
-    Never,
-    /// It is down while the pods are replaced.
-    Around,
-    /// So many milliseconds after they were replaced.
-    After(u64),
+struct Driver {
+    api: Api,
+    host: Host,
+    node: Arc<Node>,
+    lives: Vec<Thing>,
 }
 
 pub async fn run(kubelet: &Path, seed: u64, rounds: u16, logs: &Path) -> Result<()> {
-    let (api, mut host) = (Api::new()?, Host::new(kubelet, false, logs)?);
+    let (api, host) = (Api::new()?, Host::new(kubelet, false, logs)?);
     // One CPU is reserved.
     let has_cpus = std::thread::available_parallelism()?.get() > 1;
-    let lives = Vec::from_iter(LIVES.into_iter().filter(|life| has_cpus || *life != "cpu"));
+    let lives = Vec::from_iter(THINGS.into_iter().filter(|life| has_cpus || *life != Thing::Cpu));
     configure(has_cpus)?;
     host.start_api_server(&api).await?;
     let node = Node::start()?;
-    create_volume(&api).await?;
-    host.start_kubelet()?;
-    let url = format!("{}/api/v1/nodes/node", api::SERVER);
-    let offered = format!("\"{RESOURCE}\":\"1\"");
-    host::wait_for("the device plugin", async || {
-        host.check_kubelet().is_err() || api.get(&url).await.is_ok_and(|(_, body)| body.contains(&offered))
-    })
-    .await?;
-    let mut random = StdRng::seed_from_u64(seed);
-    for round in 0..=rounds {
-        let restart = match round % 3 {
-            _ if round == 0 => Restart::Never,
-            1 => Restart::Never,
-            2 => Restart::Around,
-            _ => Restart::After(random.random_range(0..2 * STOP_MS)),
-        };
-        if matches!(restart, Restart::Around) {
-            host.stop_kubelet()?;
-        }
-        for life in &lives {
-            replace(&api, life, round).await?;
-        }
-        match restart {
-            Restart::Never => {}
-            Restart::Around => host.start_kubelet()?,
-            Restart::After(ms) => {
-                tokio::time::sleep(Duration::from_millis(ms)).await;
-                host.start_kubelet()?;
-            }
-        }
-        let began = Instant::now();
-        while let Some(life) = lives.iter().find(|life| !node.runs(life, round)) {
-            host.check_kubelet()?;
-            ensure!(
-                began.elapsed() < ROUND_TIMEOUT,
-                "round {round} ({restart:?}): the pod of {life} does not start"
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        let faults = node.faults().join("\n");
-        ensure!(
-            faults.is_empty(),
-            "seed {seed}, round {round} ({restart:?}):\n{faults}"
-        );
-        eprintln!(
-            "handover: round {round} ({restart:?}) took {} s",
-            began.elapsed().as_secs()
-        );
+    let mut driver = Driver {
+        api,
+        host,
+        node,
+        lives,
+    };
+    driver.prepare().await?;
+    let first = Round {
+        endings: Vec::new(),
+        restart: Restart::Never,
+    };
+    let later = history::generate(seed, rounds, &driver.lives);
+    for (number, round) in (0..=rounds).zip(std::iter::once(first).chain(later)) {
+        let (began, restart) = (Instant::now(), round.restart);
+        let endings = Vec::from_iter(driver.lives.iter().copied().zip(round.endings.iter().copied()));
+        let outcome = driver.play(number, &endings, restart).await;
+        outcome.with_context(|| format!("seed {seed}, round {number} ({restart:?}): {endings:?}"))?;
+        let seconds = began.elapsed().as_secs();
+        eprintln!("handover: round {number} ({restart:?}) took {seconds} s");
     }
     Ok(())
 }
@@ -103,79 +78,194 @@ fn configure(has_cpus: bool) -> Result<()> {
     Ok(())
 }
 
-async fn create_volume(api: &Api) -> Result<()> {
-    let size = json!({"storage": "1Gi"});
-    let claim = json!({
-        "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "status": {"phase": "Bound"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "volumeName": "pv", "resources": {"requests": size}},
-    });
-    let claim = api.create("default", &claim).await?;
-    let anywhere = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]});
-    let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {
-        "accessModes": ["ReadWriteOnce"], "capacity": size, "local": {"path": FILES},
-        "claimRef": {"namespace": "default", "name": "data", "uid": claim["metadata"]["uid"]},
-        "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}},
-    }});
-    api.create("default", &volume).await.map(drop)
+fn path(life: Thing, round: u16) -> String {
+    format!("{PODS}/{}", objects::name(life, round))
 }
 
-/// Most successors have a new name, so that the kubelet cannot tell them by that.
-fn name(life: &str, round: u16) -> String {
-    match life {
-        "name" | "static" => life.to_owned(),
-        _ => format!("{life}-{round}"),
-    }
-}
-
-fn pod(life: &str, round: u16) -> Value {
-    let mut container = json!({"name": "app", "image": "keelson.local/web:1"});
-    let mut spec = json!({"nodeName": "node", "terminationGracePeriodSeconds": 2});
-    match life {
-        "volume" => {
-            spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-            container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+impl Driver {
+    /// Starts the kubelet and the first pods.
+    async fn prepare(&mut self) -> Result<()> {
+        for object in csi::objects() {
+            self.api.create("default", &object).await?;
         }
-        "port" => container["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]),
-        "static" => container["ports"] = json!([{"containerPort": 80, "hostPort": 8081, "protocol": "TCP"}]),
-        "plugin" => container["resources"] = json!({"limits": {RESOURCE: "1"}}),
-        "cpu" => container["resources"] = json!({"limits": {"cpu": "1", "memory": "32Mi"}}),
-        "claim" => {
-            spec["resourceClaims"] = json!([{"name": "c", "resourceClaimName": name(life, round)}]);
-            container["resources"] = json!({"claims": [{"name": "c"}]});
+        for [claim, mut volume] in THINGS.into_iter().filter_map(objects::storage) {
+            let claim = self.api.create("default", &claim).await?;
+            volume["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
+            self.api.create("default", &volume).await?;
         }
-        _ => {}
+        self.host.start_kubelet()?;
+        let url = format!("{}/api/v1/nodes/node", api::SERVER);
+        let offered = format!("\"{RESOURCE}\":\"1\"");
+        host::wait_for("the device plugin", async || {
+            self.host.check_kubelet().is_err()
+                || self
+                    .api
+                    .get(&url)
+                    .await
+                    .is_ok_and(|(_, body)| body.contains(&offered))
+        })
+        .await?;
+        self.host.check_kubelet()?;
+        self.api
+            .send("PATCH", "/api/v1/nodes/node/status", MERGE, &objects::slots())
+            .await?;
+        for life in &self.lives {
+            self.create(*life, 0, false).await?;
+        }
+        Ok(())
     }
-    spec["containers"] = json!([container]);
-    let metadata = json!({"name": name(life, round), "labels": {"life": life, "round": round.to_string()}});
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
-}
 
-/// Also does the scheduler's part, which gives a force-deleted pod's device away at once.
-async fn replace(api: &Api, life: &str, round: u16) -> Result<()> {
-    if life == "static" {
-        fs::write(format!("{WORK}/manifests/.new"), pod(life, round).to_string())?;
-        return Ok(fs::rename(
-            format!("{WORK}/manifests/.new"),
-            format!("{WORK}/manifests/pod.json"),
-        )?);
+    /// Ends the pods of the round before, and waits until all successors run.
+    async fn play(&mut self, round: u16, endings: &[(Thing, Ending)], mut restart: Restart) -> Result<()> {
+        let (began, earlier_calls) = (Instant::now(), self.node.calls());
+        if matches!(restart, Restart::Around) {
+            self.host.stop_kubelet()?;
+        }
+        // As controllers and the scheduler do, most successors await a final phase or the deletion.
+        let mut waiting = Vec::new();
+        for &(life, ending) in endings {
+            self.end(life, round - 1, ending).await?;
+            match ending {
+                Ending::Forced | Ending::Preempted => {
+                    self.create(life, round, ending == Ending::Preempted).await?
+                }
+                _ => waiting.push(life),
+            }
+        }
+        if matches!(restart, Restart::Around) {
+            self.host.start_kubelet()?;
+        }
+        while let Some(late) = self.late(round) {
+            self.host.check_kubelet()?;
+            self.node.check()?;
+            ensure!(
+                began.elapsed() < ROUND_TIMEOUT,
+                "the pod of {late:?} does not start"
+            );
+            if let Restart::After { calls, delay_ms } = restart
+                && self.node.calls() >= earlier_calls + calls
+            {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                self.host.start_kubelet()?;
+                restart = Restart::Never;
+            }
+            for life in std::mem::take(&mut waiting) {
+                if self.has_ended(life, round - 1).await? {
+                    if life == Thing::Name {
+                        self.remove(life, round - 1).await?;
+                    }
+                    self.create(life, round, false).await?;
+                } else {
+                    waiting.push(life);
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        for &(life, _) in endings {
+            if !life.is_static() && life != Thing::Name {
+                self.remove(life, round - 1).await?;
+            }
+        }
+        self.node.check()?;
+        for life in &self.lives {
+            let running = self.node.runtime.running("turn", &objects::turn(*life, round));
+            let is_empty = running.is_some_and(|(_, holder)| holder.things.is_empty());
+            ensure!(
+                !is_empty || *life == Thing::Name,
+                "the pod of {life:?} did not get what it asked for"
+            );
+        }
+        Ok(())
     }
-    if let Some(earlier) = round.checked_sub(1) {
-        let path = format!("/api/v1/namespaces/default/pods/{}", name(life, earlier));
-        api.delete(&path, &json!({"gracePeriodSeconds": 0})).await?;
+
+    /// A life whose pod of this round does not run yet.
+    fn late(&self, round: u16) -> Option<Thing> {
+        let mut lives = self.lives.iter().copied();
+        lives.find(|life| {
+            self.node
+                .runtime
+                .running("turn", &objects::turn(*life, round))
+                .is_none()
+        })
     }
-    let created = api.create("default", &pod(life, round)).await?;
-    if life == "claim" {
-        let (name, uid) = (name(life, round), &created["metadata"]["uid"]);
-        let result = json!({"request": "r", "driver": DRIVER, "pool": "pool", "device": "a"});
-        let claim = json!({
-            "kind": "ResourceClaim", "metadata": {"name": name},
-            "spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "any"}}]}},
-            "status": {
-                "allocation": {"devices": {"results": [result]}},
-                "reservedFor": [{"resource": "pods", "name": name, "uid": uid}],
-            },
-        });
-        api.create("default", &claim).await?;
+
+    async fn end(&self, life: Thing, round: u16, ending: Ending) -> Result<()> {
+        match ending {
+            // The successor does it.
+            Ending::Preempted => {}
+            Ending::Forced if life.is_static() => {}
+            Ending::Forced => self.remove(life, round).await?,
+            Ending::Graceful => {
+                self.api.delete(&path(life, round), &Value::Null).await?;
+            }
+            Ending::Deadline => {
+                let patch = json!({"spec": {"activeDeadlineSeconds": 1}});
+                self.api.send("PATCH", &path(life, round), MERGE, &patch).await?;
+            }
+            Ending::Completed => {
+                let running = self.node.runtime.running("turn", &objects::turn(life, round));
+                let (id, _) = running.context("the pod has stopped too early")?;
+                self.node.runtime.exit(&id, 0);
+            }
+            Ending::Evicted => {
+                let pod = self
+                    .get(life, round)
+                    .await?
+                    .context("the pod is gone too early")?;
+                let uid = text(&pod["metadata"]["uid"]);
+                let file = format!("{KUBELET_ROOT}/pods/{uid}/volumes/kubernetes.io~empty-dir/scratch/large");
+                fs::write(file, vec![1_u8; 2 * objects::SCRATCH_BYTES])?;
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    async fn get(&self, life: Thing, round: u16) -> Result<Option<Value>> {
+        let (code, body) = self
+            .api
+            .get(&format!("{}{}", api::SERVER, path(life, round)))
+            .await?;
+        if code == 404 {
+            return Ok(None);
+        }
+        ensure!(code == 200, "{code} {body}");
+        Ok(Some(serde_json::from_str(&body)?))
+    }
+
+    async fn has_ended(&self, life: Thing, round: u16) -> Result<bool> {
+        let pod = self.get(life, round).await?;
+        Ok(pod.is_none_or(|pod| matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")))
+    }
+
+    /// Deletes by force. The kubelet may have been quicker.
+    async fn remove(&self, life: Thing, round: u16) -> Result<()> {
+        let deleted = self
+            .api
+            .delete(&path(life, round), &json!({"gracePeriodSeconds": 0}))
+            .await;
+        if deleted.is_err() && self.get(life, round).await?.is_none() {
+            return Ok(());
+        }
+        deleted.map(drop)
+    }
+
+    /// Also does the scheduler's part, which gives a force-deleted pod's device away at once.
+    async fn create(&self, life: Thing, round: u16, is_critical: bool) -> Result<()> {
+        let pod = objects::pod(life, round, is_critical);
+        if life.is_static() {
+            let hidden = format!("{WORK}/manifests/.new");
+            fs::write(&hidden, pod.to_string())?;
+            return Ok(fs::rename(
+                hidden,
+                format!("{WORK}/manifests/{}.json", life.label()),
+            )?);
+        }
+        let created = self.api.create("default", &pod).await?;
+        if life == Thing::Claim {
+            let claim =
+                objects::resource_claim(&objects::name(life, round), text(&created["metadata"]["uid"]));
+            self.api.create("default", &claim).await?;
+        }
+        Ok(())
+    }
 }

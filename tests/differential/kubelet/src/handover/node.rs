@@ -1,13 +1,11 @@
-//! A runtime whose containers stop slowly, a device plugin and a DRA driver. They note what two pods have at once.
+//! A runtime whose containers stop slowly, CSI drivers, a device plugin and a DRA driver.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::StreamExt;
-use keelson_proto::cri::v1 as cri;
 use keelson_proto::deviceplugin::{ContainerAllocateResponse, DeviceSpec, v1beta1 as plugin};
 use keelson_proto::dra;
 use keelson_proto::pluginregistration::v1::PluginInfo;
@@ -17,41 +15,46 @@ use tonic::Status;
 
 use crate::host::{CRI_SOCKET, KUBELET_ROOT, WORK};
 use crate::journal::Journal;
+use crate::mocks::csi;
 use crate::mocks::grpc::{self, Answer, Call, encode};
 use crate::mocks::scripted::Scripted;
 
 pub const DRIVER: &str = "dra.test";
 pub const RESOURCE: &str = "plugin.test/device";
 /// How long a container takes to stop.
-pub const STOP_MS: u64 = 1500;
+const STOP_MS: u64 = 1500;
+/// The calls that a restart is timed by.
+const CHANGES: [&str; 8] = [
+    "StopContainer",
+    "StopPodSandbox",
+    "NodeUnprepareResources",
+    "NodePrepareResources",
+    "Allocate",
+    "RunPodSandbox",
+    "CreateContainer",
+    "StartContainer",
+];
 
 pub struct Node {
-    runtime: Scripted,
+    pub runtime: Scripted,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// By id, until they are stopped.
-    containers: BTreeMap<String, Container>,
+    /// How many of `CHANGES` have arrived.
+    calls: usize,
     /// The uids of the claims that have the DRA driver's only device.
     prepared: BTreeSet<String>,
     faults: Vec<String>,
 }
 
-#[derive(Clone)]
-struct Container {
-    sandbox: String,
-    life: String,
-    round: String,
-    has: BTreeSet<String>,
-    is_running: bool,
-}
-
 impl Node {
     pub fn start() -> Result<Arc<Self>> {
+        let journal = Journal::new(&[]);
+        csi::start(&journal)?;
         let node = Arc::new(Self {
-            runtime: Scripted::new(Journal::new(&[])),
+            runtime: Scripted::new(journal),
             state: Mutex::default(),
         });
         let served = node.clone();
@@ -82,17 +85,24 @@ impl Node {
         Ok(node)
     }
 
-    pub fn runs(&self, life: &str, round: u16) -> bool {
-        let (state, round) = (self.state.lock(), round.to_string());
-        let mut all = state.containers.values();
-        all.any(|one| one.is_running && one.life == life && one.round == round)
+    pub fn calls(&self) -> usize {
+        self.state.lock().calls
     }
 
-    pub fn faults(&self) -> Vec<String> {
-        self.state.lock().faults.clone()
+    /// Beside the invariant, the DRA device must be unprepared before another claim gets it.
+    pub fn check(&self) -> Result<()> {
+        let faults = self.state.lock().faults.join("\n");
+        ensure!(faults.is_empty(), "{faults}");
+        self.runtime.check_exclusive()
     }
 
     async fn handle(self: Arc<Self>, call: Call) -> grpc::Response {
+        if CHANGES.contains(&call.method()) {
+            self.state.lock().calls += 1;
+        }
+        if call.method() == "StopContainer" {
+            tokio::time::sleep(Duration::from_millis(STOP_MS)).await;
+        }
         match call.method() {
             "GetContainerEvents" => grpc::stream(self.runtime.events()),
             "ListAndWatch" => {
@@ -108,32 +118,8 @@ impl Node {
             "Allocate" => grpc::respond(allocation()),
             "NodePrepareResources" => grpc::respond(self.prepare(&call)),
             "NodeUnprepareResources" => grpc::respond(self.unprepare(&call)),
-            _ => grpc::respond(self.call_runtime(&call).await),
+            _ => grpc::respond(self.runtime.answer(&call).await),
         }
-    }
-
-    async fn call_runtime(&self, call: &Call) -> Answer {
-        if call.method() == "StopContainer" {
-            tokio::time::sleep(Duration::from_millis(STOP_MS)).await;
-            // Before the runtime reports the exit.
-            let request: cri::StopContainerRequest = call.decode()?;
-            self.state.lock().containers.remove(&request.container_id);
-        }
-        let answer = self.runtime.answer(call).await?;
-        let mut state = self.state.lock();
-        match call.method() {
-            "CreateContainer" => {
-                let id = String::decode(answer.clone()).unwrap_or_default();
-                state.containers.insert(id, Container::of(call.decode()?));
-            }
-            "StartContainer" => state.start(&call.decode::<String>()?),
-            "StopPodSandbox" | "RemovePodSandbox" => {
-                let id: String = call.decode()?;
-                state.containers.retain(|_, one| one.sandbox != id);
-            }
-            _ => {}
-        }
-        Ok(answer)
     }
 
     fn prepare(&self, call: &Call) -> Answer {
@@ -173,82 +159,6 @@ impl Node {
             response.claims.entry(claim.uid).or_default();
         }
         encode(response)
-    }
-}
-
-impl State {
-    /// Checks the invariant.
-    fn start(&mut self, id: &str) {
-        let Some(new) = self.containers.get_mut(id) else {
-            return;
-        };
-        new.is_running = true;
-        let new = new.clone();
-        let pod = format!("{} {}", new.life, new.round);
-        if new.has.is_empty() {
-            self.faults.push(format!("{pod} did not get what it asked for"));
-        }
-        let others = self
-            .containers
-            .values()
-            .filter(|old| old.is_running && old.sandbox != new.sandbox);
-        for old in others {
-            for thing in new.has.intersection(&old.has) {
-                self.faults.push(format!(
-                    "{pod} got {thing} while {} {} still had it",
-                    old.life, old.round
-                ));
-            }
-        }
-    }
-}
-
-impl Container {
-    fn of(request: cri::CreateContainerRequest) -> Self {
-        let (config, sandbox) = (
-            request.config.unwrap_or_default(),
-            request.sandbox_config.unwrap_or_default(),
-        );
-        let [life, round] = ["life", "round"].map(|key| sandbox.labels.get(key).cloned().unwrap_or_default());
-        let mut has = BTreeSet::new();
-        let volumes = config
-            .mounts
-            .iter()
-            .filter(|mount| mount.container_path == "/data");
-        let directories = volumes.filter_map(|mount| std::fs::metadata(&mount.host_path).ok());
-        has.extend(directories.map(|root| format!("the volume {}:{}", root.dev(), root.ino())));
-        has.extend(
-            sandbox
-                .port_mappings
-                .iter()
-                .map(|port| format!("the host port {}", port.host_port)),
-        );
-        has.extend(
-            config
-                .devices
-                .iter()
-                .map(|device| format!("the device {}", device.host_path)),
-        );
-        has.extend(
-            config
-                .cdi_devices
-                .iter()
-                .map(|device| format!("the device {}", device.name)),
-        );
-        // The other pods have the shared pool.
-        let pinned = config
-            .linux
-            .and_then(|linux| linux.resources)
-            .filter(|_| life == "cpu");
-        has.extend(pinned.map(|resources| format!("the CPU {}", resources.cpuset_cpus)));
-        has.extend((life == "name").then(|| "its name".to_owned()));
-        Self {
-            sandbox: request.pod_sandbox_id,
-            life,
-            round,
-            has,
-            is_running: false,
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod cri;
 pub mod csi;
+pub mod exclusive;
 pub mod grpc;
 pub mod pod_ports;
 pub mod scripted;

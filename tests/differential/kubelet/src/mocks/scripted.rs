@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tonic::Status;
 
+use super::exclusive::Holder;
 use super::grpc::{Answer, Call, encode};
 use crate::journal::{Shared, digest};
 use crate::life::{self, Behaviour};
@@ -32,12 +33,15 @@ struct State {
     pulled: BTreeSet<String>,
     /// Answers by method and request, until the next change. Upstream lists everything once a second.
     listings: HashMap<(String, Bytes), Answer>,
+    /// Of the invariant in `exclusive`.
+    violations: Vec<String>,
 }
 
 struct Container {
     sandbox: String,
     status: cri::ContainerStatus,
     behaviour: Behaviour,
+    holder: Holder,
 }
 
 fn now() -> i64 {
@@ -87,6 +91,26 @@ impl Scripted {
         // Upstream's kubelet does not subscribe.
         let _ = self.exits.send(prost::Message::encode_to_vec(&event).into());
         true
+    }
+
+    /// Fails if a container has started with something that another pod still had.
+    pub fn check_exclusive(&self) -> anyhow::Result<()> {
+        let violations = self.state.lock().violations.join("\n");
+        anyhow::ensure!(violations.is_empty(), "{violations}");
+        Ok(())
+    }
+
+    /// The id and the holdings of a running container whose pod has this label.
+    pub fn running(&self, key: &str, value: &str) -> Option<(String, Holder)> {
+        let state = self.state.lock();
+        let found = state.containers.values().find(|it| {
+            let label = state
+                .sandboxes
+                .get(&it.sandbox)
+                .and_then(|sandbox| sandbox.labels.get(key));
+            it.is_running() && label.is_some_and(|label| label == value)
+        });
+        found.map(|it| (it.status.id.clone(), it.holder.clone()))
     }
 
     /// The messages of `GetContainerEvents`.
@@ -155,6 +179,7 @@ impl Scripted {
             request.config.unwrap_or_default(),
             request.sandbox_config.unwrap_or_default(),
         );
+        let holder = Holder::of(&config, &sandbox);
         let metadata = config.metadata.unwrap_or_default();
         let number = life::number_in(&sandbox.metadata.unwrap_or_default().namespace);
         let behaviour = number.map(|number| self.journal.lock().entry(number).life.behaviour(&metadata.name));
@@ -194,6 +219,7 @@ impl Scripted {
             sandbox: request.pod_sandbox_id,
             status,
             behaviour: behaviour.unwrap_or_default(),
+            holder,
         };
         state.listings.clear();
         state.containers.insert(id.clone(), container);
@@ -204,6 +230,15 @@ impl Scripted {
 impl State {
     fn container(&mut self, id: &str) -> Result<&mut Container, Status> {
         self.containers.get_mut(id).ok_or_else(not_found)
+    }
+
+    fn start_container(&mut self, id: &str) -> Answer {
+        let new = self.container(id)?.holder.clone();
+        for old in self.containers.values().filter(|it| it.is_running()) {
+            self.violations.extend(new.violations(&old.holder));
+        }
+        self.container(id)?.start()?;
+        encode(())
     }
 
     /// A message whose only field is a string has the encoding of that string.
@@ -241,7 +276,7 @@ impl State {
             "ContainerStats" => encode(cri::ContainerStatsResponse {
                 stats: Some(Default::default()),
             }),
-            "StartContainer" => encode(self.container(&call.decode::<String>()?)?.start()?),
+            "StartContainer" => self.start_container(&call.decode::<String>()?),
             "RemoveContainer" => {
                 self.containers.remove(&call.decode::<String>()?);
                 encode(())
@@ -388,6 +423,10 @@ impl State {
 }
 
 impl Container {
+    fn is_running(&self) -> bool {
+        self.status.state() == ContainerState::ContainerRunning
+    }
+
     fn start(&mut self) -> std::io::Result<()> {
         let attempt = self.status.metadata.as_ref().map_or(0, |it| it.attempt);
         let first = format!("stdout F attempt {attempt}\n");
