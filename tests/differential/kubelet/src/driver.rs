@@ -204,7 +204,16 @@ impl Driver {
             return Ok(());
         }
         let mut lives = self.lives.clone();
-        lives.retain(|life| self.journal.lock().entry(life.number).pod.is_null());
+        lives.retain(|life| {
+            let pod = self.journal.lock().entry(life.number).pod.clone();
+            let has_ended = pod.is_null() || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+            // The users of a volume for several nodes may share it.
+            let mut modes = life
+                .objects
+                .iter()
+                .flat_map(|object| items(&object["spec"]["accessModes"]));
+            has_ended && !modes.any(|mode| text(mode).ends_with("Many"))
+        });
         let mut random = StdRng::seed_from_u64(seed ^ lives.first().map_or(0, |life| u64::from(life.number)));
         for number in 0..successors {
             for life in &lives {
