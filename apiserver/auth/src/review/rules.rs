@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use crate::authz::modes::AlwaysAllow;
 use crate::authz::node::Node;
-use crate::authz::rbac::Rbac;
 use crate::authz::rbac::rule::Rule;
+use crate::authz::rbac::{Rbac, join_errors};
 use crate::user::UserInfo;
 
 /// The rules a user holds, as far as an authorizer can list them.
@@ -28,7 +28,8 @@ impl RuleResolver for Rbac {
         let (rules, errors) = Rbac::rules_for(self, user, namespace);
         Rules {
             rules,
-            incomplete: !errors.is_empty(),
+            // A binding to a missing role grants nothing, so nothing is left out.
+            incomplete: false,
             errors,
         }
     }
@@ -90,7 +91,7 @@ pub fn self_subject_rules_review(
         "resourceRules": resource_rules, "nonResourceRules": path_rules, "incomplete": incomplete,
     });
     if !errors.is_empty() {
-        status["evaluationError"] = errors.join(", ").into();
+        status["evaluationError"] = join_errors(&errors).into();
     }
     let mut answer = review.clone();
     answer["spec"] = json!({});
@@ -122,5 +123,27 @@ mod tests {
                 .code,
             400
         );
+    }
+
+    #[test]
+    fn lists_each_binding_and_each_missing_role_once() {
+        use crate::authz::rbac::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
+        let objects: Arc<keelson_testkit::Objects> = Arc::default();
+        let rules = json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]);
+        objects.put(
+            &CLUSTER_ROLES,
+            json!({"metadata": {"name": "reader"}, "rules": rules}),
+        );
+        for (name, role) in [("a", "reader"), ("b", "gone"), ("c", "gone")] {
+            let binding = json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": role},
+                "subjects": [{"kind": "User", "name": "ann"}, {"kind": "Group", "name": "ops"}]});
+            objects.put(&CLUSTER_ROLE_BINDINGS, binding);
+        }
+        let resolvers: [Arc<dyn RuleResolver>; 1] = [Arc::new(Rbac::new(objects))];
+        let review = json!({"spec": {"namespace": "dev"}});
+        let answer = self_subject_rules_review(&review, &UserInfo::new("ann", &["ops"]), &resolvers).unwrap();
+        let status = json!({"resourceRules": rules, "nonResourceRules": [], "incomplete": false,
+            "evaluationError": "clusterrole.rbac.authorization.k8s.io \"gone\" not found"});
+        assert_eq!(answer["status"], status);
     }
 }

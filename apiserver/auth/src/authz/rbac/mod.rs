@@ -7,7 +7,7 @@ pub mod escalation;
 pub mod rule;
 pub mod snapshot;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use keelson_machinery::{GroupResource, ObjectReader};
@@ -107,10 +107,13 @@ impl Rbac {
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let mut rules = Vec::new();
         let mut errors = Vec::new();
+        // A binding may name the user several times, for example also through a group.
+        let mut bindings = HashSet::new();
         self.visit(user, namespace, |grant| {
             match &grant.rules {
-                Ok(own) => rules.extend(own.iter().cloned()),
-                Err(error) => errors.push(error.clone()),
+                Ok(own) if bindings.insert(grant.binding.clone()) => rules.extend(own.iter().cloned()),
+                Err(error) if !errors.contains(error) => errors.push(error.clone()),
+                _ => {}
             }
             None::<()>
         });
@@ -136,9 +139,16 @@ impl Authorizer for Rbac {
         match (allowed, errors.as_slice()) {
             (Some(by), _) => (Decision::Allow, format!("RBAC: allowed by {by}")),
             (None, []) => (Decision::NoOpinion, String::new()),
-            (None, [one]) => (Decision::NoOpinion, format!("RBAC: {one}")),
-            (None, many) => (Decision::NoOpinion, format!("RBAC: [{}]", many.join(", "))),
+            (None, all) => (Decision::NoOpinion, format!("RBAC: {}", join_errors(all))),
         }
+    }
+}
+
+/// One error as it is, several in brackets.
+pub(crate) fn join_errors(errors: &[String]) -> String {
+    match errors {
+        [one] => one.clone(),
+        many => format!("[{}]", many.join(", ")),
     }
 }
 

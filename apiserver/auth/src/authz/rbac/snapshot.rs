@@ -15,7 +15,7 @@ use crate::user::{UserInfo, service_account_user};
 #[derive(Clone, Debug)]
 pub struct Grant {
     /// Shown in the reason: `ClusterRoleBinding "x" of ClusterRole "y" to `.
-    binding: Arc<str>,
+    pub(super) binding: Arc<str>,
     /// `Group "z"`.
     subject: String,
     /// The role's rules, or why there are none.
