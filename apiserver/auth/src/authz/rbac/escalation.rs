@@ -6,7 +6,7 @@ use keelson_machinery::{GroupResource, Status};
 use serde_json::{Value, json};
 
 use super::rule::{Rule, covers, go_strings};
-use super::{CLUSTER_ROLES, GROUP, ROLES, Rbac};
+use super::{CLUSTER_ROLES, GROUP, ROLES, Rbac, join_errors};
 use crate::authz::{Attributes, Authorizer, Decision};
 use crate::user::{MASTERS, UserInfo};
 
@@ -56,7 +56,7 @@ fn special(request: &Attributes, verb: &'static str, resource: &'static str, nam
         verb: verb.into(),
         namespace: request.namespace.clone(),
         group: GROUP.into(),
-        version: request.version.clone(),
+        version: "*".into(),
         resource: resource.into(),
         name: name.to_owned(),
         is_resource: true,
@@ -105,10 +105,8 @@ fn check_role(
             {"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]},
             {"verbs": ["*"], "nonResourceURLs": ["*"]},
         ]);
-        confirm(rbac, &request.user, &request.namespace, &Rule::list(&everything)).map_err(|why| {
-            forbidden(format!(
-                "must have cluster-admin privileges to use an aggregationRule: {why}"
-            ))
+        confirm(rbac, &request.user, &request.namespace, &Rule::list(&everything)).map_err(|_| {
+            forbidden("must have cluster-admin privileges to use the aggregationRule".to_owned())
         })?;
     }
     Ok(())
@@ -176,11 +174,7 @@ fn confirm(rbac: &Rbac, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Re
         texts.join("\n"),
     );
     if !errors.is_empty() {
-        let errors = match errors.as_slice() {
-            [one] => one.clone(),
-            many => format!("[{}]", many.join(", ")),
-        };
-        text.push_str(&format!("; resolution errors: {errors}"));
+        text.push_str(&format!("; resolution errors: [{}]", join_errors(&errors)));
     }
     Err(text)
 }

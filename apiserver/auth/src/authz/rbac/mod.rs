@@ -341,4 +341,35 @@ mod tests {
             404
         );
     }
+
+    #[test]
+    fn aggregation_needs_every_permission() {
+        let rbac = Rbac::new(cluster());
+        let mut write = request("ann", &["ops"], "create", "", "clusterroles");
+        write.group = GROUP.into();
+        let sum = json!({"metadata": {"name": "sum"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
+        let status = escalation::check(&rbac, &rbac, &write, &sum, None).unwrap_err();
+        assert!(status.message.ends_with("to use the aggregationRule"), "{status}");
+    }
+
+    #[test]
+    fn asks_for_bind_and_escalate_in_every_version() {
+        struct AnyVersion;
+        impl Authorizer for AnyVersion {
+            fn authorize(&self, request: &Attributes) -> (Decision, String) {
+                assert_eq!(&*request.version, "*");
+                (Decision::Allow, String::new())
+            }
+        }
+        let rbac = Rbac::new(cluster());
+        let object = json!({"metadata": {"name": "x"}, "roleRef": {"kind": "Role", "name": "owner"}});
+        for resource in ["roles", "rolebindings"] {
+            let mut write = request("ann", &[], "create", "dev", resource);
+            write.group = GROUP.into();
+            assert_eq!(
+                escalation::check(&rbac, &AnyVersion, &write, &object, None),
+                Ok(())
+            );
+        }
+    }
 }
