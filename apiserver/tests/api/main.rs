@@ -29,6 +29,7 @@ mod history;
 mod hook;
 mod hostile;
 mod kms_plugin;
+mod lagging_cache;
 mod long_names;
 mod lost_history;
 mod methods;

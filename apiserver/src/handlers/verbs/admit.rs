@@ -159,7 +159,10 @@ impl<'a> Write<'a> {
     async fn judge(&self, api: &Api, context: &mut Context, object: &Value) -> Result<(), Status> {
         if self.operation != Operation::Delete {
             let mut request = request::attributes(context);
-            escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)?;
+            retry_if_stale(api, || {
+                escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)
+            })
+            .await?;
             request.name.clone_from(&self.target.name);
             if request.group == REGISTRATION {
                 admission::refuse_reserved_name(&self.attributes(api, context), object)?;
@@ -211,8 +214,8 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Runs the plugins again after a refusal if the cache was behind the store: the namespace, service account or class that the plugins missed may
-/// just have been created through another server.
+/// Runs the plugins again after a refusal if the cache was behind the store: the namespace, service account, class or
+/// role that they missed may just have been created through another server.
 async fn retry_if_stale<T>(
     api: &Api,
     mut run_plugins: impl FnMut() -> Result<T, Status>,

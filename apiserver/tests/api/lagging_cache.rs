@@ -1,0 +1,57 @@
+//! Admission on a server whose cache lacks a write that another server has acknowledged.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::cluster::Store;
+use crate::relay::Relay;
+use crate::security::server::{Files, Reply, Secured, ours};
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+
+struct Servers {
+    current: Secured,
+    lagging: Secured,
+    relay: Relay,
+    _files: [Files; 2],
+    _store: Store,
+}
+
+impl Servers {
+    async fn start() -> Self {
+        let (store, files) = (Store::start().await, [Files::new(), Files::new()]);
+        let (relay, program, flags) = (Relay::start(&store).await, ours(), "--authorization-mode=RBAC");
+        Self {
+            current: Secured::start_program(&program, &store.url, &files[0], flags).await,
+            lagging: Secured::start_program(&program, &relay.url, &files[1], flags).await,
+            relay,
+            _files: files,
+            _store: store,
+        }
+    }
+
+    /// Creates a role through one server, and posts to the other before that has heard of it.
+    async fn post_after_role(&self, token: &str, path: &str, body: Value) -> Reply {
+        self.relay.freeze(true);
+        let role = json!({"metadata": {"name": "new"}});
+        self.current.create(&format!("{RBAC}/roles"), role).await;
+        let catch_up = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            self.relay.freeze(false);
+        };
+        tokio::join!(self.lagging.post(token, path, body), catch_up).0
+    }
+}
+
+#[tokio::test]
+async fn binds_a_role_that_another_server_has_just_created() {
+    let servers = Servers::start().await;
+    let rules = json!([{"verbs": ["create"], "apiGroups": ["*"], "resources": ["rolebindings"]}]);
+    servers.lagging.grant("ann", rules).await;
+    let binding = json!({"metadata": {"name": "new"}, "roleRef": {"kind": "Role", "name": "new"}});
+    let reply = servers
+        .post_after_role("ann", &format!("{RBAC}/rolebindings"), binding)
+        .await;
+    assert_eq!(reply.code, 201, "{}", reply.text);
+}
