@@ -13,7 +13,7 @@ use crate::plugins::event_rate_limit::Limit;
 use crate::plugins::owner_references::ResourceOf;
 use crate::plugins::{ACCEPT_ABRIDGED_PODS, ELSEWHERE, PLUGINS, Stage};
 use crate::settings::Settings;
-use crate::{Admission, AdmissionAttributes, Effect};
+use crate::{Admission, AdmissionAttributes, Effect, Finding};
 
 /// The enabled plugins and their settings.
 #[derive(Clone)]
@@ -210,9 +210,26 @@ impl Chain {
         object: &Value,
         reader: &dyn ObjectReader,
     ) -> Result<Vec<String>, Status> {
+        self.validate_with_findings(attributes, object, reader, &mut Vec::new())
+    }
+
+    /// As [`Self::validate`]. Replaces `findings` by those of this run, so that a repeated run is counted once.
+    ///
+    /// # Errors
+    /// A plugin refuses the request.
+    pub fn validate_with_findings(
+        &self,
+        attributes: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+        findings: &mut Vec<Finding>,
+    ) -> Result<Vec<String>, Status> {
+        findings.clear();
         let mut warnings = Vec::new();
         for plugin in Self::asked(&self.early, attributes) {
-            plugin.validate(attributes, object, reader)?;
+            let outcome = plugin.validate(attributes, object, reader);
+            findings.extend(plugin.findings(attributes, object, reader, outcome.is_ok()));
+            outcome?;
             warnings.extend(plugin.warnings(attributes, object, reader));
         }
         Ok(warnings)

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use keelson_admission::{Admission as Plugin, AdmissionAttributes, Effect, Operation};
+use keelson_admission::{Admission as Plugin, AdmissionAttributes, Effect, Finding, Operation};
 use keelson_base::metrics::{Registry, histogram};
 use keelson_base::series::Family;
 use keelson_machinery::{ObjectReader, Status, Value};
@@ -84,12 +84,18 @@ impl Admission {
         self.steps.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
+    /// Counts what Pod Security found in a write.
+    pub(crate) fn found(&self, attributes: &AdmissionAttributes<'_>, findings: &[Finding]) {
+        for finding in findings {
+            self.pod_security.record(attributes, *finding);
+        }
+    }
+
     /// The plugin, with its calls counted.
     pub fn observed(&self, plugin: Box<dyn Plugin>) -> Box<dyn Plugin> {
         Box::new(Observed {
             plugin,
             durations: self.plugins.clone(),
-            pod_security: self.pod_security.clone(),
         })
     }
 }
@@ -98,7 +104,6 @@ impl Admission {
 struct Observed {
     plugin: Box<dyn Plugin>,
     durations: Histograms<PluginLabels>,
-    pod_security: PodSecurity,
 }
 
 impl Observed {
@@ -155,13 +160,19 @@ impl Plugin for Observed {
         object: &Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        let outcome = self.call(attributes, Step::Validate, |plugin| {
+        self.call(attributes, Step::Validate, |plugin| {
             plugin.validate(attributes, object, reader)
-        });
-        for finding in self.plugin.findings(attributes, object, reader, outcome.is_ok()) {
-            self.pod_security.record(attributes, finding);
-        }
-        outcome
+        })
+    }
+
+    fn findings(
+        &self,
+        attributes: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+        is_allowed: bool,
+    ) -> Vec<Finding> {
+        self.plugin.findings(attributes, object, reader, is_allowed)
     }
 
     fn effects(

@@ -55,3 +55,22 @@ async fn binds_a_role_that_another_server_has_just_created() {
         .await;
     assert_eq!(reply.code, 201, "{}", reply.text);
 }
+
+#[tokio::test]
+async fn counts_a_repeated_pod_security_check_once() {
+    let servers = Servers::start().await;
+    let namespace =
+        json!({"metadata": {"name": "dev", "labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    servers.lagging.create("/api/v1/namespaces", namespace).await;
+    let pod = json!({"metadata": {"name": "p"},
+        "spec": {"hostPID": true, "containers": [{"name": "c", "image": "i"}]}});
+    let reply = servers
+        .post_after_role("root", "/api/v1/namespaces/dev/pods", pod)
+        .await;
+    assert_eq!(reply.code, 403, "{}", reply.text);
+    let metrics = servers.lagging.get("root", "/metrics").await.text;
+    let denials = metrics
+        .lines()
+        .find(|line| line.starts_with(r#"pod_security_evaluations_total{decision="deny""#));
+    assert!(denials.is_some_and(|line| line.ends_with(" 1")), "{denials:?}");
+}

@@ -188,7 +188,14 @@ impl<'a> Write<'a> {
         }
         let warnings = {
             let attributes = self.attributes(api, context);
-            retry_if_stale(api, || api.admission.validate(&attributes, object, &*api.reader)).await?
+            let mut findings = Vec::new();
+            let run_plugins = || {
+                api.admission
+                    .validate_with_findings(&attributes, object, &*api.reader, &mut findings)
+            };
+            let outcome = retry_if_stale(api, run_plugins).await;
+            api.metrics.admission.found(&attributes, &findings);
+            outcome?
         };
         for warning in warnings {
             context.warn(warning);
