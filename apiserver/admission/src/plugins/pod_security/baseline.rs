@@ -138,7 +138,8 @@ pub fn host_probes(spec: &Value) -> Option<Violation> {
     let hosts = unique(containers(spec).flat_map(of).collect());
     let verb = plural("uses", "use", names.len());
     let noun = plural("host", "hosts", hosts.len());
-    let who = containers_named(&names);
+    // Unlike the other checks, upstream sorts the names here.
+    let who = containers_named(&unique(names));
     violation(
         "probe or lifecycle host",
         format!("{who} {verb} probe or lifecycle {noun} {}", quoted(&hosts)),

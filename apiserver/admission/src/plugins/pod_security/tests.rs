@@ -195,3 +195,11 @@ fn refuses_a_pod_whose_namespace_is_missing() {
         "Internal error occurred: failed to lookup namespace \"dev\""
     );
 }
+
+#[test]
+fn sorts_the_containers_that_probe_other_hosts() {
+    let probe = json!({"tcpSocket": {"host": "h"}});
+    let containers = ["z", "a"].map(|name| json!({"name": name, "livenessProbe": probe}));
+    let text = refused("baseline", json!({"containers": containers}));
+    assert!(text.contains(r#"containers "a", "z" use"#), "{text}");
+}
