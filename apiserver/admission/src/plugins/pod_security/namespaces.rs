@@ -1,6 +1,7 @@
 //! Validates a namespace's Pod Security labels and warns about existing pods that a new level would reject.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use serde_json::Value;
@@ -9,6 +10,7 @@ use super::names::plural;
 use super::policy::{Level, Policy, Standard, label};
 use super::{PodSecurity, checks};
 use crate::AdmissionAttributes;
+use crate::value::str_of;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 /// How many pods are checked when a namespace's level changes.
@@ -78,6 +80,7 @@ impl PodSecurity {
     fn existing_pods(&self, namespace: &str, standard: Standard, reader: &dyn ObjectReader) -> Vec<String> {
         let mut pods = reader.list(&PODS, Some(namespace));
         pods.retain(|pod| !self.exemptions.has_runtime_class_of(pod));
+        let pods = replicas_last(pods);
         // The first pod's name and the number of others, for each combination of reasons.
         let mut groups: BTreeMap<String, (&str, usize)> = BTreeMap::new();
         for pod in pods.iter().take(PODS_CHECKED_MAX) {
@@ -114,5 +117,33 @@ impl PodSecurity {
         });
         warnings.extend(lines.collect::<BTreeSet<_>>());
         warnings
+    }
+}
+
+/// Replicas are alike, so they must not use up [`PODS_CHECKED_MAX`] before other workloads are checked.
+fn replicas_last(pods: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
+    let mut controllers = BTreeSet::new();
+    let (mut first, replicas): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| {
+        meta::controller_of(pod).is_none_or(|owner| controllers.insert(str_of(&owner["uid"]).to_owned()))
+    });
+    first.extend(replicas);
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn checks_one_pod_of_each_controller_before_its_replicas() {
+        let pods = [("a1", "a"), ("a2", "a"), ("b1", "b"), ("c1", ""), ("c2", "")].map(|(name, uid)| {
+            let owner = json!({"uid": uid, "controller": !uid.is_empty()});
+            Arc::new(json!({"metadata": {"name": name, "ownerReferences": [owner]}}))
+        });
+        let ordered = replicas_last(pods.to_vec());
+        let names: Vec<&str> = ordered.iter().map(|pod| meta::name(pod)).collect();
+        assert_eq!(names, ["a1", "b1", "c1", "c2", "a2"]);
     }
 }
