@@ -273,11 +273,15 @@ impl<'a> Transaction<'a> {
         match outcome {
             Outcome::Put(value) => self.put(value).await,
             Outcome::Remove(last) => self.remove(last).await,
-            Outcome::Show(mut value) => Ok(Some(Done {
-                json: self.restored(encode_defaulted(&mut value, self.hub))?,
-                created: false,
-                removed: false,
-            })),
+            Outcome::Show(mut value) => {
+                let json = self.restored(encode_defaulted(&mut value, self.hub))?;
+                check_depth(&json, self.current())?;
+                Ok(Some(Done {
+                    json,
+                    created: false,
+                    removed: false,
+                }))
+            }
         }
     }
 
@@ -454,7 +458,7 @@ impl<'a> Transaction<'a> {
 }
 
 /// Refuses an object that its readers could not parse. One that an earlier release has stored may keep its depth.
-fn check_depth(json: &[u8], current: Option<&Current>) -> Result<(), Status> {
+pub(crate) fn check_depth(json: &[u8], current: Option<&Current>) -> Result<(), Status> {
     let depth = codec::depth(json);
     if depth <= OBJECT_DEPTH_MAX || current.is_some_and(|current| depth <= codec::depth(&current.json)) {
         return Ok(());

@@ -11,7 +11,7 @@ use crate::handlers::authorization::may_create;
 use crate::handlers::encoding::object;
 use crate::limits::{GENERATE_NAME_ATTEMPTS, NAME_BYTES_MAX};
 use crate::registry::hooks::{self, Reservation};
-use crate::registry::transaction::{Done, Outcome, Transaction, encode_defaulted};
+use crate::registry::transaction::{Done, Outcome, Transaction, check_depth, encode_defaulted};
 use crate::request::context::Context;
 use crate::storage::keys;
 use crate::wire::Response;
@@ -204,9 +204,11 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
     Ok(())
 }
 
-/// A dry run fails for an existing name, as the write would.
+/// A dry run fails for too deep an object or an existing name, as the write would.
 async fn simulate(target: &Target, mut object: Value) -> Result<Done, Status> {
     let hub = &target.served.hub;
+    let json = encode_defaulted(&mut object, hub);
+    check_depth(&json, None)?;
     hub.progress().wait_current().await?;
     let key = keys::local(meta::namespace(&object), meta::name(&object));
     if let Some(existing) = hub.get(&key).await? {
@@ -217,7 +219,7 @@ async fn simulate(target: &Target, mut object: Value) -> Result<Done, Status> {
         ));
     }
     Ok(Done {
-        json: encode_defaulted(&mut object, hub),
+        json,
         created: true,
         removed: false,
     })

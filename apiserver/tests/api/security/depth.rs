@@ -65,6 +65,22 @@ async fn stores_only_objects_that_can_be_listed() {
 }
 
 #[tokio::test]
+async fn dry_run_refuses_the_same_depth_as_a_write() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "").await;
+    define(&server, free_form()).await;
+    server.create(THINGS, thing("old", 1)).await;
+    let (all, one) = (format!("{THINGS}?dryRun=All"), format!("{THINGS}/old?dryRun=All"));
+    for (depth, codes) in [(114, [201, 200]), (122, [400, 400])] {
+        let created = server.post("root", &all, thing("new", depth)).await;
+        let patched = server
+            .send("root", Method::PATCH, &one, &[], &thing("old", depth))
+            .await;
+        assert_eq!([created.code, patched.code], codes, "{depth}");
+    }
+}
+
+#[tokio::test]
 async fn reads_and_deletes_an_object_with_owners_too_deep_to_parse() {
     let (store, files) = (Store::start().await, Files::new());
     let server = Secured::start(&store, &files, "").await;
