@@ -198,9 +198,46 @@ pub fn is_cleaned_up(definition: &Value) -> bool {
         && meta::finalizers(definition).any(|finalizer| finalizer == CLEANUP)
 }
 
-/// Says that the deletion of its instances has begun.
+const DELETION_FAILED: &str = "InstanceDeletionFailed";
+const DELETION_CHECK: &str = "InstanceDeletionCheck";
+
+fn has_reason(definition: &Value, reason: &str) -> bool {
+    let mut conditions = list(&definition["status"]["conditions"]).iter();
+    conditions.any(|one| one["type"] == "Terminating" && one["reason"] == reason)
+}
+
+/// Says that its instances could not be deleted. Further failures change nothing.
+pub fn cleaning_failed(definition: &Value, cause: &str, now: Timestamp) -> Option<Value> {
+    let message = format!("could not issue all deletes: {cause}");
+    delayed(definition, DELETION_FAILED, &message, now)
+}
+
+/// Says that instances remain after the usual time.
+pub fn cleaning_overdue(definition: &Value, now: Timestamp) -> Option<Value> {
+    let message = "could not confirm zero CustomResources remaining: context deadline exceeded";
+    delayed(definition, DELETION_CHECK, message, now)
+}
+
+fn delayed(definition: &Value, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
+    if !is_cleaned_up(definition) || has_reason(definition, reason) {
+        return None;
+    }
+    let mut new = definition.clone();
+    put(
+        set::object(&mut new, "status"),
+        "Terminating",
+        "True",
+        reason,
+        message,
+        now,
+    );
+    Some(new)
+}
+
+/// Says that the deletion of its instances has begun. A retry keeps the reason for the delay.
 pub fn cleaning(definition: &Value, now: Timestamp) -> Option<Value> {
-    if !is_cleaned_up(definition) {
+    let is_delayed = has_reason(definition, DELETION_FAILED) || has_reason(definition, DELETION_CHECK);
+    if !is_cleaned_up(definition) || is_delayed {
         return None;
     }
     let mut new = definition.clone();
@@ -369,6 +406,20 @@ mod tests {
         let released = released(&marked, now).unwrap();
         assert_eq!(released["metadata"].get("finalizers"), None);
         assert!(!is_true(&released, "Terminating"));
+    }
+
+    #[test]
+    fn delayed_deletion_states_its_reason_once() {
+        let now = Timestamp::UNIX_EPOCH;
+        let mut marked = marked_for_deletion(&definition("foos", "f"), now);
+        marked["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        let failed = cleaning_failed(&marked, "no space", now).unwrap();
+        assert_eq!(reasons(&failed), ["InstanceDeletionFailed"]);
+        assert_eq!(cleaning(&failed, now), None);
+        assert_eq!(cleaning_failed(&failed, "timeout", now), None);
+        let overdue = cleaning_overdue(&failed, now).unwrap();
+        assert_eq!(reasons(&overdue), ["InstanceDeletionCheck"]);
+        assert_eq!(cleaning_overdue(&released(&overdue, now).unwrap(), now), None);
     }
 
     #[test]

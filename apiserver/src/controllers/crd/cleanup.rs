@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use keelson_kinds::extensions::lifecycle;
-use keelson_machinery::Status;
+use keelson_machinery::{Status, Value};
 
 use super::write;
 use crate::cache::Selection;
@@ -19,18 +19,40 @@ use crate::registry::transaction::Transaction;
 
 /// Between attempts while the store cannot be written.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How long instances may remain before the CRD's condition says so, as upstream.
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// Runs until the definition is let go, or the server stops.
 pub(super) async fn run(backend: Arc<Backend>, name: String) {
     let cleaned = async {
-        while let Err(error) = clean(&backend, &name).await {
+        while let Err(error) = attempt(&backend, &name).await {
             tracing::warn!(%error, name, "failed to delete the custom resources of a CRD; retrying");
+            let failed =
+                |stored: &Value| lifecycle::cleaning_failed(stored, &error.message, Timestamp::now());
+            // The next attempt reports again if this write fails too.
+            _ = write(&backend, &name, failed).await;
             tokio::time::sleep(PAUSE).await;
         }
     };
     tokio::select! {
         () = backend.shutdown.wait() => {}
         () = cleaned => {}
+    }
+}
+
+/// Cleans, and reports in the CRD's status if that takes long.
+async fn attempt(backend: &Backend, name: &str) -> Result<(), Status> {
+    let report = async {
+        tokio::time::sleep(OVERDUE_AFTER).await;
+        write(backend, name, |stored| {
+            lifecycle::cleaning_overdue(stored, Timestamp::now())
+        })
+        .await?;
+        std::future::pending::<Result<(), Status>>().await
+    };
+    tokio::select! {
+        outcome = clean(backend, name) => outcome,
+        failure = report => failure,
     }
 }
 
