@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_client::Key;
+use keelson_controller::runtime::WorkError;
+use keelson_controller::{Queue, Target};
 use keelson_rules::selector;
+use kube::Client;
+use serde_json::json;
 
 use crate::context::Context;
 
@@ -24,31 +26,45 @@ pub fn start(context: &Context) {
             .filter(|role| role.aggregation_rule.is_some());
         aggregated.for_each(|role| changed.add(Key::of(role.as_ref())));
     });
-    context.run(Arc::new(Aggregation { roles }), queue, NAME, 5);
-}
-
-struct Aggregation {
-    roles: Informer<ClusterRole>,
-}
-
-impl Controller for Aggregation {
-    fn name(&self) -> &'static str {
-        NAME
-    }
-
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
-        match self.roles.get_key(key) {
-            Some(role) => reconcile(&role, &self.roles.list()),
-            None => Plan::nothing(),
+    let client = context.client.clone();
+    context.drive(NAME, queue, 5, move |key: Key| {
+        let request = roles.get_key(&key).and_then(|role| {
+            let rules = changed_rules(&role, &roles.list())?;
+            Some(apply_request(&role, &rules))
+        });
+        let client = client.clone();
+        async move {
+            if let Some(request) = request {
+                send(&client, request).await?;
+            }
+            Ok::<_, WorkError>(None)
         }
-    }
+    });
 }
 
-/// `all` in order of name.
-fn reconcile(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Plan {
-    let Some(aggregation) = &role.aggregation_rule else {
-        return Plan::nothing();
-    };
+type Request = Result<http::Request<Vec<u8>>, http::Error>;
+
+async fn send(client: &Client, request: Request) -> Result<(), kube::Error> {
+    let request = request.map_err(kube::Error::HttpError)?;
+    client.request_text(request).await.map(|_| ())
+}
+
+/// Applies under upstream's manager name, by which deployment tools recognize rules that they did not write.
+///
+/// An empty list is sent too: leaving it out would keep rules that another manager also owns.
+fn apply_request(role: &ClusterRole, rules: &[PolicyRule]) -> Request {
+    let own = &role.metadata;
+    let body = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "rules": rules,
+        "metadata": {"name": own.name, "uid": own.uid, "resourceVersion": own.resource_version}});
+    let path = Target::of(role).path(true);
+    http::Request::patch(format!("{path}?fieldManager={NAME}&force=true"))
+        .header(http::header::CONTENT_TYPE, "application/apply-patch+yaml")
+        .body(body.to_string().into_bytes())
+}
+
+/// The rules that the role should have, if it has others. `all` is in order of name.
+fn changed_rules(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
+    let aggregation = role.aggregation_rule.as_ref()?;
     let mut rules: Vec<PolicyRule> = Vec::new();
     for selector in aggregation.cluster_role_selectors.iter().flatten() {
         let selected = all.iter().filter(|other| {
@@ -61,12 +77,7 @@ fn reconcile(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Plan {
             }
         }
     }
-    if role.rules.as_deref().unwrap_or_default() == rules {
-        return Plan::nothing();
-    }
-    let mut updated = role.clone();
-    updated.rules = Some(rules);
-    Plan::of(vec![Action::update(&updated)])
+    (role.rules.as_deref().unwrap_or_default() != rules).then_some(rules)
 }
 
 #[cfg(test)]
@@ -102,15 +113,20 @@ mod tests {
             role("c", "to", "list"),
             role("d", "x", "watch"),
         ];
-        let plan = reconcile(&sum, &all);
-        let updated: ClusterRole = serde_json::from_value(plan.actions[0].body.clone()).unwrap();
-        let verbs: Vec<_> = updated
-            .rules
-            .iter()
-            .flatten()
-            .map(|r| r.verbs[0].as_str())
-            .collect();
+        sum.rules = changed_rules(&sum, &all);
+        let verbs: Vec<_> = sum.rules.iter().flatten().map(|r| r.verbs[0].as_str()).collect();
         assert_eq!(verbs, ["get", "list"]);
-        assert!(reconcile(&updated, &all).actions.is_empty());
+        assert_eq!(changed_rules(&sum, &all), None);
+    }
+
+    #[test]
+    fn applies_even_empty_rules_as_upstreams_manager() {
+        let request = apply_request(&role("sum", "x", "get"), &[]).unwrap();
+        assert_eq!(
+            request.uri().query(),
+            Some("fieldManager=clusterrole-aggregation-controller&force=true")
+        );
+        let body: serde_json::Value = serde_json::from_slice(request.body()).unwrap();
+        assert_eq!(body["rules"], json!([]));
     }
 }
