@@ -482,3 +482,42 @@ async fn admission_webhooks_see_the_version_they_ask_for() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policies_get_parameters_in_the_version_that_they_name() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    define(&client, &hook, "convert").await;
+    let parameter = crontab("v1", "a", json!({"hostPort": "here:1"}));
+    assert_eq!(client.post(CRONTABS, &parameter).await.0, StatusCode::CREATED);
+    let patch = "[JSONPatch{op: 'add', path: '/data/host', value: string(params.host)}]";
+    let mutating = json!({"reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}]});
+    let validating = json!({"validations": [{"expression": "object.data.port == params.port"}]});
+    for (kind, mut spec, mut binding) in [
+        ("mutating", mutating, json!({})),
+        ("validating", validating, json!({"validationActions": ["Deny"]})),
+    ] {
+        spec["paramKind"] = json!({"apiVersion": "stable.example.com/v2", "kind": "CronTab"});
+        spec["matchConstraints"] = json!({"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
+            "operations": ["CREATE"], "resources": ["configmaps"], "resourceNames": ["c"]}]});
+        binding["policyName"] = "p".into();
+        binding["paramRef"] = json!({"name": "a", "parameterNotFoundAction": "Deny"});
+        for (collection, spec) in [("policies", spec), ("policybindings", binding)] {
+            let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}admission{collection}");
+            let (code, made) = client
+                .post(&path, &json!({"metadata": {"name": "p"}, "spec": spec}))
+                .await;
+            assert_eq!(code, StatusCode::CREATED, "{made}");
+        }
+    }
+    let path = "/api/v1/namespaces/default/configmaps";
+    let with_port = |port: &str| json!({"metadata": {"name": "c"}, "data": {"port": port}});
+    let (code, refused) = client.post(path, &with_port("2")).await;
+    assert_eq!(code, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
+    let (_, made) = client.post(path, &with_port("1")).await;
+    assert_eq!(made["data"], json!({"host": "here", "port": "1"}), "{made}");
+    assert_eq!(questions(&client).await, 1);
+    server.stop().await;
+}

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use keelson_machinery::labels::Selector;
-use keelson_machinery::{GroupResource, GroupVersion, ObjectReader, meta};
+use keelson_machinery::{GroupResource, GroupVersion, GroupVersionResource, ObjectReader, Status, meta};
 use keelson_schema::resources;
 use serde_json::Value;
 
+use super::Versions;
 use crate::value::{items, str_of};
 
 const DEFINITIONS: GroupResource = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
@@ -109,6 +110,33 @@ pub fn collect(
         Some(object)
     };
     Ok(found.into_iter().map(in_version).collect())
+}
+
+/// The parameters from [`collect`] in the version that `kind` names.
+pub(super) fn converted(
+    kind: &Value,
+    parameters: Vec<Option<Arc<Value>>>,
+    versions: &dyn Versions,
+    reader: &dyn ObjectReader,
+) -> Result<Vec<Option<Arc<Value>>>, Status> {
+    let wanted = str_of(&kind["apiVersion"]);
+    if parameters
+        .iter()
+        .flatten()
+        .all(|object| meta::api_version(object) == wanted)
+    {
+        return Ok(parameters);
+    }
+    let (Some(source), Some(version)) = (source_of(kind, reader), GroupVersion::parse(wanted)) else {
+        return Err(Status::internal(not_served(kind)));
+    };
+    let resource = GroupVersionResource {
+        group: version.group,
+        version: version.version,
+        resource: source.resource.resource,
+    };
+    let converted = versions.parameters(resource, parameters.into_iter().flatten().collect())?;
+    Ok(converted.into_iter().map(Some).collect())
 }
 
 #[cfg(test)]

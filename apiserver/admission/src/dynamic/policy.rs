@@ -245,8 +245,11 @@ fn invocations<'a>(
                     continue;
                 }
             }
-            let namespace = seen.namespace();
-            match params::collect(&policy.parameter_kind, &binding.parameters, namespace, reader) {
+            let kind = &policy.parameter_kind;
+            let convert = |cached| {
+                params::converted(kind, cached, seen.versions, reader).map_err(|error| error.message)
+            };
+            match params::collect(kind, &binding.parameters, seen.namespace(), reader).and_then(convert) {
                 Ok(parameters) => found.extend(parameters.into_iter().map(|parameter| {
                     Ok(Invocation {
                         policy,

@@ -1,5 +1,7 @@
 //! The `AdmissionRequest`, in the API version that a webhook or policy matched.
 
+use std::sync::Arc;
+
 use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status};
 use keelson_schema::types::TypeDef;
 use serde_json::{Value, json};
@@ -29,6 +31,18 @@ pub trait Versions: Sync {
     /// # Errors
     /// The mutated object is not valid for its kind.
     fn taken(&self, shown: Value, form: usize) -> Result<Value, Status>;
+
+    /// A policy's parameters, which are as the server caches them, in the version of `resource`.
+    ///
+    /// # Errors
+    /// They cannot be converted, or are not converted yet.
+    fn parameters(
+        &self,
+        _resource: GroupVersionResource,
+        cached: Vec<Arc<Value>>,
+    ) -> Result<Vec<Arc<Value>>, Status> {
+        Ok(cached)
+    }
 }
 
 /// A write and the forms it can be seen in.

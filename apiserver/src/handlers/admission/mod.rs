@@ -10,6 +10,7 @@ mod configured;
 mod image_policy;
 mod manifests;
 mod mutate;
+mod parameters;
 pub mod setup;
 mod validate;
 mod versions;

@@ -95,18 +95,14 @@ async fn round(
     let (own, reader) = (&configured.policies, &*api.reader);
     if policy::concern(own, seen, object, reader) {
         let authorizer = authorizer::of(api, context);
-        let kept = versions
-            .are_converted()
-            .then(|| (object.clone(), policies.clone()));
-        let before = std::mem::take(object);
-        let mut outcome = aside(|| policy::mutate(own, seen, before, reader, &authorizer, policies));
-        while let Some((before, rounds)) = &kept
-            && versions.complete(api).await?
-        {
-            policies.clone_from(rounds);
-            outcome = aside(|| policy::mutate(own, seen, before.clone(), reader, &authorizer, policies));
-        }
-        let mutated = outcome?;
+        let rounds = policies.clone();
+        let mutated = loop {
+            let outcome = aside(|| policy::mutate(own, seen, object.clone(), reader, &authorizer, policies));
+            if !versions.complete(api).await? {
+                break outcome?;
+            }
+            policies.clone_from(&rounds);
+        };
         *object = mutated.object;
         changed = mutated.changed;
     }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use futures::FutureExt;
 use keelson_admission::AdmissionAttributes;
 use keelson_admission::dynamic::{Form, Versions};
-use keelson_machinery::{GroupVersionKind, Status, Value};
+use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status, Value};
 use keelson_schema::decode;
 use keelson_schema::managed::packed;
 use keelson_schema::types::{self, TypeDef};
 
+use super::parameters::Parameters;
 use crate::handlers::Api;
 use crate::handlers::verbs::decode::check_kind;
 use crate::registry::Served;
@@ -27,6 +28,7 @@ pub struct Shown {
     /// What a webhook made of the object, where one converts it.
     views: Option<Views>,
     fixed_spec: Option<FixedSpec>,
+    parameters: Parameters,
 }
 
 impl Shown {
@@ -50,6 +52,7 @@ impl Shown {
                 part: types::of_kind(kind),
                 views: None,
                 fixed_spec: None,
+                parameters: Parameters::default(),
             };
         }
         let others = api.registry.equivalents(served);
@@ -60,6 +63,7 @@ impl Shown {
             part: None,
             views: Views::of(&served.hub),
             fixed_spec: context.parts.extensions.get().cloned(),
+            parameters: Parameters::default(),
         }
     }
 
@@ -86,9 +90,10 @@ impl Shown {
     /// # Errors
     /// The webhook that converts them does not.
     pub async fn complete(&self, api: &Api) -> Result<bool, Status> {
+        let had_missing = self.parameters.complete(api).await;
         match &self.views {
-            Some(views) => views.complete(api).boxed().await,
-            None => Ok(false),
+            Some(views) => Ok(views.complete(api).boxed().await? || had_missing),
+            None => Ok(had_missing),
         }
     }
 
@@ -136,6 +141,14 @@ impl Versions for Shown {
         object["apiVersion"] = kind.api_version().into();
         object["kind"] = kind.kind.as_ref().into();
         object
+    }
+
+    fn parameters(
+        &self,
+        resource: GroupVersionResource,
+        cached: Vec<Arc<Value>>,
+    ) -> Result<Vec<Arc<Value>>, Status> {
+        self.parameters.get(resource, &cached)
     }
 
     fn taken(&self, mut shown: Value, form: usize) -> Result<Value, Status> {
