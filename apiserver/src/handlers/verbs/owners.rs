@@ -10,7 +10,7 @@ use keelson_schema::types::TypeDef;
 
 use super::Target;
 use crate::handlers::Api;
-use crate::registry::crd::Views;
+use crate::registry::crd::{Defined, Views};
 use crate::registry::{Served, convert};
 use crate::request::context::Context;
 
@@ -19,13 +19,13 @@ pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>
     // A writer owns the defaults of its object, also those that need the time.
     target.served.kind.stamp(new, context.now);
     let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
-    let versions = TwoVersions::of(api, &target.served);
+    let versions = local_versions(api, &target.served);
     let old = old.map(|old| in_request_version(target, old));
     let update = |new: &mut Value| {
         managed::update_packed(
             old.as_deref(),
             new,
-            known(target, versions.as_ref()),
+            known(target, versions.as_deref()),
             &manager,
             &target.subresource,
             &now,
@@ -93,12 +93,12 @@ pub async fn applied(
     let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
     let (def, subresource) = (&*target.served.hub.def, &target.subresource);
     let Some(views) = Views::of(&target.served.hub) else {
-        let versions = TwoVersions::of(api, &target.served);
+        let versions = local_versions(api, &target.served);
         let live = live.map(|live| in_request_version(target, live));
         let mut new = managed::apply_packed(
             live.as_deref(),
             config,
-            known(target, versions.as_ref()),
+            known(target, versions.as_deref()),
             &manager,
             force,
             subresource,
@@ -137,10 +137,39 @@ pub(super) fn in_request_version<'a>(target: &Target, cached: &'a Value) -> Cow<
     object
 }
 
-fn known<'a>(target: &'a Target, versions: Option<&'a TwoVersions>) -> Known<'a> {
+fn known<'a>(target: &'a Target, versions: Option<&'a dyn managed::Versions>) -> Known<'a> {
     Known {
         def: &target.served.def,
-        versions: versions.map(|versions| versions as _),
+        versions,
+    }
+}
+
+/// The versions of a resource, if it has several that the server converts itself.
+fn local_versions(api: &Api, served: &Served) -> Option<Box<dyn managed::Versions>> {
+    if served.def.custom.is_none() {
+        return Some(Box::new(TwoVersions::of(api, served)?));
+    }
+    let name = format!("{}.{}", served.info.resource, served.info.group);
+    let defined = api.registry.custom_resources().0.get(&name)?.clone();
+    if served.hub.converted.is_some() || defined.served().count() < 2 {
+        return None;
+    }
+    Some(Box::new(RenamedVersions(defined)))
+}
+
+/// The versions of a custom resource without a conversion webhook. Their lists and maps may still differ in type.
+struct RenamedVersions(Arc<Defined>);
+
+impl managed::Versions for RenamedVersions {
+    fn definition(&self, api_version: &str) -> Option<&TypeDef> {
+        let served = self.0.served().find(|served| served.api_version == api_version)?;
+        Some(&*served.def)
+    }
+
+    fn converted(&self, object: &Value, api_version: &str) -> Value {
+        let mut object = object.clone();
+        object["apiVersion"] = api_version.into();
+        object
     }
 }
 

@@ -151,3 +151,57 @@ async fn publishes_selectable_fields() {
         );
     }
 }
+
+#[tokio::test]
+async fn conflicts_follow_the_list_type_of_the_owners_version() {
+    let world = World::start().await;
+    let with_list = |name: &str, list_type: &str| {
+        let list = json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": list_type});
+        version(name, json!({"list": list}))
+    };
+    world
+        .define(vec![with_list("v1", "atomic"), with_list("v2", "set")], json!({}))
+        .await;
+    for (name, first, second, code) in [("whole", "v1", "v2", 409), ("items", "v2", "v1", 200)] {
+        let steps = [
+            ("first", first, json!(["a"]), 201),
+            ("second", second, json!(["a", "b"]), code),
+        ];
+        for (manager, version, list, code) in steps {
+            let mut object = thing(name, json!({"list": list}));
+            object["apiVersion"] = format!("example.com/{version}").into();
+            let path = format!("/apis/example.com/{version}/namespaces/default/things/{name}");
+            let reply = world.apply(&path, manager, &object).await;
+            assert_eq!(reply.code, code, "{name}, {manager}: {}", reply.text);
+        }
+    }
+}
+
+#[tokio::test]
+async fn apply_keeps_an_items_field_that_is_also_owned_in_another_version() {
+    let world = World::start().await;
+    let text = json!({"type": "string"});
+    let spec = json!({"list": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
+        "items": {"type": "object", "required": ["k"], "properties": {"k": text, "v": text}}}});
+    world
+        .define(vec![version("v1", spec.clone()), version("v2", spec)], json!({}))
+        .await;
+    let (bare, full) = (
+        json!({"list": [{"k": "a"}]}),
+        json!({"list": [{"k": "a", "v": "1"}]}),
+    );
+    let apply = async |spec: &Value| {
+        let mut object = thing("t", spec.clone());
+        object["apiVersion"] = "example.com/v2".into();
+        world
+            .apply("/apis/example.com/v2/namespaces/default/things/t", "m", &object)
+            .await
+            .json
+    };
+    apply(&bare).await;
+    world
+        .patch(&format!("{THINGS}/t?fieldManager=other"), json!({"spec": full}))
+        .await;
+    apply(&full).await;
+    assert_eq!(apply(&bare).await["spec"], full);
+}
