@@ -28,7 +28,7 @@ use keelson_base::untrusted;
 use keelson_client::Informer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -518,7 +518,7 @@ fn check_host_path(source: &HostPathVolumeSource) -> Result<(), Error> {
     let fail = |expected| Err(Error::HostPathType(source.path.clone(), expected));
     match kind {
         "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path).map_err(Error::from),
-        "FileOrCreate" if meta.is_none() => fs::File::create(path).map(drop).map_err(Error::from),
+        "FileOrCreate" if meta.is_none() => create_host_file(path).map_err(Error::from),
         "Directory" | "DirectoryOrCreate" if !meta.as_ref().is_some_and(|m| m.is_dir()) => {
             fail("a directory")
         }
@@ -534,6 +534,16 @@ fn check_host_path(source: &HostPathVolumeSource) -> Result<(), Error> {
     }
 }
 
+/// The file may exist after all: another pod has just created it, or reading its status failed.
+fn create_host_file(path: &Path) -> std::io::Result<()> {
+    fs::File::options()
+        .create(true)
+        .append(true)
+        .mode(0o644)
+        .open(path)
+        .map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -546,5 +556,13 @@ mod tests {
         assert!(unmount_pod(pod.path()).is_err());
         fs::remove_dir(target.join("data")).unwrap();
         unmount_pod(pod.path()).unwrap();
+    }
+
+    #[test]
+    fn creating_a_host_file_keeps_existing_content() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "data").unwrap();
+        create_host_file(file.path()).unwrap();
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), "data");
     }
 }
