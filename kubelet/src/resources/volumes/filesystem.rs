@@ -50,10 +50,15 @@ impl Filesystem {
 
     /// Makes the mount at `dir` writable if this user needs that and an earlier one did not.
     pub async fn remount(&self, dir: &Path) -> Result<(), Error> {
-        if !self.read_only && !self.options.iter().any(|option| option == "ro") {
+        if !self.is_read_only() {
             program::run("mount", &["-o", "remount,rw", &dir.to_string_lossy()], TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    fn is_read_only(&self) -> bool {
+        let mut options = self.options.iter().flat_map(|list| list.split(','));
+        self.read_only || options.any(|option| option == "ro")
     }
 
     /// Returns the type to mount.
@@ -63,7 +68,7 @@ impl Filesystem {
         if !kind.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Err(Error::InvalidType(kind.into()));
         }
-        match (&found, self.read_only) {
+        match (&found, self.is_read_only()) {
             (None, true) => return Err(Error::Unformatted),
             (None, false) => {
                 tracing::info!(device, kind, "formatting a blank disk");
@@ -171,5 +176,16 @@ mod tests {
             prepare(&disk(0), None, false).await,
             Err(Error::Unreadable(_))
         ));
+    }
+
+    #[tokio::test]
+    async fn never_formats_a_disk_with_the_ro_option() {
+        let disk = disk(4 << 20);
+        let filesystem = Filesystem {
+            options: vec!["noatime,ro".into()],
+            ..Filesystem::default()
+        };
+        let prepared = filesystem.prepare(disk.path().to_str().unwrap()).await;
+        assert!(matches!(prepared, Err(Error::Unformatted)));
     }
 }
