@@ -25,6 +25,7 @@ mod persistent;
 mod pod_certificates;
 mod selinux;
 pub mod setup;
+mod teardown;
 pub mod tokens;
 mod trust_bundles;
 mod users;

@@ -6,17 +6,18 @@ use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
 use super::local_device::LocalDevices;
 use super::metrics::Metrics;
-use super::nfs::{self, Export};
+use super::nfs::Export;
 use super::payload::{self, Payload, Select};
 use super::pod_certificates::PodCertificates;
+use super::teardown::unmount_pod;
 use super::tokens::Tokens;
 use super::trust_bundles::TrustBundles;
 use super::users::{self, Users};
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::{Missing, Objects};
+use crate::resources::volumes::csi::Csi;
 use crate::resources::volumes::csi::source::Source;
-use crate::resources::volumes::csi::{Csi, names};
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -478,28 +479,6 @@ pub(super) fn group(pod: &Pod) -> Option<u32> {
     u32::try_from(group).ok()
 }
 
-/// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
-fn unmount_pod(dir: &Path) -> std::io::Result<()> {
-    mount::unmount_below(dir)?;
-    for plugin in [
-        nfs::DIRECTORY,
-        iscsi::DIRECTORY,
-        claim_paths::LOCAL,
-        claim_paths::DISPLACED,
-    ] {
-        mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
-    }
-    // A power cut can truncate `vol_data.json`. Files in the mount point of such a volume stay, as any other's do.
-    let volumes = fs::read_dir(dir.join("volumes").join(names::DIRECTORY));
-    for volume in volumes.into_iter().flatten() {
-        let volume = volume?;
-        if volume.file_type()?.is_dir() {
-            mount::remove_empty(&volume.path().join("mount"))?;
-        }
-    }
-    untrusted::remove(&dir.join("volume-subpaths"))
-}
-
 fn unsupported(volume: &Volume) -> Error {
     Error::Unsupported(super::source_name(volume).unwrap_or_default())
 }
@@ -547,16 +526,6 @@ fn create_host_file(path: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn teardown_keeps_the_files_of_a_csi_volume_without_saved_data() {
-        let pod = tempfile::tempdir().unwrap();
-        let target = pod.path().join("volumes").join(names::DIRECTORY).join("pv/mount");
-        fs::create_dir_all(target.join("data")).unwrap();
-        assert!(unmount_pod(pod.path()).is_err());
-        fs::remove_dir(target.join("data")).unwrap();
-        unmount_pod(pod.path()).unwrap();
-    }
 
     #[test]
     fn creating_a_host_file_keeps_existing_content() {

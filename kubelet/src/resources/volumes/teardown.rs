@@ -1,0 +1,99 @@
+//! Unmounts a pod's volumes before its directory is deleted.
+//!
+//! Files in a former mount point were meant for the volume. They are never deleted, and make the teardown fail.
+
+use super::csi::names;
+use super::mount;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// The plugins whose files end with the pod. Upstream's kubelet may have left directories of any plugin.
+const DISPOSABLE: [&str; 6] = [
+    "kubernetes.io~configmap",
+    "kubernetes.io~downward-api",
+    "kubernetes.io~empty-dir",
+    "kubernetes.io~git-repo",
+    "kubernetes.io~projected",
+    "kubernetes.io~secret",
+];
+
+/// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
+pub(super) fn unmount_pod(dir: &Path) -> io::Result<()> {
+    mount::unmount_below(dir)?;
+    for plugin in directories(&dir.join("volumes"))? {
+        if plugin.ends_with(names::DIRECTORY) {
+            // A power cut can truncate `vol_data.json`, so that no driver has unpublished the volume.
+            for volume in directories(&plugin)? {
+                mount::remove_empty(&volume.join("mount"))?;
+            }
+        } else if !DISPOSABLE.iter().any(|name| plugin.ends_with(name)) {
+            mount::remove_mount_points(&plugin)?;
+        }
+    }
+    let sub_paths = dir.join("volume-subpaths");
+    for volume in directories(&sub_paths)? {
+        for container in directories(&volume)? {
+            directories(&container)?.iter().try_for_each(fs::remove_dir)?;
+        }
+    }
+    keelson_base::untrusted::remove(&sub_paths)
+}
+
+/// The directories in `parent`, without links. A missing `parent` has none.
+fn directories(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(parent) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_files_in_any_former_mount_point() {
+        for point in [
+            "volumes/kubernetes.io~csi/pv/mount",
+            "volumes/kubernetes.io~nfs/pv",
+            "volumes/kubernetes.io~fc/pv",
+            "volume-subpaths/pv/app/0",
+        ] {
+            let pod = tempfile::tempdir().unwrap();
+            let data = pod.path().join(point).join("data");
+            fs::create_dir_all(&data).unwrap();
+            assert!(unmount_pod(pod.path()).is_err(), "{point}");
+            fs::remove_dir(&data).unwrap();
+            unmount_pod(pod.path()).unwrap();
+        }
+    }
+
+    #[test]
+    fn empty_dirs_and_file_sub_paths_do_not_block() {
+        let pod = tempfile::tempdir().unwrap();
+        for directory in [
+            "volumes/kubernetes.io~empty-dir/cache",
+            "volume-subpaths/config/app",
+        ] {
+            let directory = pod.path().join(directory);
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join("0"), "").unwrap();
+        }
+        unmount_pod(pod.path()).unwrap();
+    }
+}
