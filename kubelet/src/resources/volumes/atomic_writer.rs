@@ -28,6 +28,8 @@ pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io:
     if let Some(current) = &current
         && same(&dir.join(current), payload, owner)
     {
+        // An earlier write may have been interrupted after the switch.
+        link_entries(dir, payload)?;
         return Ok(false);
     }
     let name = format!(
@@ -37,9 +39,14 @@ pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io:
     );
     let fresh = dir.join(&name);
     create_dir(&fresh, owner)?;
-    for (path, file) in payload {
-        write_file(&fresh, path, file, owner)?;
+    let written = payload
+        .iter()
+        .try_for_each(|(path, file)| write_file(&fresh, path, file, owner));
+    if written.is_err() {
+        // Each retry would leave another copy, and fill the volume.
+        let _ = untrusted::remove(&fresh);
     }
+    written?;
     let staged = dir.join(DATA_NEW);
     let _ = fs::remove_file(&staged);
     symlink(&name, &staged)?;
@@ -196,5 +203,23 @@ mod tests {
             ["d/run", "none", "d", DATA].map(mode),
             [0o740, 0o440, 0o2755, 0o2755]
         );
+    }
+
+    #[test]
+    fn completes_the_links_of_an_interrupted_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = payload(&[("key", "1")]);
+        write(dir.path(), &files, Owner::default(), Timestamp::UNIX_EPOCH).unwrap();
+        fs::remove_file(dir.path().join("key")).unwrap();
+        write(dir.path(), &files, Owner::default(), Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("key")).unwrap(), "1");
+    }
+
+    #[test]
+    fn failed_write_leaves_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let conflicting = payload(&[("a", "1"), ("a/b", "2")]);
+        assert!(write(dir.path(), &conflicting, Owner::default(), Timestamp::UNIX_EPOCH).is_err());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
