@@ -63,9 +63,11 @@ impl Medium {
         }
     }
 
-    /// Creates the volume unless it exists.
-    pub(super) fn create(&self, dir: &Path, group: Option<u32>) -> io::Result<()> {
-        if dir.exists() && (*self == Self::Disk || mount::is_mount_point(dir)) {
+    /// Creates the volume, or completes an interrupted creation. `is_ready` says that it is marked as prepared.
+    pub(super) fn create(&self, dir: &Path, group: Option<u32>, is_ready: bool) -> io::Result<()> {
+        let exists = dir.exists() && (*self == Self::Disk || mount::is_mount_point(dir));
+        // Early releases set no mark, and a pod may have changed the mode of a volume that it uses.
+        if exists && (is_ready || fs::read_dir(dir)?.next().is_some()) {
             return Ok(());
         }
         fs::create_dir_all(dir)?;
@@ -76,6 +78,7 @@ impl Medium {
                 mount::tmpfs(dir, size_bytes)?;
                 mode |= libc::S_ISVTX;
             }
+            Self::HugePages { .. } if exists => {}
             Self::HugePages { page_bytes } => {
                 mount::virtual_filesystem("hugetlbfs", dir, &format!("pagesize={page_bytes}"))?
             }
@@ -111,5 +114,22 @@ mod tests {
         );
         assert_eq!(medium(json!({"medium": "HugePages-1Gi"})), None);
         assert_eq!(medium(json!({"medium": "Tape"})), None);
+    }
+
+    #[test]
+    fn completes_an_interrupted_creation_only() {
+        for (is_ready, has_files, mode) in [(false, false, 0o777), (true, false, 0o700), (false, true, 0o700)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
+            if has_files {
+                fs::write(dir.path().join("data"), "").unwrap();
+            }
+            Medium::Disk.create(dir.path(), None, is_ready).unwrap();
+            assert_eq!(
+                fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777,
+                mode
+            );
+        }
     }
 }

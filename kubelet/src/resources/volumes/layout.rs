@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Volume;
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Creates a directory and its missing parents, closed to other users.
 pub(super) fn create_private(directory: &Path) -> io::Result<()> {
@@ -21,15 +21,22 @@ pub(crate) fn create_pod_directories(root: &Path, pod_uid: &str) -> io::Result<(
 
 /// Marks a volume's directory as prepared. Without the mark, upstream's kubelet prepares it again when it takes over.
 pub(super) fn mark_ready(root: &Path, pod_uid: &str, volume: &Volume) -> io::Result<()> {
+    let directory = marker_dir(root, pod_uid, volume);
+    create_private(&directory)?;
+    File::create(directory.join("ready")).map(drop)
+}
+
+pub(super) fn is_ready(root: &Path, pod_uid: &str, volume: &Volume) -> bool {
+    marker_dir(root, pod_uid, volume).join("ready").exists()
+}
+
+fn marker_dir(root: &Path, pod_uid: &str, volume: &Volume) -> PathBuf {
     let prefix = if super::container_mounts::is_projection(volume) {
         "wrapped_"
     } else {
         ""
     };
-    let directory =
-        pod_dir(root, pod_uid).join(format!("plugins/kubernetes.io~empty-dir/{prefix}{}", volume.name));
-    create_private(&directory)?;
-    File::create(directory.join("ready")).map(drop)
+    pod_dir(root, pod_uid).join(format!("plugins/kubernetes.io~empty-dir/{prefix}{}", volume.name))
 }
 
 #[cfg(test)]

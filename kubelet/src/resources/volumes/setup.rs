@@ -292,8 +292,9 @@ impl Volumes {
             Some(found) => found,
             None => {
                 let source = volume.empty_dir.clone().unwrap_or_default();
+                let is_ready = super::layout::is_ready(&self.root, pod::uid(pod), volume);
                 return Medium::of(pod, &source, context.allocatable.get("memory"))
-                    .and_then(|medium| medium.create(&dir, group))
+                    .and_then(|medium| medium.create(&dir, group, is_ready))
                     .and_then(|()| super::layout::mark_ready(&self.root, pod::uid(pod), volume))
                     .map(|()| None)
                     .map_err(Error::from);
