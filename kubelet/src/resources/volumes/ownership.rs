@@ -31,14 +31,32 @@ pub fn apply(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
     if on_mismatch && is_applied(&meta, group) {
         return Ok(());
     }
+    let mut refused = 0;
     untrusted::walk(&proc_path(&handle).join("."), |entry| {
         if let Some(file) = entry.locate()?.map(File::from) {
-            apply_one(&file, &file.metadata()?, group)?;
+            count_refusal(apply_one(&file, &file.metadata()?, group), &mut refused)?;
         }
         Ok(true)
     })?;
     // The root is changed last, so `OnRootMismatch` never skips an unfinished volume.
-    apply_one(&handle, &meta, group)
+    count_refusal(apply_one(&handle, &meta, group), &mut refused)?;
+    if refused > 0 {
+        tracing::warn!(volume = %root.display(), group, files = refused, "the file system refused fsGroup");
+    }
+    Ok(())
+}
+
+/// Immutable files, snapshot directories and exports that squash root refuse the change. A retry would not help.
+fn count_refusal(outcome: io::Result<()>, refused: &mut usize) -> io::Result<()> {
+    let code = outcome.as_ref().err().and_then(io::Error::raw_os_error);
+    if matches!(
+        code,
+        Some(libc::EPERM | libc::EACCES | libc::EROFS | libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL)
+    ) {
+        *refused += 1;
+        return Ok(());
+    }
+    outcome
 }
 
 fn apply_one(file: &File, meta: &Metadata, group: u32) -> io::Result<()> {
@@ -109,5 +127,15 @@ mod tests {
         fs::create_dir_all(&deepest).unwrap();
         apply(volume.path(), fs::metadata(&deepest).unwrap().gid(), false).unwrap();
         assert_eq!(mode(&deepest) & DIRECTORY, DIRECTORY);
+    }
+
+    #[test]
+    fn skips_files_that_refuse_the_group() {
+        let mut refused = 0;
+        for (code, is_skipped) in [(libc::EPERM, true), (libc::EROFS, true), (libc::EIO, false)] {
+            let outcome = count_refusal(Err(io::Error::from_raw_os_error(code)), &mut refused);
+            assert_eq!(outcome.is_ok(), is_skipped, "{code}");
+        }
+        assert_eq!(refused, 2);
     }
 }
