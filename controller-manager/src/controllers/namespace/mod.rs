@@ -136,17 +136,27 @@ impl Worker {
         let uid = live.metadata.uid.clone().unwrap_or_default();
         let wait = wait_left(&mut self.first_seen.lock(), uid, Instant::now());
         let live = terminating(&api, live).await?;
-        let remains = self.delete_content(&key.name).await;
+        let (remains, used) = match self.discovered().await {
+            Ok(found) => (self.delete_content(&key.name, &found).await, found),
+            Err(error) => {
+                let remains = Remains {
+                    undiscovered: vec![keelson_base::error::chain(&error)],
+                    ..Remains::default()
+                };
+                (remains, Arc::default())
+            }
+        };
         let live = self.record(&api, live, &remains).await?;
         if remains.failures.is_empty() && remains.undiscovered.is_empty() && remains.objects.is_empty() {
             if !wait.is_zero() {
                 return Ok(Some(wait));
             }
             // A resource that was added since the last discovery may also have objects here.
-            return match self.rediscovered().await? {
-                true => Ok(Some(Duration::ZERO)),
-                false => self.finalize(live).await.map(|()| None),
-            };
+            let current = self.rediscover().await?;
+            if may_hide_content(&used, &current) {
+                return Ok(Some(Duration::ZERO));
+            }
+            return self.finalize(live).await.map(|()| None);
         }
         if !remains.failures.is_empty() || !remains.undiscovered.is_empty() {
             return Err(WorkError {
@@ -171,39 +181,23 @@ impl Worker {
         {
             return Ok(found);
         }
-        self.rediscovered().await?;
-        let found = self.discovered.lock().clone();
-        Ok(found.map(|(_, found)| found).unwrap_or_default())
+        self.rediscover().await
     }
 
-    /// Reads discovery again, and returns whether it changed.
-    async fn rediscovered(&self) -> Result<bool, kube::Error> {
+    /// Reads discovery again, for all workers.
+    async fn rediscover(&self) -> Result<Arc<Found>, kube::Error> {
         let asked = Instant::now();
-        let found = discovery::fetch(&self.client).await?;
-        let mut discovered = self.discovered.lock();
-        let changed = discovered
-            .as_ref()
-            .is_none_or(|(_, known)| known.resources != found.resources);
-        *discovered = Some((asked, Arc::new(found)));
-        Ok(changed)
+        let found = Arc::new(discovery::fetch(&self.client).await?);
+        *self.discovered.lock() = Some((asked, found.clone()));
+        Ok(found)
     }
 
     /// Deletes all content, and counts what remains.
-    async fn delete_content(&self, namespace: &str) -> Remains {
-        let mut remains = Remains::default();
-        let found = match self.discovered().await {
-            Ok(found) => found,
-            Err(error) => {
-                remains.undiscovered.push(keelson_base::error::chain(&error));
-                return remains;
-            }
+    async fn delete_content(&self, namespace: &str, found: &Found) -> Remains {
+        let mut remains = Remains {
+            undiscovered: undiscovered(found),
+            ..Remains::default()
         };
-        // Resource metrics are not stored, so an outage of their server cannot hide content.
-        let failed = found
-            .failed
-            .iter()
-            .filter(|version| !version.starts_with("metrics.k8s.io/"));
-        remains.undiscovered.extend(failed.cloned());
         let deletable = |r: &&Resource| {
             r.namespaced && r.can(&["delete"]) && !(r.group == "events.k8s.io" && r.plural == "events")
         };
@@ -288,6 +282,20 @@ impl Remains {
             }
         }
     }
+}
+
+/// The unavailable group versions that may have content. Resource metrics are not stored.
+fn undiscovered(found: &Found) -> Vec<String> {
+    let failed = found.failed.iter();
+    failed
+        .filter(|version| !version.starts_with("metrics.k8s.io/"))
+        .cloned()
+        .collect()
+}
+
+/// Whether a deletion that went by `used` may have missed objects.
+fn may_hide_content(used: &Found, current: &Found) -> bool {
+    used.resources != current.resources || !undiscovered(current).is_empty()
 }
 
 /// Deletes the objects of a resource. Returns its name, and the objects that are known to remain.

@@ -90,3 +90,22 @@ fn each_namespace_waits_for_late_creations() {
     }
     assert_eq!(first_seen.len(), 1);
 }
+
+#[test]
+fn new_or_unavailable_api_delays_finalization() {
+    let (used, mut current) = (Found::default(), Found::default());
+    current.failed.push("metrics.k8s.io/v1beta1".into());
+    assert!(!may_hide_content(&used, &current));
+    current.failed.push("example.com/v1".into());
+    assert!(may_hide_content(&used, &current));
+    current.failed.clear();
+    current.resources.push(Resource {
+        group: "example.com".into(),
+        version: "v1".into(),
+        plural: "keys".into(),
+        kind: "Key".into(),
+        namespaced: true,
+        verbs: Vec::new(),
+    });
+    assert!(may_hide_content(&used, &current));
+}
