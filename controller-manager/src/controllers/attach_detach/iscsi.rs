@@ -110,7 +110,7 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Timestamp) -> Plan {
     }
     let exclusive = seen.volumes.iter().find(|volume| decide::is_exclusive(volume));
     let mut owners: Vec<_> = holders.iter().map(|holder| &holder.node.metadata.name).collect();
-    for wanted in &seen.wanted {
+    for wanted in seen.wanted.iter().filter(|one| decide::is_managed(&one.node)) {
         let (node, mut names) = (&wanted.node.metadata.name, decide::attached(&wanted.node));
         if names.contains(&seen.name) {
             continue;
@@ -190,5 +190,12 @@ mod tests {
         let seen = observed("ReadWriteOnce", &["b"], None);
         assert_eq!(after(359, &seen, &deleted), ["FailedAttachVolume"]);
         assert_eq!(after(360, &seen, &deleted), ["tell b 1"]);
+    }
+
+    #[test]
+    fn attaches_nothing_to_an_unmanaged_node() {
+        let mut seen = observed("ReadWriteOnce", &["a"], None);
+        Arc::make_mut(&mut seen.wanted[0].node).metadata.annotations = None;
+        assert!(after(0, &seen, &[]).is_empty());
     }
 }

@@ -114,7 +114,7 @@ impl Attacher {
                 queue_iscsi(&own, iscsi::of_volume(&volume));
             }
         };
-        let (of_node, all) = (of_claim.clone(), self.pods.clone());
+        let (own, of_node, all) = (queue.clone(), of_claim.clone(), self.pods.clone());
         self.nodes.on(move |event| {
             let node = event.object();
             let was_managed = matches!(event, Event::Modified { old, .. } if decide::is_managed(old));
@@ -122,6 +122,7 @@ impl Attacher {
                 let name = node.metadata.name.as_deref().unwrap_or_default();
                 for pod in all.by_index(node_lifecycle::BY_NODE, name) {
                     claims::of_pod(&pod).iter().for_each(&of_node);
+                    queue_iscsi(&own, iscsi::of_pod(&pod));
                 }
             }
         });
