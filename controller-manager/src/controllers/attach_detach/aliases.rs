@@ -4,18 +4,25 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
-use super::decide::Wanted;
+use super::decide::{self, Wanted};
 use super::names;
 
-/// The index of CSI volumes by disk, and the pseudo-namespace of the queue keys of disks.
+/// The index of CSI volumes and nodes by disk, and the pseudo-namespace of the queue keys of disks.
 pub(super) const INDEX: &str = "disk";
 
 /// See [`INDEX`].
 pub(super) fn of_volume(volume: &PersistentVolume) -> Vec<String> {
     let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     source.map(names::volume).into_iter().collect()
+}
+
+/// The disks that are attached to a node.
+pub(super) fn of_node(node: &Node) -> Vec<String> {
+    let mut disks = decide::attached(node);
+    disks.retain(|disk| disk.starts_with(names::PREFIX));
+    disks
 }
 
 /// The volume that stands for the disk, and all nodes that want the disk. A wanted volume is preferred, because
@@ -70,10 +77,26 @@ mod tests {
             volume,
             wanted,
             attachments: Vec::new(),
+            former_nodes: Vec::new(),
             forces: true,
         };
         let actions = reconcile(&seen, at(0)).actions;
         assert_eq!(actions.len(), 1);
         assert_eq!(actions[0].body["spec"]["source"]["persistentVolumeName"], "b");
+    }
+
+    #[test]
+    fn recreated_volume_waits_for_the_former_attachment() {
+        for node in ["n1", "n2"] {
+            let (volume, wanted) = merge(vec![alias("new", &[node])]);
+            let seen = Observed {
+                volume,
+                wanted,
+                attachments: Vec::new(),
+                former_nodes: vec!["n1".into()],
+                forces: true,
+            };
+            assert!(reconcile(&seen, at(0)).actions.is_empty(), "{node}");
+        }
     }
 }

@@ -47,6 +47,8 @@ pub struct Observed {
     pub volume: Option<Arc<PersistentVolume>>,
     pub wanted: Vec<Wanted>,
     pub attachments: Vec<Attachment>,
+    /// The nodes that have the disk through a PersistentVolume that no longer describes it.
+    pub former_nodes: Vec<String>,
     /// Whether to force-detach from unready nodes that still report the volume in use.
     pub forces: bool,
 }
@@ -83,14 +85,12 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
 
 fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) {
     let volume = seen.volume.as_deref();
-    let mut is_free = !volume.is_some_and(is_exclusive) || seen.attachments.is_empty();
+    let mut owners: Vec<&str> = seen.attachments.iter().map(node_of).collect();
+    owners.extend(seen.former_nodes.iter().map(String::as_str));
+    let mut is_free = !volume.is_some_and(is_exclusive) || owners.is_empty();
     for wanted in seen.wanted.iter().filter(|wanted| is_managed(&wanted.node)) {
         let node = name(&wanted.node);
-        if seen
-            .attachments
-            .iter()
-            .any(|attachment| node_of(attachment) == node)
-        {
+        if owners.contains(&node) {
             continue;
         }
         if is_free {
@@ -228,19 +228,18 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
             None => plan.actions.push(delete),
         };
     };
-    // For a deleted volume, only the driver is known.
-    let volumes = names::volumes_of(&attachment.object.spec.attacher);
+    // The PersistentVolume may be gone or replaced, but the attachment's name identifies the disk.
     let volume = seen.source().map(names::volume);
-    let is_it = |name: &String| match &volume {
-        Some(volume) => name == volume,
-        None => name.starts_with(&volumes),
+    let is_it = |listed: &String| {
+        volume.as_ref() == Some(listed)
+            || names::attachment_of(listed, node_of(attachment)) == attachment.object.metadata.name
     };
     if !may_detach(node, is_it, seen.forces, left, plan) {
         return;
     }
     let mut attached = attached(node);
     let before = attached.len();
-    attached.retain(|name| volume.as_ref() != Some(name));
+    attached.retain(|listed| !is_it(listed));
     if attached.len() < before {
         plan.actions.push(write(node, attached));
     }
@@ -379,6 +378,7 @@ pub(super) mod tests {
             volume: Some(read(json!({"metadata": {"name": "pv"}, "spec": spec}))),
             wanted,
             attachments,
+            former_nodes: Vec::new(),
             forces: true,
         };
         reconcile(&seen, Timestamp::from_second(seconds).unwrap())
@@ -483,19 +483,22 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_attachment_outlives_its_volume_while_the_driver_is_used() {
-        let after = |in_use: &[&str]| {
-            let node = node("a", "True", in_use, &[]);
+    fn attachment_of_a_deleted_volume_waits_for_its_own_disk_only() {
+        let after = |in_use: &str| {
+            let mut orphan = attachment(&node("a", "True", &[in_use], &[VOLUME]), true);
+            Arc::make_mut(&mut orphan.object).metadata.name = names::attachment_of(VOLUME, "a");
             let seen = Observed {
                 volume: None,
                 wanted: vec![],
-                attachments: vec![attachment(&node, true)],
+                attachments: vec![orphan],
+                former_nodes: Vec::new(),
                 forces: true,
             };
             events(&reconcile(&seen, Timestamp::UNIX_EPOCH))
         };
-        assert!(after(&["kubernetes.io/csi/d^other"]).is_empty());
-        assert_eq!(after(&["kubernetes.io/csi/e^other"]), ["Delete on-a"]);
+        assert!(after(VOLUME).is_empty());
+        let detached = after("kubernetes.io/csi/d^other");
+        assert_eq!((detached.len(), detached[0].as_str()), (2, "tell a 0"));
     }
 
     #[test]

@@ -55,6 +55,7 @@ pub fn start(context: &Context) {
     };
     attacher.volumes.add_index(binder::BY_CLAIM, binder::by_claim);
     attacher.volumes.add_index(aliases::INDEX, aliases::of_volume);
+    attacher.nodes.add_index(aliases::INDEX, aliases::of_node);
     attacher.pods.add_index(claims::INDEX, claims::index);
     attacher.pods.add_index(node_lifecycle::BY_NODE, pods::by_node);
     let volume =
@@ -63,6 +64,7 @@ pub fn start(context: &Context) {
     let node = |attachment: &VolumeAttachment| vec![attachment.spec.node_name.clone()];
     attacher.attachments.add_index(BY_NODE, node);
     attacher.wake(&queue);
+    attacher.wake_recreated(&queue);
     attacher.wake_iscsi(&queue);
     context.run(Arc::new(attacher), queue, SOURCE, WORKERS);
 }
@@ -165,6 +167,23 @@ impl Attacher {
         });
     }
 
+    /// A volume may be waiting for the attachment of an earlier PersistentVolume of its disk.
+    fn wake_recreated(&self, queue: &Queue<Key>) {
+        let (own, volumes) = (queue.clone(), self.volumes.clone());
+        self.attachments.on(move |event| {
+            let Event::Deleted(attachment) = event else { return };
+            let named = volume_of(attachment).and_then(|name| volumes.get("", name));
+            if named.is_some_and(|volume| names::is_of_disk(attachment, &volume)) {
+                return;
+            }
+            for volume in volumes.list() {
+                if names::is_of_disk(attachment, &volume) {
+                    queue_disk(&own, &volume);
+                }
+            }
+        });
+    }
+
     fn wake_iscsi(&self, queue: &Queue<Key>) {
         self.volumes.add_index(iscsi::INDEX, iscsi::of_volume);
         self.pods.add_index(iscsi::INDEX, iscsi::of_pod);
@@ -246,7 +265,27 @@ impl Attacher {
             }
         }
         let (volume, wanted) = aliases::merge(all);
-        decide::reconcile(&self.observe(volume, wanted, attachments, now), now)
+        let mut seen = self.observe(volume, wanted, attachments, now);
+        seen.former_nodes = self.former_nodes(disk, &seen);
+        decide::reconcile(&seen, now)
+    }
+
+    /// See [`Observed::former_nodes`].
+    fn former_nodes(&self, disk: &str, seen: &Observed) -> Vec<String> {
+        let mut nodes = self.nodes.by_index(aliases::INDEX, disk);
+        nodes.extend(seen.wanted.iter().map(|wanted| wanted.node.clone()));
+        let mut former: Vec<String> = nodes
+            .iter()
+            .filter_map(|node| node.metadata.name.clone())
+            .collect();
+        former.retain(|node| {
+            seen.attachments
+                .iter()
+                .all(|one| one.object.spec.node_name != *node)
+                && names::attachment_of(disk, node)
+                    .is_some_and(|name| self.attachments.get("", &name).is_some())
+        });
+        former
     }
 
     fn observe(
@@ -286,6 +325,7 @@ impl Attacher {
             volume,
             wanted,
             attachments,
+            former_nodes: Vec::new(),
             forces: self.forces,
         }
     }

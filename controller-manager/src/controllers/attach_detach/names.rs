@@ -1,18 +1,14 @@
 //! Volume and attachment names, as kubelets and CSI attachers compute them.
 
-use k8s_openapi::api::core::v1::CSIPersistentVolumeSource;
+use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolume};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use sha2::{Digest, Sha256};
 
-const PREFIX: &str = "kubernetes.io/csi/";
+pub(super) const PREFIX: &str = "kubernetes.io/csi/";
 
 /// A volume in a node's status.
 pub fn volume(source: &CSIPersistentVolumeSource) -> String {
-    format!("{}{}", volumes_of(&source.driver), source.volume_handle)
-}
-
-/// The prefix of a driver's volume names.
-pub fn volumes_of(driver: &str) -> String {
-    format!("{PREFIX}{driver}^")
+    format!("{PREFIX}{}^{}", source.driver, source.volume_handle)
 }
 
 /// The VolumeAttachment of a volume and a node.
@@ -24,6 +20,12 @@ pub fn attachment(source: &CSIPersistentVolumeSource, node: &str) -> String {
 pub fn attachment_of(volume: &str, node: &str) -> Option<String> {
     let (driver, handle) = volume.strip_prefix(PREFIX)?.split_once('^')?;
     Some(hashed(handle, driver, node))
+}
+
+/// Whether the attachment is of the volume's disk, whichever PersistentVolume it names.
+pub(super) fn is_of_disk(object: &VolumeAttachment, volume: &PersistentVolume) -> bool {
+    let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    source.is_some_and(|source| object.metadata.name == Some(attachment(source, &object.spec.node_name)))
 }
 
 fn hashed(handle: &str, driver: &str, node: &str) -> String {
