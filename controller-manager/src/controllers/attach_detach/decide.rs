@@ -224,6 +224,9 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
     let Some(node) = &attachment.node else {
         // No kubelet reports the volume's use any more, but containers may still be running.
         return match left {
+            _ if !seen.forces => {
+                plan.report.waiting = Some("the deleted node may still use the volume".into())
+            }
             Some(left) => plan.again_after(left),
             None => plan.actions.push(delete),
         };
@@ -260,11 +263,7 @@ pub fn may_detach(
     left: Option<Duration>,
     plan: &mut Plan,
 ) -> bool {
-    let mut in_use = node
-        .status
-        .iter()
-        .flat_map(|status| status.volumes_in_use.iter().flatten());
-    if !in_use.any(is_it) || is_out_of_service(node) {
+    if !in_use(node).iter().any(is_it) || is_out_of_service(node) {
         return true;
     }
     match left {
@@ -275,6 +274,13 @@ pub fn may_detach(
         None => return true,
     }
     false
+}
+
+pub(super) fn in_use(node: &Node) -> &[String] {
+    let status = node.status.as_ref();
+    status
+        .and_then(|status| status.volumes_in_use.as_deref())
+        .unwrap_or_default()
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -544,5 +550,19 @@ pub(super) mod tests {
         let own = names::attachment_of(VOLUME, "a").unwrap();
         assert_eq!(prune(&node, |name| name == own), Plan::nothing());
         assert_eq!(events(&prune(&node, |_| false)), ["tell a 1"]);
+    }
+
+    #[test]
+    fn deleted_node_keeps_its_volume_without_force_detach() {
+        let mut lost = attachment(&node("a", "Unknown", &[VOLUME], &[VOLUME]), true);
+        lost.node = None;
+        let seen = Observed {
+            volume: None,
+            wanted: vec![],
+            attachments: vec![lost],
+            former_nodes: Vec::new(),
+            forces: false,
+        };
+        assert!(reconcile(&seen, crate::testing::at(9999)).actions.is_empty());
     }
 }

@@ -7,6 +7,7 @@ mod aliases;
 mod decide;
 mod iscsi;
 mod names;
+mod users;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use keelson_rules::taints;
 use parking_lot::Mutex;
 
 use self::decide::{Attachment, Observed, Wanted};
+use self::users::UsedClaim;
 use super::{node_lifecycle, persistentvolume_binder as binder};
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
@@ -235,8 +237,11 @@ impl Attacher {
             let current = self.nodes.get_key(&Key::of(holder.node.as_ref()));
             holder.is_deleted = current.is_none_or(|node| node.metadata.uid != holder.node.metadata.uid);
         }
-        let holders = iscsi::next_holders(&seen, &holders, now);
+        self.stop_timers(&seen, &mut holders);
+        let mut holders = iscsi::next_holders(&seen, &holders, now);
         let plan = iscsi::reconcile(&seen, &holders, now);
+        // The plan has counted from now. So will the next one.
+        self.stop_timers(&seen, &mut holders);
         if !holders.is_empty() {
             self.holders.lock().insert(name.into(), holders);
         }
@@ -305,12 +310,11 @@ impl Attacher {
         });
         let attachments = attachments.into_iter().map(|object| {
             let key = object.metadata.name.clone().unwrap_or_default();
-            if is_wanted(&object) {
+            let idle_since = if is_wanted(&object) || self.has_user(&object) {
                 idle.remove(&key);
-            }
-            let idle_since = match is_wanted(&object) {
-                true => now,
-                false => *idle.entry(key).or_insert(now),
+                now
+            } else {
+                *idle.entry(key).or_insert(now)
             };
             Attachment {
                 node: self.nodes.get("", &object.spec.node_name),
@@ -327,6 +331,45 @@ impl Attacher {
             attachments,
             former_nodes: Vec::new(),
             forces: self.forces,
+        }
+    }
+
+    /// Whether a pod on the attachment's node may still write to it.
+    fn has_user(&self, attachment: &VolumeAttachment) -> bool {
+        let named = volume_of(attachment).and_then(|name| self.volumes.get("", name));
+        let claims = self.used_claims(&attachment.spec.node_name);
+        claims
+            .iter()
+            .any(|claim| claim.has_attachment(attachment, named.as_deref()))
+    }
+
+    fn used_claims(&self, node: &str) -> Vec<UsedClaim> {
+        let on_node = self.pods.by_index(node_lifecycle::BY_NODE, node);
+        let running = on_node.iter().filter(|pod| !pods::is_over(pod));
+        let resolve = |key: Key| {
+            let claim = self.claims.get_key(&key);
+            let volume_name = claim.and_then(|claim| claim.spec.as_ref()?.volume_name.clone());
+            UsedClaim {
+                volume: volume_name.as_deref().and_then(|name| self.volumes.get("", name)),
+                volume_name,
+                key,
+            }
+        };
+        running.flat_map(|pod| claims::of_pod(pod)).map(resolve).collect()
+    }
+
+    /// Stops the force-detach timers of the nodes that may still write to an iSCSI volume.
+    fn stop_timers(&self, seen: &iscsi::Observed, holders: &mut [iscsi::Holder]) {
+        for holder in holders {
+            let node = holder.node.metadata.name.as_deref().unwrap_or_default();
+            let has_user = |claim: &UsedClaim| seen.volumes.iter().any(|volume| claim.has_volume(volume));
+            // A node that registers again reports its volumes itself.
+            let is_unfenced = !self.forces
+                && self.nodes.get("", node).is_none()
+                && decide::in_use(&holder.node).contains(&seen.name);
+            if holder.idle_since.is_some() && (is_unfenced || self.used_claims(node).iter().any(has_user)) {
+                holder.idle_since = None;
+            }
         }
     }
 
