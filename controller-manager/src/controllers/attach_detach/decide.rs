@@ -13,7 +13,7 @@ use keelson_controller::{Action, Note, Plan, Verb};
 use keelson_rules::taints::{self, OUT_OF_SERVICE};
 use serde_json::json;
 
-use super::names;
+use super::{names, refusal};
 use crate::controllers::node_lifecycle::ready;
 use crate::pod_cache::CachedPod;
 
@@ -98,7 +98,7 @@ fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) 
             is_free = !volume.is_some_and(is_exclusive);
             continue;
         }
-        refuse(volume, wanted, plan);
+        refuse(volume, wanted, &seen.wanted, &owners, plan);
     }
 }
 
@@ -108,15 +108,19 @@ pub(super) fn is_managed(node: &Node) -> bool {
     annotations.is_some_and(|all| all.contains_key(MANAGED))
 }
 
-/// Records a Multi-Attach event on each pod.
-pub fn refuse(volume: Option<&PersistentVolume>, wanted: &Wanted, plan: &mut Plan) {
-    let text = format!(
-        "Multi-Attach error for volume \"{}\" Volume is already exclusively attached to one node and can't be \
-             attached to another",
-        volume.map_or("", |volume| volume.metadata.name.as_deref().unwrap_or_default())
-    );
-    let note = |pod: &Arc<CachedPod>| Note::warning(pod.as_ref(), "FailedAttachVolume", text.clone());
-    plan.report.notes.extend(wanted.pods.iter().map(note));
+/// Records a Multi-Attach event on each pod of `wanted`. `owners` are the nodes that have the volume.
+pub fn refuse(
+    volume: Option<&PersistentVolume>,
+    wanted: &Wanted,
+    all: &[Wanted],
+    owners: &[&str],
+    plan: &mut Plan,
+) {
+    let served = all.iter().filter(|other| owners.contains(&name(&other.node)));
+    let users: Vec<_> = served.flat_map(|other| other.pods.clone()).collect();
+    plan.report
+        .notes
+        .extend(refusal::events(volume, &wanted.pods, &users));
 }
 
 /// Whether the volume can be attached to only one node at a time.
@@ -309,7 +313,7 @@ pub fn write(node: &Node, attached: Vec<String>) -> Action {
     Action::patch(Verb::MergePatch, node, patch).to_subresource("status")
 }
 
-fn name(node: &Node) -> &str {
+pub(super) fn name(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 

@@ -109,14 +109,14 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Timestamp) -> Plan {
         }
     }
     let exclusive = seen.volumes.iter().find(|volume| decide::is_exclusive(volume));
-    let mut owners: Vec<_> = holders.iter().map(|holder| &holder.node.metadata.name).collect();
+    let mut owners: Vec<&str> = holders.iter().map(|holder| decide::name(&holder.node)).collect();
     for wanted in seen.wanted.iter().filter(|one| decide::is_managed(&one.node)) {
-        let (node, mut names) = (&wanted.node.metadata.name, decide::attached(&wanted.node));
+        let (node, mut names) = (decide::name(&wanted.node), decide::attached(&wanted.node));
         if names.contains(&seen.name) {
             continue;
         }
         match exclusive.filter(|_| owners.iter().any(|owner| *owner != node)) {
-            Some(volume) => decide::refuse(Some(volume), wanted, &mut plan),
+            Some(volume) => decide::refuse(Some(volume), wanted, &seen.wanted, &owners, &mut plan),
             None => {
                 owners.push(node);
                 names.push(seen.name.clone());

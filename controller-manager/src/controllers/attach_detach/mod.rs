@@ -7,6 +7,7 @@ mod aliases;
 mod decide;
 mod iscsi;
 mod names;
+mod refusal;
 mod users;
 
 use std::collections::{BTreeMap, HashMap};
