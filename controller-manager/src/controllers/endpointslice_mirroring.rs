@@ -1,6 +1,6 @@
 //! Mirrors the user-managed Endpoints of Services without a selector into EndpointSlices.
 //!
-//! Each port set and address family gets one slice of at most 1000 addresses, ready ones first. Port sets with the same
+//! Each port and address family gets one slice of at most 1000 addresses, ready ones first. Ports with the same
 //! addresses share a slice. Leader election locks and Endpoints with the skip-mirror label are not mirrored.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,8 @@ const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     crate::trigger_time::ANNOTATION,
 ];
+/// The most addresses that regrouping by port may produce.
+const REGROUPED_ADDRESSES_MAX: usize = 10 * MIRRORED_ADDRESSES_MAX;
 /// Index of mirrored slices by the key of their Endpoints.
 const INDEX: &str = "mirrored";
 
@@ -125,7 +127,7 @@ fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>)
 
 fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut slices = Vec::new();
-    for subsets in by_ports(endpoints) {
+    for (ports, subsets) in split_shared_ports(by_ports(endpoints)) {
         let mut families: Vec<EndpointSlice> = Vec::new();
         for (ip, address, ready) in distinct_addresses(&subsets)
             .into_iter()
@@ -134,7 +136,7 @@ fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
             let known = families.iter().position(|slice| slice.address_type == family);
             let at = known.unwrap_or_else(|| {
-                families.push(empty(endpoints, family, ports_of(subsets[0])));
+                families.push(empty(endpoints, family, Some(ports.clone())));
                 families.len() - 1
             });
             let list = families[at].endpoints.get_or_insert_default();
@@ -150,10 +152,7 @@ fn by_ports(endpoints: &Endpoints) -> Vec<Vec<&EndpointSubset>> {
     let mut groups: Vec<Vec<&EndpointSubset>> = Vec::new();
     let mut positions = BTreeMap::new();
     for subset in endpoints.subsets.iter().flatten() {
-        let ports = ports_of(subset).into_iter().flatten();
-        let key: BTreeSet<_> = ports
-            .map(|port| (port.name, port.port, port.protocol, port.app_protocol))
-            .collect();
+        let key: BTreeSet<_> = ports_of(subset).iter().map(port_key).collect();
         let at = *positions.entry(key).or_insert_with(|| {
             groups.push(Vec::new());
             groups.len() - 1
@@ -161,6 +160,58 @@ fn by_ports(endpoints: &Endpoints) -> Vec<Vec<&EndpointSubset>> {
         groups[at].push(subset);
     }
     groups
+}
+
+fn port_key(port: &EndpointPort) -> ([Option<String>; 3], Option<i32>) {
+    (
+        [&port.name, &port.protocol, &port.app_protocol].map(Clone::clone),
+        port.port,
+    )
+}
+
+/// Regroups port sets so that each port is in one group, with all subsets that have it. This repeats addresses, so the
+/// port sets stay as they are if the result would be too large.
+fn split_shared_ports(sets: Vec<Vec<&EndpointSubset>>) -> Vec<(Vec<EndpointPort>, Vec<&EndpointSubset>)> {
+    let mut sets_of_port: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (at, set) in sets.iter().enumerate() {
+        for port in ports_of(set[0]) {
+            sets_of_port.entry(port_key(&port)).or_default().push(at);
+        }
+    }
+    let mut groups: BTreeMap<Vec<usize>, Vec<EndpointPort>> = BTreeMap::new();
+    for (at, set) in sets.iter().enumerate() {
+        let ports = ports_of(set[0]);
+        if ports.is_empty() {
+            groups.insert(vec![at], Vec::new());
+        }
+        for port in ports {
+            let sharing = &sets_of_port[&port_key(&port)];
+            if sharing[0] == at {
+                groups.entry(sharing.clone()).or_default().push(port);
+            }
+        }
+    }
+    let sizes: Vec<usize> = sets
+        .iter()
+        .map(|set| set.iter().copied().map(size).sum())
+        .collect();
+    if groups.keys().flatten().map(|&at| sizes[at]).sum::<usize>() > REGROUPED_ADDRESSES_MAX {
+        return sets.into_iter().map(|set| (ports_of(set[0]), set)).collect();
+    }
+    let mut regrouped = Vec::new();
+    for (sharing, ports) in groups {
+        regrouped.push((
+            ports,
+            sharing.into_iter().flat_map(|at| sets[at].clone()).collect(),
+        ));
+    }
+    regrouped
+}
+
+/// The number of addresses; at least one.
+fn size(subset: &EndpointSubset) -> usize {
+    let lists = subset.addresses.iter().chain(&subset.not_ready_addresses);
+    lists.map(Vec::len).sum::<usize>().max(1)
 }
 
 /// Each valid address once per target, with its readiness, ready ones first. One that is listed both ways is not ready.
@@ -213,14 +264,14 @@ fn merge_ports(slices: Vec<EndpointSlice>) -> Vec<EndpointSlice> {
     merged
 }
 
-fn ports_of(subset: &EndpointSubset) -> Option<Vec<EndpointPort>> {
+fn ports_of(subset: &EndpointSubset) -> Vec<EndpointPort> {
     let ports = subset.ports.iter().flatten().map(|port| EndpointPort {
         app_protocol: port.app_protocol.clone(),
         name: Some(port.name.clone().unwrap_or_default()),
         port: Some(port.port),
         protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
     });
-    Some(ports.collect())
+    ports.collect()
 }
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
@@ -397,5 +448,27 @@ mod tests {
         let mut skipped = plain;
         skipped.metadata.labels = Some([(SKIP.to_owned(), "true".to_owned())].into());
         assert!(!is_mirrored(&skipped, Some(&service(Value::Null))));
+    }
+
+    #[test]
+    fn shared_port_gets_one_slice_unless_that_multiplies_addresses() {
+        let shapes = |count: usize| -> Vec<(usize, usize)> {
+            let port = |n: usize| json!({"name": format!("p{n}"), "port": n + 1});
+            let address = |n: usize| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)});
+            let addresses: Vec<_> = (0..count).map(address).collect();
+            let ports: Vec<_> = (0..=count).map(port).collect();
+            let mut subsets = vec![json!({"addresses": addresses, "ports": ports})];
+            subsets
+                .extend((0..count).map(|n| json!({"addresses": [address(count + n)], "ports": [port(n)]})));
+            let shape = |slice: &EndpointSlice| {
+                (
+                    slice.ports.iter().flatten().count(),
+                    slice.endpoints.iter().flatten().count(),
+                )
+            };
+            slices_of(&endpoints(json!(subsets))).iter().map(shape).collect()
+        };
+        assert_eq!(shapes(1), [(1, 1), (1, 2)]);
+        assert_eq!(shapes(100)[..2], [(101, 100), (1, 1)]);
     }
 }
