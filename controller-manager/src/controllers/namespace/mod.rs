@@ -3,7 +3,7 @@
 //! Resources come from discovery, and objects are listed live because no cache covers them all. What remains is reported
 //! in the namespace's conditions and checked again at growing intervals, or as soon as a pod is gone.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -198,14 +198,11 @@ impl Worker {
             undiscovered: undiscovered(found),
             ..Remains::default()
         };
-        let deletable = |r: &&Resource| {
-            r.namespaced && r.can(&["delete"]) && !(r.group == "events.k8s.io" && r.plural == "events")
-        };
         // Pods go first, as upstream since 1.33, so that their Secrets and policies exist while they terminate.
         let (pods, others): (Vec<_>, Vec<_>) = found
             .resources
             .iter()
-            .filter(deletable)
+            .filter(|r| is_content(r))
             .partition(|r| r.group.is_empty() && r.plural == "pods");
         for phase in [pods, others] {
             let mut deletions = Vec::with_capacity(phase.len());
@@ -293,9 +290,17 @@ fn undiscovered(found: &Found) -> Vec<String> {
         .collect()
 }
 
-/// Whether a deletion that went by `used` may have missed objects.
+/// Whether a deletion that went by `used` may have missed objects. Removed and cluster-scoped resources hide none.
 fn may_hide_content(used: &Found, current: &Found) -> bool {
-    used.resources != current.resources || !undiscovered(current).is_empty()
+    let known: HashSet<&Resource> = used.resources.iter().collect();
+    let is_new = |resource: &Resource| is_content(resource) && !known.contains(resource);
+    current.resources.iter().any(is_new) || !undiscovered(current).is_empty()
+}
+
+/// Whether the resource is deleted with a namespace. Events are deleted through the core group.
+fn is_content(resource: &Resource) -> bool {
+    let is_alias = resource.group == "events.k8s.io" && resource.plural == "events";
+    resource.namespaced && resource.can(&["delete"]) && !is_alias
 }
 
 /// Deletes the objects of a resource. Returns its name, and the objects that are known to remain.

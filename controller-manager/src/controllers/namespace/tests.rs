@@ -105,7 +105,10 @@ fn new_or_unavailable_api_delays_finalization() {
         plural: "keys".into(),
         kind: "Key".into(),
         namespaced: true,
-        verbs: Vec::new(),
+        verbs: vec!["delete".into()],
     });
     assert!(may_hide_content(&used, &current));
+    assert!(!may_hide_content(&current, &used), "removed");
+    current.resources[0].namespaced = false;
+    assert!(!may_hide_content(&used, &current), "cluster-scoped");
 }
