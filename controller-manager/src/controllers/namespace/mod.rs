@@ -177,7 +177,7 @@ impl Worker {
     async fn discovered(&self) -> Result<Arc<Found>, kube::Error> {
         let cached = self.discovered.lock().clone();
         if let Some((at, found)) = cached
-            && at.elapsed() < DISCOVERY_PERIOD
+            && is_reusable(&found, at.elapsed())
         {
             return Ok(found);
         }
@@ -288,6 +288,11 @@ fn undiscovered(found: &Found) -> Vec<String> {
         .filter(|version| !version.starts_with("metrics.k8s.io/"))
         .cloned()
         .collect()
+}
+
+/// An outage blocks all namespaces, so it must not be remembered beyond its end. The retry backoff paces the reads.
+fn is_reusable(found: &Found, age: Duration) -> bool {
+    age < DISCOVERY_PERIOD && undiscovered(found).is_empty()
 }
 
 /// Whether a deletion that went by `used` may have missed objects. Removed and cluster-scoped resources hide none.

@@ -112,3 +112,12 @@ fn new_or_unavailable_api_delays_finalization() {
     current.resources[0].namespaced = false;
     assert!(!may_hide_content(&used, &current), "cluster-scoped");
 }
+
+#[test]
+fn discovery_with_an_unavailable_api_is_not_reused() {
+    let mut found = Found::default();
+    assert!(is_reusable(&found, Duration::ZERO));
+    assert!(!is_reusable(&found, DISCOVERY_PERIOD));
+    found.failed.push("example.com/v1".into());
+    assert!(!is_reusable(&found, Duration::ZERO));
+}
