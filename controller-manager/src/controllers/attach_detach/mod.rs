@@ -363,7 +363,7 @@ impl Attacher {
     fn stop_timers(&self, seen: &iscsi::Observed, holders: &mut [iscsi::Holder]) {
         for holder in holders {
             let node = holder.node.metadata.name.as_deref().unwrap_or_default();
-            let has_user = |claim: &UsedClaim| seen.volumes.iter().any(|volume| claim.has_volume(volume));
+            let has_user = |claim: &UsedClaim| claim.has_disk(&seen.volumes);
             // A node that registers again reports its volumes itself.
             let is_unfenced = !self.forces
                 && self.nodes.get("", node).is_none()

@@ -22,9 +22,19 @@ pub(super) struct UsedClaim {
 
 impl UsedClaim {
     /// Whether either side of the binding names the other.
-    pub(super) fn has_volume(&self, volume: &PersistentVolume) -> bool {
+    fn has_volume(&self, volume: &PersistentVolume) -> bool {
         self.is_bound_to(volume.metadata.name.as_deref())
             || binder::claim_of(volume).is_some_and(|key| key == self.key)
+    }
+
+    /// Whether the claim leads to no PersistentVolume, so that it may have been bound to any deleted one.
+    fn is_untraceable(&self) -> bool {
+        self.volume.is_none()
+    }
+
+    /// `volumes` are the PersistentVolumes that describe an iSCSI disk.
+    pub(super) fn has_disk(&self, volumes: &[Arc<PersistentVolume>]) -> bool {
+        (volumes.is_empty() && self.is_untraceable()) || volumes.iter().any(|volume| self.has_volume(volume))
     }
 
     /// `named` is the PersistentVolume that the attachment names, if that exists.
@@ -34,6 +44,7 @@ impl UsedClaim {
         named: Option<&PersistentVolume>,
     ) -> bool {
         self.is_bound_to(attachment.spec.source.persistent_volume_name.as_deref())
+            || (named.is_none() && self.volume_name.is_none())
             || named.is_some_and(|volume| self.has_volume(volume))
             || self
                 .volume
@@ -77,9 +88,15 @@ mod tests {
             claim("data", Some("pv")).has_attachment(&attachment, None),
             "deleted volume"
         );
+        assert!(
+            claim("data", None).has_attachment(&attachment, None),
+            "both deleted"
+        );
         let mut other = claim("other", Some("new"));
         assert!(!other.has_attachment(&attachment, named));
+        assert!(other.has_disk(&[]), "deleted iSCSI volume");
         other.volume = Some(volume);
+        assert!(!other.has_disk(&[]));
         assert!(other.has_attachment(&attachment, None), "recreated volume");
     }
 }
