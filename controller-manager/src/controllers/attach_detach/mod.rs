@@ -364,10 +364,12 @@ impl Attacher {
         for holder in holders {
             let node = holder.node.metadata.name.as_deref().unwrap_or_default();
             let has_user = |claim: &UsedClaim| claim.has_disk(&seen.volumes);
-            // A node that registers again reports its volumes itself.
-            let is_unfenced = !self.forces
-                && self.nodes.get("", node).is_none()
-                && decide::in_use(&holder.node).contains(&seen.name);
+            // A node that registers again reports its volumes itself, so its former entry must expire.
+            if holder.is_deleted && self.nodes.get("", node).is_some() {
+                continue;
+            }
+            let is_unfenced =
+                !self.forces && holder.is_deleted && decide::in_use(&holder.node).contains(&seen.name);
             if holder.idle_since.is_some() && (is_unfenced || self.used_claims(node).iter().any(has_user)) {
                 holder.idle_since = None;
             }
