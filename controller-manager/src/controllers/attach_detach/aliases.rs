@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
-use super::decide::{self, Wanted};
+use super::decide::{self, Observed, Wanted};
 use super::names;
 
 /// The index of CSI volumes and nodes by disk, and the pseudo-namespace of the queue keys of disks.
@@ -23,6 +23,16 @@ pub(super) fn of_node(node: &Node) -> Vec<String> {
     let mut disks = decide::attached(node);
     disks.retain(|disk| disk.starts_with(names::PREFIX));
     disks
+}
+
+/// Whether a node wants the disk and has no attachment yet.
+pub(super) fn lacks_attachment(seen: &Observed) -> bool {
+    let has = |node: &str| {
+        seen.attachments
+            .iter()
+            .any(|one| one.object.spec.node_name == node)
+    };
+    seen.wanted.iter().any(|wanted| !has(decide::name(&wanted.node)))
 }
 
 /// The volume that stands for the disk, and all nodes that want the disk. A wanted volume is preferred, because
@@ -96,6 +106,7 @@ mod tests {
                 former_nodes: vec!["n1".into()],
                 forces: true,
             };
+            assert!(lacks_attachment(&seen));
             assert!(reconcile(&seen, at(0)).actions.is_empty(), "{node}");
         }
     }

@@ -284,6 +284,14 @@ impl Attacher {
             .iter()
             .filter_map(|node| node.metadata.name.clone())
             .collect();
+        // A node stops listing a disk before it is detached, and may be deleted. This reads all attachments.
+        if aliases::lacks_attachment(seen) {
+            let all = self.attachments.list();
+            let orphans = all
+                .iter()
+                .filter(|one| volume_of(one).is_some_and(|name| self.volumes.get("", name).is_none()));
+            former.extend(orphans.map(|one| one.spec.node_name.clone()));
+        }
         former.retain(|node| {
             seen.attachments
                 .iter()
