@@ -4,6 +4,7 @@
 
 use super::csi::names;
 use super::mount;
+use keelson_base::untrusted;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -27,6 +28,9 @@ pub(super) fn unmount_pod(dir: &Path) -> io::Result<()> {
                 mount::remove_empty(&volume.join("mount"))?;
             }
         } else if !DISPOSABLE.iter().any(|name| plugin.ends_with(name)) {
+            for point in directories(&plugin)? {
+                remove_if_without_files(&point)?;
+            }
             mount::remove_mount_points(&plugin)?;
         }
     }
@@ -36,7 +40,24 @@ pub(super) fn unmount_pod(dir: &Path) -> io::Result<()> {
             directories(&container)?.iter().try_for_each(fs::remove_dir)?;
         }
     }
-    keelson_base::untrusted::remove(&sub_paths)
+    untrusted::remove(&sub_paths)
+}
+
+/// Empty directories are no data, and must not keep the pod Terminating. Nothing in a mount is removed.
+fn remove_if_without_files(point: &Path) -> io::Result<()> {
+    if fs::remove_dir(point).is_ok() || mount::is_mount_point(point) {
+        return Ok(());
+    }
+    let mut has_files = false;
+    untrusted::walk(point, |entry| {
+        has_files |= !entry.is_directory();
+        Ok(!has_files)
+    })?;
+    if has_files {
+        Ok(())
+    } else {
+        untrusted::remove(point)
+    }
 }
 
 /// The directories in `parent`, without links. A missing `parent` has none.
@@ -76,11 +97,23 @@ mod tests {
         ] {
             let pod = tempfile::tempdir().unwrap();
             let data = pod.path().join(point).join("data");
-            fs::create_dir_all(&data).unwrap();
+            fs::create_dir_all(pod.path().join(point)).unwrap();
+            fs::write(&data, "").unwrap();
             assert!(unmount_pod(pod.path()).is_err(), "{point}");
-            fs::remove_dir(&data).unwrap();
+            fs::remove_file(&data).unwrap();
             unmount_pod(pod.path()).unwrap();
         }
+    }
+
+    #[test]
+    fn directories_block_only_with_a_file_in_them() {
+        let pod = tempfile::tempdir().unwrap();
+        let nested = pod.path().join("volumes/kubernetes.io~nfs/pv/a/b");
+        fs::create_dir_all(&nested).unwrap();
+        fs::write(nested.join("data"), "").unwrap();
+        assert!(unmount_pod(pod.path()).is_err());
+        fs::remove_file(nested.join("data")).unwrap();
+        unmount_pod(pod.path()).unwrap();
     }
 
     #[test]
