@@ -60,7 +60,7 @@ pub(super) fn merge(
 mod tests {
     use serde_json::json;
 
-    use super::super::decide::{Observed, reconcile};
+    use super::super::decide::reconcile;
     use super::*;
     use crate::testing::{at, object};
 
