@@ -6,6 +6,7 @@ pub mod gzip;
 pub mod mutations;
 pub mod objects;
 pub mod specification;
+pub mod sweep;
 pub mod upstream;
 
 pub use objects::Objects;
