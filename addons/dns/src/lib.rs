@@ -24,6 +24,7 @@ pub mod publish;
 mod reply;
 mod shares;
 mod standby;
+mod wire;
 pub mod zone;
 
 pub mod limits;

@@ -26,8 +26,8 @@ use crate::answer::{Answer, Resolver};
 use crate::forward::Forwarder;
 use crate::limits::{CONNECTIONS_MAX, IDLE, UDP_MAX};
 use crate::metrics::{QueryMetrics, Served};
-use crate::reply;
 use crate::zone::Zone;
+use crate::{reply, wire};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Outcome {
@@ -209,7 +209,7 @@ impl Server {
 
     fn encode(&self, message: Message, limit: usize, by_tcp: bool) -> Option<Vec<u8>> {
         self.count(by_tcp, message.metadata.response_code);
-        let bytes = message.to_vec().ok()?;
+        let bytes = wire::encode(&message)?;
         if bytes.len() <= limit {
             Some(bytes)
         } else {
@@ -359,6 +359,63 @@ mod tests {
         let server = super::tests::server(200);
         let answer = ask(&server, &query(DB, Some(4096)), "10.1.1.1", false).await;
         assert!(answer.metadata.truncation, "more than fits a packet");
+    }
+
+    /// A message with its length (RFC 1035, 4.2.2).
+    fn framed(message: &[u8]) -> Vec<u8> {
+        [&[(message.len() >> 8) as u8, message.len() as u8][..], message].concat()
+    }
+
+    async fn unframed(stream: &mut TcpStream) -> Vec<u8> {
+        let mut length = [0; 2];
+        stream.read_exact(&mut length).await.unwrap();
+        let mut message = vec![0; usize::from(length[0]) * 256 + usize::from(length[1])];
+        stream.read_exact(&mut message).await.unwrap();
+        message
+    }
+
+    /// The response to a query without EDNS, with one record of a private type.
+    fn response_with(query: &[u8], data: &[u8]) -> Vec<u8> {
+        let record = [0xc0, 12, 0xff, 0, 0, 1, 0, 0, 0, 0];
+        let mut response = [query, &record[..], &framed(data)[..]].concat();
+        response[2] |= 0x80;
+        response[7] = 1;
+        response
+    }
+
+    #[tokio::test]
+    async fn forwards_responses_of_any_size_and_entropy_over_tcp() {
+        let (server, resolver) = (server(0), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let servers = format!("['{}']", resolver.local_addr().unwrap());
+        let config = crate::config::Config::parse(&[("upstreamNameservers".to_owned(), servers)].into());
+        server.forwarder.configure(config.unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        tokio::spawn(async move { connection(&server, stream, [10, 1, 1, 1].into()).await });
+        let overhead = response_with(&query("n000.test.", None), &[]).len();
+        let boundaries =
+            [256, 512, usize::from(UDP_MAX), 4_096, 32_768, 65_534].map(|size: usize| size - overhead);
+        for (number, data) in keelson_testkit::sweep::bytes(&boundaries, 1).iter().enumerate() {
+            let query = query(&format!("n{number:03}.test."), None);
+            client.write_all(&framed(&query)).await.unwrap();
+            let (mut asked, _) = resolver.accept().await.unwrap();
+            let response = response_with(&unframed(&mut asked).await, data);
+            let reply = framed(&response);
+            let (sent, received) = tokio::join!(asked.write_all(&reply), unframed(&mut client));
+            sent.unwrap();
+            assert!(
+                received == response_with(&query, data),
+                "{} bytes",
+                response.len()
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn lists_thousands_of_endpoints_over_tcp() {
+        let answer = ask(&server(2_000), &query(DB, None), "10.1.1.1", true).await;
+        assert_eq!((answer.answers.len(), answer.metadata.truncation), (2_000, false));
     }
 
     #[tokio::test]
