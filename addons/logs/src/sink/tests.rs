@@ -102,6 +102,49 @@ async fn syslog_frames_stay_below_64_kib_by_default() {
     assert_eq!(frames.matches('~').count(), 100_000);
 }
 
+/// The messages of a stream with octet counting (RFC 6587, 3.4.1).
+fn counted_messages(mut stream: &str) -> Vec<&str> {
+    let mut messages = Vec::new();
+    while !stream.is_empty() {
+        let (length, rest) = stream.split_once(' ').unwrap();
+        assert!(!length.starts_with('0'));
+        let (message, rest) = rest.split_at(length.parse().unwrap());
+        messages.push(message);
+        stream = rest;
+    }
+    messages
+}
+
+#[tokio::test]
+async fn syslog_frames_carry_any_size_and_entropy() {
+    const LIMIT: usize = 10_001;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let sink = sink(
+        &format!("sink=syslog url=tcp://{address} maxMessageBytes={LIMIT}"),
+        "",
+    );
+    let header = super::syslog::encode(&record(""), "one", LIMIT).remove(0);
+    // The length gains a digit twice, and then the line takes two and three messages.
+    let boundaries = [header.len(), 1_000, 10_000, 2 * LIMIT - header.len()].map(|size| size - header.len());
+    for line in keelson_testkit::sweep::strings(&boundaries, 4) {
+        let receive = async {
+            let (mut stream, mut frames) = (listener.accept().await.unwrap().0, String::new());
+            stream.read_to_string(&mut frames).await.unwrap();
+            frames
+        };
+        let records = [record(&line)];
+        let (outcome, frames) = tokio::join!(sink.send(&records), receive);
+        assert_eq!(outcome.unwrap().count, 1);
+        let messages = counted_messages(&frames);
+        assert!(!messages.is_empty() && messages.iter().all(|message| message.len() <= LIMIT));
+        let parts = messages
+            .iter()
+            .map(|message| message.strip_prefix(header.as_str()).unwrap());
+        assert!(parts.collect::<String>() == line, "{} bytes", line.len());
+    }
+}
+
 /// Starts a server that answers each path and body with a status and a body, and returns its URL.
 async fn server(respond: impl Fn(&str, &str) -> (u16, String) + Clone + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
