@@ -510,3 +510,31 @@ async fn port_forward_carries_any_size_and_entropy() {
     let address = front(Call::PortForward, kubelet).await;
     expect_echoes(websocket(address, "SPDY/3.1+portforward.k8s.io").await, &[], &[]).await;
 }
+
+/// A message's length field grows at 126 and 65,536 bytes, which base64 reaches at three quarters of these.
+#[tokio::test]
+async fn log_websockets_carry_any_size_and_entropy() {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    for (protocol, boundaries) in [
+        ("binary.k8s.io", [0, 126, 65_536]),
+        ("base64.binary.k8s.io", [0, 94, 49_150]),
+    ] {
+        for log in keelson_testkit::sweep::bytes(&boundaries, 2) {
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", log.len());
+            let response = [head.as_bytes(), log.as_slice()].concat();
+            let (kubelet, _) =
+                backend(move |_, mut stream| async move { stream.write_all(&response).await }).await;
+            let mut client = websocket(front(Call::Log, kubelet).await, protocol).await;
+            let mut received = Vec::new();
+            loop {
+                match client.next().await.unwrap().unwrap() {
+                    Message::Binary(data) => received.extend_from_slice(&data),
+                    Message::Text(text) => received.extend(STANDARD.decode(text.as_str()).unwrap()),
+                    _ => break,
+                }
+            }
+            assert!(received == log, "{protocol}, {} bytes", log.len());
+        }
+    }
+}

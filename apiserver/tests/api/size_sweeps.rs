@@ -1,20 +1,25 @@
 //! Lists and watches of objects of many sizes and entropies, read by decoders that share no code with the server's
-//! encoders: prost, `serde_json` and GNU gzip.
+//! encoders: prost, `serde_json`, libyaml and GNU gzip.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
 use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use keelson_testkit::gzip;
+use keelson_testkit::{gzip, sweep};
 use prost::Message;
 use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::cluster::{Server, Store, next_frame};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const JSON: &str = "application/json";
+const YAML: &str = "application/yaml";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// A message of which only the first two fields matter. All that wrap a Secret's data have this form.
@@ -113,6 +118,74 @@ async fn lists_and_watches_carry_any_size_and_entropy() {
         for (index, (name, value)) in written.iter().enumerate() {
             let text = listed["items"][index]["data"][name].as_str().unwrap();
             assert!(STANDARD.decode(text).unwrap() == *value, "{name}, {encoding}");
+        }
+    }
+}
+
+/// The only key and value of the ConfigMap in one event.
+fn entry_of(event: &[u8], encoding: &str) -> (String, Vec<u8>) {
+    let event: Value = match encoding {
+        PROTOBUF => return data_of(&unwrapped(&fields(&fields(event).second[0]).first)),
+        YAML => serde_yaml::from_slice(event.strip_suffix(b"---\n").unwrap()).unwrap(),
+        _ => serde_json::from_slice(event).unwrap(),
+    };
+    let data = event["object"]["data"].as_object().unwrap();
+    let (key, value) = data.iter().next().unwrap();
+    (key.clone(), value.as_str().unwrap().into())
+}
+
+/// Splits a response as clients do: JSON after each line, and YAML after each line that separates documents.
+async fn text_events(mut body: Incoming, encoding: &str, count: usize) -> Vec<Vec<u8>> {
+    let end: &[u8] = if encoding == YAML { b"\n---\n" } else { b"\n" };
+    let (mut events, mut event) = (Vec::new(), Vec::new());
+    while events.len() < count {
+        for line in next_frame(&mut body).await.split_inclusive(|byte| *byte == b'\n') {
+            event.extend_from_slice(line);
+            if event.ends_with(end) {
+                events.push(std::mem::take(&mut event));
+            }
+        }
+    }
+    events
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_lines_and_websockets_carry_any_size_and_entropy() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let before = client.get(MAPS).await.1["metadata"]["resourceVersion"].take();
+    let mut written = BTreeMap::new();
+    // The short texts end at each of the separators in them.
+    let values = [sweep::strings(&[16], 16), sweep::strings(&[16_384, 65_536], 0)].concat();
+    for (number, value) in values.into_iter().enumerate() {
+        let name = format!("m{number:03}");
+        let map = json!({"metadata": {"name": name}, "data": {name.as_str(): value}});
+        assert_eq!(client.post(MAPS, &map).await.0, 201);
+        written.insert(name, value.into_bytes());
+    }
+    // Initial events are written in batches, and changes one by one.
+    for start in ["", before.as_str().unwrap()] {
+        let path = format!("{MAPS}?watch=true&resourceVersion={start}");
+        for encoding in [JSON, YAML, PROTOBUF] {
+            let check = |events: Vec<Vec<u8>>, transport: &str| {
+                let seen: BTreeMap<_, _> = events.iter().map(|event| entry_of(event, encoding)).collect();
+                assert!(seen == written, "{encoding} over {transport} from {start:?}");
+            };
+            let mut request = format!("wss://localhost{path}").into_client_request().unwrap();
+            request.headers_mut().insert("accept", encoding.parse().unwrap());
+            let (socket, _) = tokio_tungstenite::client_async(request, server.raw().await)
+                .await
+                .unwrap();
+            let messages = socket
+                .take(written.len())
+                .map(|message| message.unwrap().into_data().to_vec());
+            check(messages.collect().await, "WebSocket");
+            if encoding != PROTOBUF {
+                let headers = [("accept", encoding)];
+                let body = client.send(Method::GET, &path, &headers, "").await.into_body();
+                check(text_events(body, encoding, written.len()).await, "HTTP");
+            }
         }
     }
 }
