@@ -7,6 +7,8 @@ pub(crate) mod node_files;
 mod released;
 pub(crate) mod remote;
 mod sources;
+#[cfg(test)]
+mod sweep;
 pub(crate) mod target;
 
 use std::fs::File;
