@@ -1,4 +1,4 @@
-//! Peer protocol framing: a big-endian length, then a message.
+//! Peer protocol framing: a big-endian length of four bytes, then a protobuf message.
 
 use bytes::{Buf, Bytes, BytesMut};
 use keelson_proto::etcd::etcdserverpb as pb;
@@ -191,4 +191,48 @@ pub async fn read<M: Message + Default>(
         return Err(std::io::ErrorKind::UnexpectedEof.into());
     }
     M::decode(Bytes::from(bytes)).map_err(std::io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A frame with one Raft message, by the documented layout alone: field 1, its length as a varint, and its bytes.
+    fn as_documented(raft: &[u8]) -> Vec<u8> {
+        let (mut message, mut length) = (vec![0x0a], raft.len());
+        while length >= 0x80 {
+            message.push(length as u8 | 0x80);
+            length >>= 7;
+        }
+        message.push(length as u8);
+        message.extend_from_slice(raft);
+        [&(message.len() as u32).to_be_bytes()[..], &message[..]].concat()
+    }
+
+    #[tokio::test]
+    async fn frames_of_any_size_and_entropy_follow_the_layout() {
+        for raft in keelson_testkit::sweep::bytes(&[0, 128, 256, 16_384, FIRST_BYTES - 4, 2 * READ_BYTES], 4)
+        {
+            let (size, expected) = (raft.len(), as_documented(&raft));
+            let frame = Frame {
+                raft: vec![raft.into()],
+                ..Frame::default()
+            };
+            let mut written: Vec<u8> = Vec::new();
+            write(&mut written, &frame).await.unwrap();
+            assert!(written == expected, "{size} bytes");
+
+            let (limit, twice) = (expected.len() - 4, expected.repeat(2));
+            let mut stream = tokio::io::BufReader::with_capacity(READ_BYTES, twice.as_slice());
+            for _ in 0..2 {
+                assert!(
+                    read::<Frame>(&mut stream, limit).await.unwrap() == frame,
+                    "{size} bytes"
+                );
+            }
+            let (mut whole, mut cut) = (expected.as_slice(), &expected[..expected.len() - 1]);
+            assert!(read::<Frame>(&mut whole, limit - 1).await.is_err());
+            assert!(read::<Frame>(&mut cut, limit).await.is_err());
+        }
+    }
 }

@@ -3,7 +3,8 @@
 //! Frame: header, records, fill. Header: magic (4), length of the records (4), sequence number (8), CRC-32 of records and
 //! fill (4), number of the frame's sectors that are zeros (4), CRC-32 of the header up to here (4). Fill: at least one
 //! byte, up to a multiple of `UNIT_BYTES`. Record: kind (1), length (4), payload. All numbers little-endian.
-//! A compressed frame has a single record, whose payload is the compressed form of its records.
+//! The magic is `KSF2`, and the fill is `0xff`. An entry has kind 3, and its payload is the index (8) and the data.
+//! A compressed frame has a single record of kind 4, whose payload is the compressed form of its records.
 //!
 //! A frame torn by a crash must be distinguished from a corrupt one, because only the former may be truncated. A disk
 //! writes a sector completely or not at all, over zeros. So a frame is torn if the file ends in it, or if a sector that
@@ -320,6 +321,69 @@ mod tests {
             [&[7; 600], &zeros[..]].concat(),
             [&zeros[..], &[7; 300]].concat(),
         ]
+    }
+
+    fn little_endian(bytes: &[u8]) -> usize {
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |number, byte| number * 256 + usize::from(*byte))
+    }
+
+    /// Reads a frame of one entry by the documented layout alone. Returns its number, and the entry's index and data.
+    fn read_as_documented(frame: &[u8], offset: usize) -> (usize, usize, Vec<u8>) {
+        let sum = |bytes: &[u8]| crc32fast::hash(bytes) as usize;
+        let (header, body) = frame.split_at(28);
+        let (records, fill) = body.split_at(little_endian(&header[4..8]));
+        assert!(header.starts_with(b"KSF2") && frame.len().is_multiple_of(32));
+        assert!((1..=32).contains(&fill.len()) && fill.iter().all(|byte| *byte == 0xff));
+        assert_eq!(little_endian(&header[16..20]), sum(body));
+        assert_eq!(little_endian(&header[24..]), sum(&header[..24]));
+        let file = [&vec![1; offset][..], frame].concat();
+        let zeros = file
+            .chunks(512)
+            .filter(|sector| *sector == [0_u8; 512].as_slice());
+        assert_eq!(little_endian(&header[20..24]), zeros.count());
+        assert_eq!(little_endian(&records[1..5]), records.len() - 5);
+        let entry = match records[0] {
+            4 => {
+                assert_eq!(little_endian(&records[5..9]), sum(&records[9..]));
+                zstd::stream::decode_all(&records[13..]).unwrap()
+            }
+            _ => records.to_vec(),
+        };
+        assert_eq!((entry[0], little_endian(&entry[1..5])), (3, entry.len() - 5));
+        (
+            little_endian(&header[8..16]),
+            little_endian(&entry[5..13]),
+            entry[13..].to_vec(),
+        )
+    }
+
+    #[test]
+    fn frames_of_any_size_and_entropy_follow_the_layout() {
+        // Every length of the fill, at the first sectors' ends and where compression begins. Then longer lengths.
+        let short = keelson_testkit::sweep::bytes(&[17, 243, 485, 983], 17);
+        let long = keelson_testkit::sweep::bytes(&[65_536 - 13, (128 << 10) - 13], 1);
+        for data in short.iter().chain(&long) {
+            let mut plain = Vec::new();
+            put_entry(&mut plain, 9, data.len(), |out| out.extend_from_slice(data));
+            for (offset, stored) in [(0, plain.clone()), (480, plain.clone())]
+                .into_iter()
+                .chain(compress(&plain).map(|compressed| (32, compressed)))
+            {
+                let mut frame = Vec::new();
+                seal(&mut frame, offset, 7, &stored);
+                let (number, index, read) = read_as_documented(&frame, offset as usize);
+                assert!((number, index) == (7, 9) && read == *data, "{} bytes", data.len());
+                let checked = check(&Bytes::from(frame), offset).unwrap();
+                let entry = Record::Entry {
+                    index: 9,
+                    data: read.into(),
+                };
+                assert!(records(&checked.records).eq([Ok(entry)]), "{} bytes", data.len());
+            }
+        }
     }
 
     #[test]
