@@ -168,4 +168,52 @@ mod tests {
         client.read_exact(&mut received).await.unwrap();
         assert_eq!(received, expected);
     }
+
+    /// The first four bytes and the payload of the next frame, by the protocol's layout alone.
+    async fn next_frame(reader: &mut (impl AsyncRead + Unpin)) -> (u32, Vec<u8>) {
+        let first = reader.read_u32().await.unwrap();
+        let mut payload = vec![0; (reader.read_u32().await.unwrap() & 0xff_ffff) as usize];
+        reader.read_exact(&mut payload).await.unwrap();
+        (first, payload)
+    }
+
+    #[tokio::test]
+    async fn carries_any_size_and_entropy() {
+        use crate::server::forward::CHUNK_BYTES;
+        use std::io::Read as _;
+        let (target, port) = crate::server::forward::tests::echo().await;
+        let (client, far) = tokio::io::duplex(64 << 10);
+        tokio::spawn(run(far, target));
+        let (mut reader, mut writer) = tokio::io::split(client);
+        writer.write_all(&frames::tests::openings(port)).await.unwrap();
+        let mut blocks = Vec::new();
+        for stream in [1_u32, 3] {
+            let (first, payload) = next_frame(&mut reader).await;
+            assert!(first == 0x8003_0002 && payload.starts_with(&stream.to_be_bytes()));
+            blocks.extend_from_slice(&payload[4..]);
+        }
+        let mut header_counts = [1_u8; 8];
+        let mut inflater = flate2::read::ZlibDecoder::new(blocks.as_slice());
+        inflater.read_exact(&mut header_counts).unwrap();
+        assert_eq!(header_counts, [0; 8]);
+
+        let short = keelson_testkit::sweep::bytes(&[0, 256, CHUNK_BYTES, CHUNKS_QUEUED * CHUNK_BYTES], 1);
+        let longest = keelson_testkit::sweep::bytes(&[limits::FORWARD_FRAME_BYTES_MAX], 0);
+        for sent in short.iter().chain(&longest) {
+            let head = [3, sent.len() as u32].map(u32::to_be_bytes).concat();
+            let frame = [head.as_slice(), sent.as_slice()].concat();
+            let receive = async {
+                let mut received = Vec::new();
+                while received.len() < sent.len() {
+                    let (stream, payload) = next_frame(&mut reader).await;
+                    assert_eq!(stream, 3);
+                    received.extend(payload);
+                }
+                received
+            };
+            let (written, received) = tokio::join!(writer.write_all(&frame), receive);
+            written.unwrap();
+            assert!(received == *sent, "{} bytes", sent.len());
+        }
+    }
 }

@@ -99,4 +99,30 @@ mod tests {
             assert_eq!(client.next().await.unwrap().unwrap().into_data(), expected);
         }
     }
+
+    #[tokio::test]
+    async fn carries_any_size_and_entropy() {
+        let (target, port) = crate::server::forward::tests::echo().await;
+        let (near, far) = tokio::io::duplex(64 << 10);
+        tokio::spawn(run(far, target, vec![port]));
+        let client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let (mut sink, source) = client.split();
+        let mut echoes = source.skip(2);
+        let short = keelson_testkit::sweep::bytes(&[0, 125, crate::server::forward::CHUNK_BYTES, 65_535], 1);
+        let longest = keelson_testkit::sweep::bytes(&[limits::FORWARD_FRAME_BYTES_MAX - 1], 0);
+        for sent in short.iter().chain(&longest) {
+            let receive = async {
+                let mut received = Vec::new();
+                while received.len() < sent.len() {
+                    let data = echoes.next().await.unwrap().unwrap().into_data();
+                    assert_eq!(data[0], 0);
+                    received.extend_from_slice(&data[1..]);
+                }
+                received
+            };
+            let (written, received) = tokio::join!(sink.send(Message::binary(message(0, sent))), receive);
+            written.unwrap();
+            assert!(received == *sent, "{} bytes", sent.len());
+        }
+    }
 }
