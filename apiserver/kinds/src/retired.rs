@@ -1,4 +1,6 @@
-//! Converts stored objects of alpha versions, and completes those from before a field of `v1` existed.
+//! Converts stored objects of alpha and beta versions, and completes those from before a field of `v1` existed.
+
+mod beta;
 
 use keelson_machinery::{Value, meta};
 
@@ -18,9 +20,17 @@ pub fn convert(object: &mut Value) {
             let spec = set::object(object, "spec");
             crate::core::sync_data_sources(spec, &spec.clone());
         }
-        ("v1", "Service") => single_stack(set::object(object, "spec")),
-        _ => {}
+        ("v1", "Service") => service(set::object(object, "spec")),
+        _ => beta::convert(object),
     }
+}
+
+fn service(spec: &mut Value) {
+    // Some releases gave every Service this default.
+    if spec["type"] == "ExternalName" {
+        set::remove(spec, "internalTrafficPolicy");
+    }
+    single_stack(spec);
 }
 
 /// A Service from before dual stack has only `clusterIP`. The kind gives a headless one its families.

@@ -163,7 +163,7 @@ fn without_deep_owners(stored: &[u8]) -> Option<Value> {
     serde_json::from_slice(&short).ok()
 }
 
-/// The object in the version it was stored in. A version without a definition becomes the cached one.
+/// The object in the version it was stored in. A version without a definition is decoded with the cached one's.
 fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     let shape = |why: String| CodecError::Shape(why);
     if !protobuf::is_framed(stored) {
@@ -172,9 +172,11 @@ fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     }
     match protobuf::decode(stored) {
         Err(protobuf::Error::UnknownKind { .. }) => {
-            let (_, raw) = protobuf::unframe(stored).map_err(|error| shape(error.to_string()))?;
+            let (found, raw) = protobuf::unframe(stored).map_err(|error| shape(error.to_string()))?;
             let mut value = protobuf::decode_as(raw, &hub.def).map_err(|error| shape(error.to_string()))?;
             retired::convert(&hub.gvk.kind, raw, &mut value).map_err(|error| shape(error.to_string()))?;
+            value["apiVersion"] = found.api_version().into();
+            value["kind"] = hub.gvk.kind.as_ref().into();
             Ok(value)
         }
         decoded => decoded.map_err(|error| shape(error.to_string())),

@@ -211,7 +211,7 @@ fn template_generation(obj: &Value) -> i64 {
         .unwrap_or(0)
 }
 
-fn set_template_generation(obj: &mut Value, generation: i64) {
+pub(crate) fn set_template_generation(obj: &mut Value, generation: i64) {
     meta::set_annotation(obj, TEMPLATE_GENERATION, &generation.to_string());
 }
 

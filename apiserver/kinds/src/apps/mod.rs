@@ -1,7 +1,7 @@
 //! Kinds of the `apps` group.
 
 mod controller_revision;
-mod daemon_set;
+pub(crate) mod daemon_set;
 mod deployment;
 mod replica_set;
 pub mod replicas;

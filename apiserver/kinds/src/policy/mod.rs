@@ -5,7 +5,29 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, rolling};
+use crate::{cells, check, rolling, set};
+
+/// No pod has this label. It stands for the empty selector of `v1beta1`, which selected no pods.
+const EMPTY_SELECTOR_LABEL: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
+
+pub(crate) fn selector_of_no_pods() -> Value {
+    serde_json::json!({"matchExpressions": [{"key": EMPTY_SELECTOR_LABEL, "operator": "Exists"}]})
+}
+
+/// A selector that gains a requirement must lose that label, or it would still select nothing.
+fn remove_empty_selector_label(selector: &mut Value) {
+    let is_label = |requirement: &Value| requirement["key"] == EMPTY_SELECTOR_LABEL;
+    let has_label = selector["matchExpressions"]
+        .as_array()
+        .is_some_and(|all| all.iter().any(is_label));
+    if has_label
+        && *selector != selector_of_no_pods()
+        && let Some(Value::Array(requirements)) = selector.get_mut("matchExpressions")
+    {
+        requirements.retain(|requirement| !is_label(requirement));
+        set::remove_if_zero(selector, "matchExpressions");
+    }
+}
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -30,16 +52,22 @@ pub struct PodDisruptionBudget;
 impl Kind for PodDisruptionBudget {
     resource!("policy", "v1", "poddisruptionbudgets");
 
+    fn set_defaults(&self, obj: &mut Value) {
+        if let Some(selector) = obj.pointer_mut("/spec/selector") {
+            remove_empty_selector_label(selector);
+        }
+    }
+
     fn prepare_create(&self, obj: &mut Value) {
         strategy::start(obj);
-        let status = crate::set::object(obj, "status");
+        let status = set::object(obj, "status");
         for key in [
             "currentHealthy",
             "desiredHealthy",
             "disruptionsAllowed",
             "expectedPods",
         ] {
-            crate::set::put(status, key, 0);
+            set::put(status, key, 0);
         }
     }
 
@@ -119,3 +147,20 @@ const STATUS: Status = Status {
         }
     },
 };
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn converted_empty_selector_gives_way_to_a_new_requirement() {
+        let mut budget = json!({"spec": {"selector": selector_of_no_pods()}});
+        PodDisruptionBudget.set_defaults(&mut budget);
+        assert_eq!(budget["spec"]["selector"], selector_of_no_pods());
+        budget["spec"]["selector"]["matchLabels"] = json!({"a": "b"});
+        PodDisruptionBudget.set_defaults(&mut budget);
+        assert_eq!(budget["spec"]["selector"], json!({"matchLabels": {"a": "b"}}));
+    }
+}

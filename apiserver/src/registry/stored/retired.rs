@@ -6,6 +6,19 @@ use keelson_machinery::Value;
 use prost::{DecodeError, Message};
 use serde_json::json;
 
+/// The field of an `extensions/v1beta1` DaemonSet that later versions lack.
+#[derive(Message)]
+struct DaemonSet {
+    #[prost(message, required, tag = "2")]
+    spec: DaemonSetSpec,
+}
+
+#[derive(Message)]
+struct DaemonSetSpec {
+    #[prost(int64, optional, tag = "5")]
+    template_generation: Option<i64>,
+}
+
 /// The fields of a `v1beta1` Ingress that lead to its backends.
 #[derive(Message)]
 struct Ingress {
@@ -76,11 +89,10 @@ impl Backend {
 pub(super) fn convert(kind: &str, raw: &[u8], object: &mut Value) -> Result<(), DecodeError> {
     match kind {
         "Ingress" => add_backends(&Ingress::decode(raw)?.spec, &mut object["spec"]),
-        // An empty selector meant no pods, and now means all.
-        "PodDisruptionBudget" if object["spec"]["selector"] == json!({}) => {
-            let never = json!({"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match",
-                "operator": "Exists"});
-            object["spec"]["selector"] = json!({"matchExpressions": [never]});
+        "DaemonSet" => {
+            if let Some(generation) = DaemonSet::decode(raw)?.spec.template_generation {
+                object["spec"]["templateGeneration"] = generation.into();
+            }
         }
         _ => {}
     }
@@ -95,9 +107,6 @@ fn add_backends(old: &Spec, spec: &mut Value) {
             .and_then(Value::as_array_mut);
         for (path, old) in paths.into_iter().flatten().zip(&rule.value.http.paths) {
             old.backend.write(path, "backend");
-            if path["pathType"].is_null() {
-                path["pathType"] = "ImplementationSpecific".into();
-            }
         }
     }
 }
