@@ -107,6 +107,7 @@ fn took(
     mut writer: Entry,
     now: &str,
 ) -> Vec<Entry> {
+    known.forget_retired(&mut owners, new);
     // A schema changes while its objects exist. A built-in kind does so rarely, and its next apply catches up.
     if known.def.custom.is_some() {
         known.fit_to_schema(&mut owners);
@@ -378,6 +379,7 @@ fn merged(
 ) -> Result<Value, Status> {
     let def = known.def;
     let of = Type::Struct(def);
+    known.forget_retired(&mut owners, config);
     known.fit_to_schema(&mut owners);
     let mut writer = Entry::new(
         request.manager,

@@ -13,7 +13,7 @@ use super::compare::compare_objects;
 use super::entries::Entry;
 use super::set::Set;
 use super::typed::Type;
-use crate::types::{TypeDef, TypeRef};
+use crate::types::{self, TypeDef, TypeRef};
 
 /// The versions of a kind that have other fields than each other.
 pub trait Versions: Sync {
@@ -62,6 +62,21 @@ impl<'a> Known<'a> {
 
     fn definition(&self, api_version: &str) -> Option<&'a TypeDef> {
         self.versions?.definition(api_version)
+    }
+
+    /// Forgets the owners that wrote in a version which a built-in kind no longer has: their fields cannot be found.
+    pub(super) fn forget_retired(&self, owners: &mut Vec<Entry>, object: &Value) {
+        let (own, kind) = (meta::api_version(object), meta::kind(object));
+        if self.def.custom.is_some() || own.is_empty() || kind.is_empty() {
+            return;
+        }
+        owners.retain(|owner| {
+            let api_version = owner.api_version.as_str();
+            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+            api_version == own
+                || self.definition(api_version).is_some()
+                || types::of(group, version, kind).is_some()
+        });
     }
 
     /// Whoever owns a part of a list or map that has since become atomic owns all of it.
