@@ -20,11 +20,12 @@ pub fn keep_metadata(object: &mut Value, old: &Value) {
         "creationTimestamp",
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
-        "selfLink",
         "generation",
         "resourceVersion",
     ];
     let metadata = meta::of_mut(object);
+    // Old releases stored it.
+    metadata.remove("selfLink");
     for field in kept {
         match old["metadata"].get(field) {
             Some(value) => {
