@@ -117,7 +117,12 @@ fn pieces(
 
 /// The JSON before a list's items.
 fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes {
-    let meta = meta_json(meta);
+    // Upstream's lists of custom resources always have this key, and untyped clients index it.
+    let has_empty_token = served.def.custom.is_some() && form.shape == Shape::Whole && meta.next.is_empty();
+    let mut meta = meta_json(meta);
+    if has_empty_token {
+        meta.insert_str(1, r#""continue":"","#);
+    }
     let head = match form.shape {
         Shape::Whole => format!(
             r#"{{"kind":"{}","apiVersion":"{}","metadata":{meta},"items":["#,

@@ -89,6 +89,47 @@ async fn completes_claims_and_services_of_older_servers() {
 }
 
 #[tokio::test]
+async fn drops_fields_that_older_servers_added() {
+    let world = World::start().await;
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "selfLink": "/s"},
+        "spec": {"type": "ExternalName", "externalName": "a.example.com", "internalTrafficPolicy": "Cluster"}});
+    plant(&world, "services/specs", service).await;
+    let path = "/api/v1/namespaces/default/services/s";
+    assert!(world.get(path).await["spec"]["internalTrafficPolicy"].is_null());
+    let patched = world
+        .patch(path, json!({"metadata": {"labels": {"a": "b"}}}))
+        .await;
+    assert!(patched["metadata"]["selfLink"].is_null());
+}
+
+#[tokio::test]
+async fn forgets_an_owner_that_wrote_in_a_retired_version() {
+    let world = World::start().await;
+    let budget = |minimum: u8| {
+        json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
+            "spec": {"minAvailable": minimum}})
+    };
+    let mut old = budget(1);
+    old["metadata"]["managedFields"] = json!([{"manager": "old", "operation": "Apply", "apiVersion": "policy/v1beta1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:minAvailable": {}}}}]);
+    plant(&world, "poddisruptionbudgets", old).await;
+    let path = "/apis/policy/v1/namespaces/default/poddisruptionbudgets/b";
+    let reply = world.apply(path, "new", &budget(2)).await;
+    assert_eq!(reply.json["spec"]["minAvailable"], 2, "{}", reply.text);
+    assert_eq!(
+        reply.json["metadata"]["managedFields"].as_array().unwrap().len(),
+        1
+    );
+}
+
+#[tokio::test]
+async fn last_page_of_custom_resources_has_an_empty_token() {
+    let world = World::start().await;
+    world.define_spec(json!({"size": {"type": "integer"}})).await;
+    assert_eq!(world.get(THINGS).await["metadata"]["continue"], "");
+}
+
+#[tokio::test]
 async fn drops_malformed_metadata_of_a_stored_custom_resource() {
     let world = World::start().await;
     world.define_spec(json!({})).await;
