@@ -59,6 +59,7 @@ differences:
   - {reason: version, why: *why6, case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}
   - {reason: version, why: &why7 'HorizontalPodAutoscalers gained a generation, which the server sets.',
      case: '^(HorizontalPodAutoscaler|listed/autoscaler)', at: ^/metadata/generation$, keelson: '^[12]$'}
+  - {reason: version, why: *why7, case: ^stored forms, after: '"HorizontalPodAutoscaler"', at: ^/metadata/generation$, upstream: ^1$, keelson: '^[2-4]$'}
   - {reason: version, why: *why7, case: '^HorizontalPodAutoscaler.*/generation=-', at: ^(code|error)$, upstream: 'metadata\.generation: ', keelson: ^$}
   - {reason: version, why: &why8 'CSINodes and DeviceTaintRules gained a status.',
      case: ^(CSINode|DeviceTaintRule), at: ^/status$, upstream: ^$, keelson: '^\{\}$'}

@@ -10,6 +10,8 @@ pub const JSON_PATCH: &str = "application/json-patch+json";
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 pub const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
+/// The method of a request that goes to the store. Its path is the key.
+pub const STORE: &str = "STORE";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
 /// Cases that share stored objects. Suites run one after another.
@@ -75,6 +77,14 @@ impl Request {
         Self {
             wait: true,
             ..Self::get(path)
+        }
+    }
+
+    /// Writes an object to the store as upstream's JSON encoder does, which ends with a line break.
+    pub fn store(key: &str, object: &serde_json::Value) -> Self {
+        Self {
+            wait: true,
+            ..Self::new(STORE, key, JSON, format!("{object}\n"))
         }
     }
 

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use keelson_testkit::upstream;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::case::Request;
+use crate::case::{JSON, Request, STORE};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,6 +56,7 @@ pub struct Servers {
 pub struct Server {
     client: Client,
     port: u16,
+    store_url: String,
     token: String,
     log: PathBuf,
     processes: RefCell<[Process; 2]>,
@@ -168,6 +170,7 @@ impl Server {
         Ok(Self {
             client,
             port,
+            store_url: clients,
             token: token.to_owned(),
             log,
             processes: RefCell::new([api, store]),
@@ -205,7 +208,25 @@ impl Server {
             .any(|process| !matches!(process.0.try_wait(), Ok(None)))
     }
 
+    /// Both stores have etcd's JSON gateway.
+    async fn store(&self, key: &str, value: &str) -> Result<Response> {
+        let put = json!({"key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value)});
+        let message = http::Request::post(format!("{}/v3/kv/put", self.store_url))
+            .header("content-type", JSON)
+            .body(Full::from(put.to_string()))?;
+        let (head, body) = self.client.request(message).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        Ok(Response {
+            code: head.status.as_u16(),
+            warnings: Vec::new(),
+            body: String::from_utf8_lossy(&body).into(),
+        })
+    }
+
     async fn send_once(&self, request: &Request) -> Result<Response> {
+        if request.method == STORE {
+            return self.store(&request.path, &request.body).await;
+        }
         let earlier = EARLIER_VERSIONS.iter().find(|(group, resource, _)| {
             self.is_upstream && request.path.starts_with(&format!("/apis/{group}/v1/{resource}"))
         });
@@ -257,7 +278,7 @@ fn client_with_new_certificate(directory: &Path) -> Result<Client> {
     tcp.set_nodelay(true);
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
-        .https_only()
+        .https_or_http()
         .enable_http1()
         .wrap_connector(tcp);
     Ok(hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector))

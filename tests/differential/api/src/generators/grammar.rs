@@ -3,6 +3,8 @@
 //! A rule lists one alternative per line. `%{name}` expands a rule, and `%{"name"}` expands it into a JSON string. At
 //! the depth limit only alternatives without references are chosen, and the first, which must therefore lead to an end.
 //! In a case, `$case` is its number and `$step` the number of the line.
+//!
+//! A suite's `subjects` are sets of rules that replace the grammar's. Its cases take them in turn, each at least once.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,12 +26,16 @@ pub const REQUESTS: &[&str] = &[
 ];
 /// Grammars whose cases store objects and change them many times.
 pub const HISTORIES: &[&str] = &["histories.yaml"];
+/// Grammars whose cases start with an object that an older release stored.
+pub const STORED_FORMS: &[&str] = &["stored-forms.yaml"];
+
+type Rules = BTreeMap<String, String>;
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Grammar {
     suites: Vec<Template>,
-    rules: BTreeMap<String, String>,
+    rules: Rules,
 }
 
 /// Requests are written `METHOD PATH [BODY]`, one per line.
@@ -41,6 +47,7 @@ struct Template {
     setup: String,
     case: String,
     teardown: String,
+    subjects: Vec<Rules>,
 }
 
 pub fn suites(random: &mut StdRng, requests: usize, directory: &Path, files: &[&str]) -> Result<Vec<Suite>> {
@@ -61,15 +68,16 @@ pub fn suites(random: &mut StdRng, requests: usize, directory: &Path, files: &[&
 impl Grammar {
     fn suite(&self, template: &Template, cases: usize, random: &mut StdRng) -> Result<Suite> {
         let mut requests = |lines: &str, case: usize| -> Result<Vec<Request>> {
-            self.expand(lines, template.depth, random)?
+            let subject = template.subjects.iter().cycle().nth(case);
+            self.expand(lines, subject, template.depth, random)?
                 .replace("$case", &case.to_string())
                 .lines()
                 .enumerate()
                 .map(|(step, line)| request(&line.replace("$step", &step.to_string())))
                 .collect()
         };
-        let cases =
-            (0..cases).map(|number| Ok(Case::new(number.to_string(), requests(&template.case, number)?)));
+        let cases = (0..cases.max(template.subjects.len()))
+            .map(|number| Ok(Case::new(number.to_string(), requests(&template.case, number)?)));
         Ok(Suite {
             name: template.name.clone(),
             cases: cases.collect::<Result<_>>()?,
@@ -78,22 +86,28 @@ impl Grammar {
         })
     }
 
-    fn expand(&self, text: &str, depth: usize, random: &mut StdRng) -> Result<String> {
+    fn expand(
+        &self,
+        text: &str,
+        subject: Option<&Rules>,
+        depth: usize,
+        random: &mut StdRng,
+    ) -> Result<String> {
         let mut parts = text.split("%{");
         let mut expanded = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let (reference, rest) = part.split_once('}').context("unclosed rule reference")?;
             let name = reference.trim_matches('"');
-            let alternatives = self
-                .rules
-                .get(name)
+            let alternatives = subject
+                .and_then(|rules| rules.get(name))
+                .or_else(|| self.rules.get(name))
                 .with_context(|| format!("unknown rule {name}"))?
                 .lines();
             let allowed = alternatives
                 .enumerate()
                 .filter(|(index, line)| depth > 0 || *index == 0 || !line.contains("%{"));
             let (_, chosen) = allowed.choose(random).unwrap_or_default();
-            let text = self.expand(chosen, depth.saturating_sub(1), random)?;
+            let text = self.expand(chosen, subject, depth.saturating_sub(1), random)?;
             expanded += &if name == reference {
                 text
             } else {
@@ -126,6 +140,7 @@ fn request(line: &str) -> Result<Request> {
         "PUT" => Request::new("PUT", path, JSON, body),
         "GET" => Request::get(path),
         "DELETE" => Request::delete(path),
+        "STORE" => Request::store(path, &body),
         "WAIT" => Request::wait_for(path),
         _ => bail!("unknown method in {line}"),
     })

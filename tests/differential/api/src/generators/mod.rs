@@ -23,7 +23,11 @@ pub async fn suites(options: &Options, known: &Known, upstream: &Server) -> Resu
     let mut suites = listed::suites(&options.data.join("requests.yaml"))?;
     suites.extend(patches::suites(&mut random(), percent(10)));
     let grammars = options.data.join("grammars");
-    for (cases, files) in [(percent(10), grammar::REQUESTS), (percent(3), grammar::HISTORIES)] {
+    for (cases, files) in [
+        (percent(10), grammar::REQUESTS),
+        (percent(3), grammar::HISTORIES),
+        (percent(1), grammar::STORED_FORMS),
+    ] {
         suites.extend(grammar::suites(&mut random(), cases, &grammars, files)?);
     }
     suites.extend(fields::suites(&mut random(), percent(80), options, known, upstream).await?);
