@@ -220,4 +220,36 @@ mod tests {
             }
         }
     }
+
+    /// Reads the documented layout by hand. Compression has its own sweep.
+    #[test]
+    fn records_of_any_size_and_entropy_follow_the_layout() {
+        let number = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .rev()
+                .fold(0, |all: usize, byte| all * 256 + usize::from(*byte))
+        };
+        for value in keelson_testkit::sweep::bytes(&[0, 128, 250, 16_384, 65_530], 4) {
+            let mut written = records();
+            written[2].1.kv.value = value.into();
+            let block = encode(&written);
+            let (elements, mut rest) = block[4..].split_at(20 * number(&block[..4]));
+            assert_eq!(elements.len(), 20 * written.len());
+            for (element, (revision, record)) in elements.chunks(20).zip(&written) {
+                let (stored, after) = rest.split_at(number(&element[12..16]));
+                let sum = crc32fast::hash(&[stored, &element[..12]].concat());
+                let sub = revision.sub as usize + (usize::from(record.tombstone) << 31);
+                assert_eq!(
+                    [&element[..8], &element[8..12], &element[16..]].map(number),
+                    [revision.main as usize, sub, sum as usize]
+                );
+                assert!(KeyValue::decode(stored).unwrap() == record.kv);
+                rest = after;
+            }
+            assert!(rest.is_empty());
+            let read = Block::new(compress(block.clone())).unwrap();
+            assert!(read.records().map(Result::unwrap).eq(written));
+        }
+    }
 }

@@ -96,4 +96,61 @@ mod tests {
             }
         }
     }
+
+    fn little_endian(bytes: &[u8]) -> usize {
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |number, byte| number * 256 + usize::from(*byte))
+    }
+
+    /// The pairs under a page, by bbolt's layout alone. No element may reach past the page's overflow pages.
+    fn pairs_under(file: &[u8], id: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let page = &file[id * 4096..];
+        let page = &page[..4096 * (1 + little_endian(&page[12..16]))];
+        assert_eq!(little_endian(&page[..8]), id);
+        let mut pairs = Vec::new();
+        for index in 0..little_endian(&page[10..12]) {
+            let element = &page[16 + 16 * index..];
+            let word = |number: usize| little_endian(&element[4 * number..][..4]);
+            if page[8] == 1 {
+                let below = pairs_under(file, little_endian(&element[8..16]));
+                assert_eq!(below[0].0, element[word(0)..][..word(1)]);
+                pairs.extend(below);
+            } else {
+                let (key, rest) = element[word(1)..].split_at(word(2));
+                pairs.push((key.to_vec(), rest[..word(3)].to_vec()));
+            }
+        }
+        pairs
+    }
+
+    #[test]
+    fn values_of_any_size_and_entropy_follow_the_layout() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        // Two values fill a page, and then one fills one, two and sixteen. The rest is the header, element and key.
+        let boundaries = [
+            0,
+            2_020,
+            PAGE_BYTES - 36,
+            2 * PAGE_BYTES - 36,
+            16 * PAGE_BYTES - 36,
+        ];
+        let keys = (0_u32..).map(|number| number.to_be_bytes().to_vec());
+        let pairs: Vec<_> = keys.zip(keelson_testkit::sweep::bytes(&boundaries, 3)).collect();
+        write(&path, &BTreeMap::from([("key", pairs.iter().cloned().collect())]));
+        let file = std::fs::read(&path).unwrap();
+        let buckets = pairs_under(&file, little_endian(&file[32..40]));
+        assert!(pairs_under(&file, little_endian(&buckets[0].1[..8])) == pairs);
+        let mut read = Vec::new();
+        Reader::open(&RealDisk, &path)
+            .unwrap()
+            .scan(b"key", &mut |key, value| {
+                read.push((key.to_vec(), value.to_vec()));
+                Ok(())
+            })
+            .unwrap();
+        assert!(read == pairs);
+    }
 }
