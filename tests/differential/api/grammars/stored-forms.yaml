@@ -40,10 +40,7 @@ suites:
       - kind: Service
         prefix: services/specs/default
         collection: /api/v1/namespaces/default/services
-        # Upstream completes an old Service only in responses, so a first apply finds fewer fields to give an owner.
-        step: |
-          PATCH %{object} {}
-          PATCH %{object} {"metadata": {"labels": {"a": "3"}}}
+        step: '%{patch}'
         oldFields: |
           "spec": {"clusterIP": "None", "ports": [{"port": 80}], "selector": {"a": "b"}}
           "spec": {"clusterIP": "None", "ports": [{"port": 80}]}
@@ -83,6 +80,11 @@ suites:
         fields: '"spec": {%{claim}}'
         oldFields: |
           %{fields}, "status": {"phase": "Pending", "resizeStatus": ""}
+      - kind: PersistentVolumeClaim
+        prefix: persistentvolumeclaims/default
+        collection: /api/v1/namespaces/default/persistentvolumeclaims
+        step: '%{patch}'
+        oldFields: |
           "spec": {%{claim}, "dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}}
       - kind: LimitRange
         prefix: limitranges/kube-public
@@ -256,9 +258,13 @@ rules:
     fieldManager=one
     fieldManager=kubectl
     fieldManager=two&force=true
-  step: |
+  # The only steps for objects that upstream completes just in its responses: its first apply finds fewer fields to own.
+  patch: |
     PATCH %{object} {}
     PATCH %{object} {"metadata": {"labels": {"a": "3"}}}
+  step: |
+    %{patch}
+    %{patch}
     APPLY %{object}?%{applier} {%{head}}
     APPLY %{object}?%{applier} {%{head}, %{fields}}
     CLIENT-APPLY %{object} {%{head}, %{fields}}
