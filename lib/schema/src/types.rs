@@ -7,6 +7,7 @@
 //! Invariant: `fields` is JSON order as Go writes it, with inlined messages spread in place; `wire` is number order
 //! with inlined messages as one entry.
 
+mod deferred;
 mod table;
 
 use std::ops::Deref;
@@ -36,6 +37,8 @@ pub struct TypeDef {
     by_name: Vec<(u32, u32)>,
     /// Indexes of the fields that Go writes although nobody set them.
     always_written: Vec<u32>,
+    /// Set in the empty stand-in of [`TypeRef::deferred`].
+    deferred: Option<Box<deferred::Deferred>>,
 }
 
 /// One field as JSON shows it.
@@ -142,7 +145,10 @@ impl Deref for TypeRef {
     fn deref(&self) -> &TypeDef {
         match self {
             Self::Table(index) => table::at(*index),
-            Self::Made(made) => made,
+            Self::Made(made) => match &made.deferred {
+                Some(deferred) => deferred.get(),
+                None => made,
+            },
         }
     }
 }
@@ -190,6 +196,7 @@ impl TypeDef {
             custom: None,
             by_name,
             always_written,
+            deferred: None,
         }
     }
 
