@@ -8,6 +8,7 @@ mod junctors;
 mod numbers;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, LazyLock};
 
 use keelson_cel::{Pattern, formats};
 use keelson_machinery::field::{ErrorType, FieldError};
@@ -43,7 +44,7 @@ pub(super) struct Rules {
     items_count: Bounds,
     properties_count: Bounds,
     required: Vec<String>,
-    properties: BTreeMap<String, Rules>,
+    properties: BTreeMap<String, Arc<Rules>>,
     additional: Option<Box<Rules>>,
     items: Option<Box<Rules>>,
     list_type: Option<ListType>,
@@ -130,7 +131,7 @@ impl Rules {
             properties_count: Bounds::of(schema, "minProperties", "maxProperties"),
             required: texts("required"),
             properties: properties
-                .map(|(name, schema)| (name.clone(), Self::of(schema)))
+                .map(|(name, schema)| (name.clone(), Self::shared(schema)))
                 .collect(),
             additional: below("additionalProperties"),
             items: below("items"),
@@ -153,10 +154,34 @@ impl Rules {
         let is_below = rules
             .properties
             .values()
+            .map(Arc::as_ref)
             .chain(elements)
             .any(|child| child.leads_to_embedded);
         rules.leads_to_embedded = rules.embedded || is_below;
         rules
+    }
+
+    /// As [`Self::of`]. Most properties declare only a type, and these share their rules.
+    fn shared(schema: &Value) -> Arc<Self> {
+        static PLAIN: LazyLock<[Arc<Rules>; 4]> = LazyLock::new(|| {
+            [Kind::String, Kind::Boolean, Kind::Integer, Kind::Object].map(|kind| {
+                Arc::new(Rules {
+                    kind: Some(kind.as_str()),
+                    ..Rules::default()
+                })
+            })
+        });
+        let mut keywords = schema.as_object().into_iter().flat_map(serde_json::Map::keys);
+        let is_plain = keywords.all(|keyword| matches!(keyword.as_str(), "type" | "description"));
+        let plain = PLAIN
+            .iter()
+            .find(|rules| is_plain && rules.kind == schema["type"].as_str());
+        plain.cloned().unwrap_or_else(|| Arc::new(Self::of(schema)))
+    }
+
+    fn child(&self, name: &str) -> Option<&Self> {
+        let property = self.properties.get(name).map(Arc::as_ref);
+        property.or(self.additional.as_deref())
     }
 
     /// The rules for a write through the status subresource, which does not validate embedded resources.
@@ -180,7 +205,9 @@ impl Rules {
             .as_deref_mut()
             .into_iter()
             .chain(self.items.as_deref_mut());
-        for child in self.properties.values_mut().chain(elements) {
+        // Shared rules have nothing to relax.
+        let properties = self.properties.values_mut().filter_map(Arc::get_mut);
+        for child in properties.chain(elements) {
             child.relax(change);
         }
     }
@@ -264,7 +291,7 @@ impl Rules {
             embedded::validate(e, &Cursor::at(value, path.clone()));
         }
         for (name, value) in value.as_object().into_iter().flatten() {
-            if let Some(rules) = self.properties.get(name).or(self.additional.as_deref()) {
+            if let Some(rules) = self.child(name) {
                 rules.check_embedded(&path.child(name), value, e);
             }
         }
@@ -281,7 +308,7 @@ impl Rules {
             _ if value == old => true,
             (Value::Object(map), Value::Object(old)) if map.len() == old.len() => {
                 map.iter().all(|(name, value)| {
-                    let rules = self.properties.get(name).or(self.additional.as_deref());
+                    let rules = self.child(name);
                     old.get(name)
                         .is_some_and(|old| rules.map_or(value == old, |rules| rules.is_unchanged(value, old)))
                 })
