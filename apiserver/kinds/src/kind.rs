@@ -68,6 +68,14 @@ pub trait Kind: Send + Sync + 'static {
     /// Completes an object that an older server stored, where that depends on the cluster's settings.
     fn complete_stored(&self, _obj: &mut Value) {}
 
+    /// Whether validation can start at once. A custom resource builds its rules on first use.
+    fn has_built_rules(&self) -> bool {
+        true
+    }
+
+    /// Builds the rules now, so that the caller chooses the thread.
+    fn build_rules(&self) {}
+
     /// The schema of another version of a custom resource that has no conversion webhook.
     fn other_schema(&self, _api_version: &str) -> Option<&keelson_schema::structural::Structural> {
         None

@@ -9,6 +9,7 @@ pub(crate) mod field_path;
 mod json_path;
 mod rules;
 mod scaling;
+mod schema;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,19 +27,21 @@ use expressions::Expressions;
 use json_path::JsonPath;
 use rules::Rules;
 use scaling::Scaling;
+use schema::Schema;
 
 pub(crate) use expressions::rule_environment;
 pub(crate) use rules::embedded::{validate as validate_embedded, validate_kind};
 pub(crate) use rules::recognized_format;
 
+/// Returns the `openAPIV3Schema` of the version with this index in a CRD's `spec.versions`, or null if it has none.
+pub type SchemaLoader = Arc<dyn Fn(usize) -> Value + Send + Sync>;
+
 /// One served version of a custom resource.
 pub struct CustomResource {
     info: ResourceInfo,
-    schema: Arc<Structural>,
+    schema: Arc<Schema>,
     /// By API version; empty if a webhook converts.
-    other_schemas: Vec<(String, Arc<Structural>)>,
-    rules: Rules,
-    expressions: Option<Arc<Expressions>>,
+    other_schemas: Vec<(String, Arc<Schema>)>,
     status: Option<Status>,
     scaling: Option<Scaling>,
     columns: Columns,
@@ -53,55 +56,53 @@ impl CustomResource {
     /// The served versions of a definition and its stored one, under the names that were accepted. Where a webhook
     /// converts between them all: objects may be stored in any.
     pub fn all(definition: &Value) -> Vec<Self> {
-        let versions = cells::list(&definition["spec"]["versions"]).iter();
+        let versions = definition["spec"]["versions"].clone();
+        let load: SchemaLoader =
+            Arc::new(move |index: usize| versions[index]["schema"]["openAPIV3Schema"].clone());
+        Self::deferred(definition, &load)
+    }
+
+    /// As [`Self::all`], with schemas that `load` provides when they are first needed. In `definition`, a version's
+    /// `schema` only has to be equal for equal schemas, and different for others.
+    pub fn deferred(definition: &Value, load: &SchemaLoader) -> Vec<Self> {
         let alike = definition["spec"]["conversion"]["strategy"] != "Webhook";
-        let mut all: Vec<Self> = versions
-            .filter(|version| version["served"] == true || version["storage"] == true || !alike)
-            .map(|version| Self::new(definition, version))
-            .collect();
+        let is_needed = |version: &Value| version["served"] == true || version["storage"] == true || !alike;
+        let versions = cells::list(&definition["spec"]["versions"]).iter().enumerate();
+        let mut all: Vec<Self> = Vec::new();
+        for (index, version) in versions.filter(|(_, version)| is_needed(version)) {
+            let schema = match all.iter().find(|one| one.schema.fits(definition, version)) {
+                Some(equal) => equal.schema.clone(),
+                None => Arc::new(Schema::new(definition, index, load.clone())),
+            };
+            all.push(Self::new(definition, version, schema));
+        }
         let schemas = Vec::from_iter(all.iter().map(|one| (one.info.api_version(), one.schema.clone())));
-        for one in all.iter_mut().filter(|_| alike) {
-            let others = schemas
-                .iter()
-                .filter(|(_, schema)| !Arc::ptr_eq(schema, &one.schema));
-            one.other_schemas = others.cloned().collect();
+        for (index, one) in all.iter_mut().enumerate().filter(|_| alike) {
+            one.other_schemas.clone_from(&schemas);
+            one.other_schemas.remove(index);
         }
         all
     }
 
-    fn new(definition: &Value, version: &Value) -> Self {
+    fn new(definition: &Value, version: &Value, schema: Arc<Schema>) -> Self {
         let info = info(definition, version);
-        let schema = &version["schema"]["openAPIV3Schema"];
         let subresources = &version["subresources"];
-        let has_status = subresources["status"].is_object();
-        let rules = Rules::of(schema);
-        let expressions = Expressions::new(schema, true).map(Arc::new);
         let selectable: Vec<&str> = cells::list(&version["selectableFields"])
             .iter()
             .filter_map(|field| field["jsonPath"].as_str())
             .collect();
-        // Definitions of old keep everything.
-        let kept = match definition["spec"]["preserveUnknownFields"] == true {
-            true => &Value::Null,
-            false => schema,
-        };
         let deprecation =
             (version["deprecated"] == true).then(|| match version["deprecationWarning"].as_str() {
                 Some(own) => own.to_owned(),
                 None => default_deprecation(definition, &info),
             });
-        let mut structural = Structural::of_resource(kept, has_status);
-        defaults::prune(&mut structural);
         Self {
-            schema: Arc::new(structural),
             other_schemas: Vec::new(),
-            status: has_status.then(|| Status {
-                rules: Rules::of_status(schema),
-                expressions: expressions.clone(),
+            status: schema::has_status(version).then(|| Status {
+                schema: schema.clone(),
                 scaling: Scaling::of(&subresources["scale"]),
             }),
-            rules,
-            expressions,
+            schema,
             scaling: Scaling::of(&subresources["scale"]),
             columns: Columns::of(version),
             field_names: selectable
@@ -124,9 +125,9 @@ impl CustomResource {
         self.is_served
     }
 
-    /// Whether its schema has expressions, which may take long.
+    /// Whether its schema has expressions, which may take long. This builds its rules.
     pub fn has_expressions(&self) -> bool {
-        self.expressions.is_some()
+        self.schema.checks().expressions.is_some()
     }
 
     /// The kind of its lists.
@@ -136,7 +137,15 @@ impl CustomResource {
 
     /// The schema for pruning and defaulting.
     pub fn schema(&self) -> &Arc<Structural> {
-        &self.schema
+        self.schema.structural()
+    }
+
+    /// Builds what reading a stored object needs: its own schema, and those of the versions it may be stored in.
+    pub fn build_schemas(&self) {
+        self.schema.structural();
+        for (_, other) in &self.other_schemas {
+            other.structural();
+        }
     }
 }
 
@@ -249,7 +258,15 @@ impl Kind for CustomResource {
     }
 
     fn set_defaults(&self, obj: &mut Value) {
-        self.schema.set_defaults(obj);
+        self.schema.structural().set_defaults(obj);
+    }
+
+    fn has_built_rules(&self) -> bool {
+        self.schema.has_checks()
+    }
+
+    fn build_rules(&self) {
+        self.schema.checks();
     }
 
     /// The oldest custom resources were stored without a generation.
@@ -264,7 +281,7 @@ impl Kind for CustomResource {
             .other_schemas
             .iter()
             .find(|(version, _)| version == api_version);
-        found.map(|(_, schema)| &**schema)
+        found.map(|(_, schema)| &**schema.structural())
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -291,11 +308,12 @@ impl Kind for CustomResource {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = metadata::validate(new, old, self.info().namespaced, names::is_dns1123_subdomain);
-        self.rules.check_write("", new, old, &mut e);
+        let checks = self.schema.checks();
+        checks.rules.check_write("", new, old, &mut e);
         if let Some(scaling) = &self.scaling {
             scaling.check(new, &mut e);
         }
-        if let Some(expressions) = &self.expressions {
+        if let Some(expressions) = &checks.expressions {
             expressions.judge(new, old, &mut e);
         }
         e
@@ -381,8 +399,7 @@ impl Kind for CustomResource {
 
 /// The status subresource: of what is written there only the status is taken.
 struct Status {
-    rules: Rules,
-    expressions: Option<Arc<Expressions>>,
+    schema: Arc<Schema>,
     scaling: Option<Scaling>,
 }
 
@@ -400,8 +417,10 @@ impl Subresource for Status {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
+        let checks = self.schema.checks();
         if let Some(status) = new.get("status") {
-            self.rules
+            checks
+                .status_rules
                 .check_write("status", status, old.get("status"), &mut e);
             // Upstream validates the status on its own, so its messages use paths relative to it.
             for error in &mut e.0 {
@@ -413,7 +432,7 @@ impl Subresource for Status {
         if let Some(scaling) = &self.scaling {
             scaling.check_status(new, &mut e);
         }
-        if let Some(expressions) = &self.expressions {
+        if let Some(expressions) = &checks.expressions {
             expressions.judge(new, Some(old), &mut e);
         }
         e
