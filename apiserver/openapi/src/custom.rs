@@ -29,11 +29,14 @@ pub fn definition_name(group: &str, version: &str, kind: &str) -> String {
     parts.join(".")
 }
 
+/// Returns the schema to publish for a version of a custom resource.
+pub(crate) type Schemas<'a> = &'a (dyn Fn(&ResourceInfo) -> Value + Sync);
+
 /// What a schema's definitions are named, and of what.
-pub(crate) struct Definitions<'a>(HashMap<String, (&'a Custom<'a>, bool)>);
+pub(crate) struct Definitions<'a>(HashMap<String, (&'a Custom<'a>, bool)>, Option<Schemas<'a>>);
 
 impl<'a> Definitions<'a> {
-    pub(crate) fn of(customs: &'a [Custom<'a>]) -> Self {
+    pub(crate) fn of(customs: &'a [Custom<'a>], schemas: Option<Schemas<'a>>) -> Self {
         let names = customs.iter().flat_map(|custom| {
             let name = |kind: &str| definition_name(&custom.info.group, &custom.info.version, kind);
             let kind = &custom.info.kind;
@@ -42,7 +45,7 @@ impl<'a> Definitions<'a> {
                 (name(custom.list_kind), (custom, true)),
             ]
         });
-        Self(names.collect())
+        Self(names.collect(), schemas)
     }
 
     /// The kind of a resource's lists. A CRD can choose its own.
@@ -59,6 +62,13 @@ impl<'a> Definitions<'a> {
     /// The schema of a definition, where it is of a custom resource. A CRD cannot replace a built-in definition.
     pub(crate) fn get(&self, name: &str, descriptions: &Descriptions, form: Form) -> Option<Value> {
         let (custom, is_list) = self.0.get(name).filter(|_| !is_built_in(name))?;
+        let loaded = self.1.map(|load| load(custom.info));
+        let custom = &Custom {
+            info: custom.info,
+            list_kind: custom.list_kind,
+            schema: loaded.as_ref().unwrap_or(custom.schema),
+            stamp: custom.stamp.clone(),
+        };
         Some(match is_list {
             true => list(custom, descriptions, form),
             false => whole(custom, descriptions, form),

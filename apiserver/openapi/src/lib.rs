@@ -20,8 +20,8 @@ use keelson_schema::resources::{self, ResourceInfo};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
-use custom::Definitions;
 pub use custom::{Custom, definition_name};
+use custom::{Definitions, Schemas};
 use descriptions::Descriptions;
 use others::Added;
 pub use others::Other;
@@ -33,12 +33,24 @@ use schema::Form;
 pub struct Published<'a> {
     customs: &'a [Custom<'a>],
     omitted: &'a [&'a ResourceInfo],
+    schemas: Option<Schemas<'a>>,
 }
 
 impl<'a> Published<'a> {
     /// The built-in resources except `omitted`, and the custom ones.
     pub fn new(customs: &'a [Custom<'a>], omitted: &'a [&'a ResourceInfo]) -> Self {
-        Self { customs, omitted }
+        Self {
+            customs,
+            omitted,
+            schemas: None,
+        }
+    }
+
+    /// Asks `load` for each schema as it is written, in place of [`Custom::schema`]. Only one is then parsed at a time.
+    #[must_use]
+    pub fn with_schemas(mut self, load: &'a (dyn Fn(&ResourceInfo) -> Value + Sync)) -> Self {
+        self.schemas = Some(load);
+        self
     }
 
     pub fn v2(self, version: &str, others: &[&Other]) -> Vec<u8> {
@@ -97,23 +109,26 @@ pub fn v2_protobuf(version: &str, customs: &[Custom<'_>], others: &[&Other]) -> 
 
 fn swagger(mut out: impl Writer, version: &str, published: Published<'_>, others: &[&Other]) -> Vec<u8> {
     let served: Vec<&ResourceInfo> = published.served().collect();
-    let made = Definitions::of(published.customs);
+    let made = Definitions::of(published.customs, published.schemas);
     let descriptions = Descriptions::load();
     out.entry("swagger", &"2.0".into());
     out.entry("info", &info(version));
-    let (items, names) = (
-        paths::items(&served, &made, Form::V2),
-        schema::closure(&paths::roots(&served, &made)),
-    );
+    let names = schema::closure(&paths::roots(&served, &made));
     let definition = |name: &str| {
         let schema = made.get(name, &descriptions, Form::V2);
         schema.unwrap_or_else(|| schema::definition(name, &descriptions, Form::V2))
     };
-    let has_path = |path: &str| items.binary_search_by(|(own, _)| own.as_str().cmp(path)).is_ok();
-    let own = |name: &str| names.contains(name).then(|| definition(name));
-    let added = Added::of(others, has_path, own);
     out.section("paths");
-    for (path, item) in items.iter().map(|(path, item)| (path, item)).chain(&added.paths) {
+    let mut written = BTreeSet::new();
+    for resources in paths::by_group_version(&served) {
+        for (path, item) in paths::items(&resources, &made, Form::V2) {
+            out.entry(&path, &item);
+            written.insert(path);
+        }
+    }
+    let own = |name: &str| names.contains(name).then(|| definition(name));
+    let added = Added::of(others, |path| written.contains(path), own);
+    for (path, item) in &added.paths {
         out.entry(path, item);
     }
     out.close();
@@ -153,7 +168,7 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, published: Publish
     if !known && !published.documents().contains(path) {
         return None;
     }
-    let made = Definitions::of(published.customs);
+    let made = Definitions::of(published.customs, published.schemas);
     out.entry("openapi", &"3.0.0".into());
     out.entry("info", &info(version));
     out.section("paths");
