@@ -149,6 +149,8 @@ pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub const AGGREGATED_DISCOVERY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Size of an aggregated API server's OpenAPI v2 document.
 pub const AGGREGATED_DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// First writes to custom resources whose schemas are built at a time. Each build holds one schema parsed.
+pub(crate) const SCHEMA_BUILDS_AT_ONCE: usize = 2;
 /// OpenAPI documents that are built at a time.
 pub(crate) const OPENAPI_BUILDS_AT_ONCE: usize = 2;
 /// An OpenAPI document that nobody has asked for is dropped after once to twice this time.

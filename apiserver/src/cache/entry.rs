@@ -43,6 +43,8 @@ enum Parsed {
     NotKept,
     Wanted,
     Kept(Arc<Value>),
+    /// Only the small part of a large object that the server reads often.
+    Outline(Arc<Value>),
 }
 
 /// Marks an entry that stands in for an object that exists but cannot be decrypted or decoded.
@@ -88,6 +90,20 @@ impl Entry {
         let (namespace, name) = self.key.split_once('/').unwrap_or(("", &self.key));
         self.text
             .compress(wide(&self.metadata), namespace, name, interner);
+    }
+
+    /// Keeps the outline of a large object parsed, and compresses its text.
+    pub(crate) fn keep_outline(&mut self, outline: Value) {
+        *self.parsed.get_mut() = Parsed::Outline(Arc::new(outline));
+        self.text.compress_alone(self.metadata.end as usize);
+    }
+
+    /// `None` also for a version that only the history still needs.
+    pub(crate) fn outline(&self) -> Option<Arc<Value>> {
+        match &*self.parsed.read() {
+            Parsed::Outline(outline) => Some(outline.clone()),
+            _ => None,
+        }
     }
 
     /// Stands in for an unreadable object, so that reads fail instead of reporting it absent.
@@ -212,7 +228,7 @@ impl Entry {
         match &*parsed {
             Parsed::Kept(first) => return first.clone(),
             Parsed::Wanted => *parsed = Parsed::Kept(value.clone()),
-            Parsed::NotKept => {}
+            Parsed::NotKept | Parsed::Outline(_) => {}
         }
         value
     }
@@ -294,7 +310,8 @@ impl Entry {
     }
 
     fn message_budget(&self) -> &'static Budget {
-        match self.text.is_compressed() {
+        // CRDs are compressed too, but have no namespace.
+        match self.text.is_compressed() && !self.namespace().is_empty() {
             true => &budget::POD_MESSAGES,
             false => &budget::MESSAGES,
         }

@@ -110,6 +110,16 @@ impl Text {
         }
     }
 
+    /// Compresses what follows the metadata, which end at `metadata_end`, without a dictionary.
+    pub(super) fn compress_alone(&mut self, metadata_end: usize) {
+        assert!(self.tail.is_none(), "the text is compressed already");
+        let (front, rest) = self.own.split_at(self.own.len() - (self.length - metadata_end));
+        if let Some(packed) = Packed::alone(rest) {
+            self.own = Bytes::copy_from_slice(front);
+            self.tail = Some(Arc::new(packed));
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.length
     }

@@ -14,6 +14,7 @@ pub(crate) mod fixed_spec;
 pub mod hooks;
 pub mod internal;
 pub mod metadata;
+pub(crate) mod outline;
 pub(crate) mod peers;
 pub mod reader;
 pub mod stored;
@@ -23,6 +24,7 @@ pub mod transaction;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use keelson_kinds::{Kind, ratchet};
 use keelson_machinery::gvk::Name;
 use keelson_machinery::{FieldErrors, GroupResource, GroupVersionKind, Status, Value};
@@ -96,6 +98,11 @@ pub struct Served {
 impl Served {
     pub fn group_resource(&self) -> GroupResource {
         self.info.group_resource()
+    }
+
+    /// Whether a CRD defines it. Reading a field of `def` would build its schema, which lists and watches do not need.
+    pub(crate) fn is_custom(&self) -> bool {
+        matches!(self.kind, KindRef::Shared(_))
     }
 
     /// Judges an object by rules of its kind.
@@ -337,6 +344,10 @@ impl Decode for Hub {
         self.kind.info().group_resource()
     }
 
+    fn prepare(&self, value: &[u8]) -> Option<BoxFuture<'static, ()>> {
+        crd::building::definition(&self.reader(value).def)
+    }
+
     fn entry(&self, key: &str, value: &[u8], revision: i64) -> Option<Entry> {
         let reader = self.reader(value);
         match reader.serve(value, revision) {
@@ -401,7 +412,11 @@ impl Hub {
             false => self.kind.selectable_fields(&codec::parts(&served, names)),
         };
         let keep = traits::is_kept_parsed(self.kind.info());
+        let outline = traits::is_outlined(self.kind.info()).then(|| outline::parse(&served.json));
         let mut entry = Entry::new(key, revision, served, &fields, keep, &self.stretches);
+        if let Some(outline) = outline {
+            entry.keep_outline(outline);
+        }
         if COMPRESSED.contains(&&*self.storage_prefix) {
             entry.compress(&self.stretches);
         }

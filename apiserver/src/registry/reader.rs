@@ -14,7 +14,8 @@ use crate::cache::incomplete;
 use crate::cache::resource::{Page, ResourceCache};
 use crate::cache::selection::Selection;
 use crate::limits::CACHE_WAIT;
-use crate::registry::Registry;
+use crate::registry::crd::DEFINITIONS;
+use crate::registry::{Registry, outline};
 use crate::storage::keys;
 
 /// Threads that may wait for the store in place of a loading cache. Further requests are told to retry.
@@ -41,6 +42,19 @@ impl CacheReader {
     pub fn check(&self, resource: &GroupResource, namespace: Option<&str>) -> Result<(), Status> {
         self.cache(resource)
             .map_or(Ok(()), |cache| cache.check(namespace))
+    }
+
+    /// The readable objects of a resource, not parsed.
+    pub(crate) fn entries(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Entry>> {
+        let Some(cache) = self.loaded(resource) else {
+            return Vec::new();
+        };
+        let selection = Selection::all(namespace.map(str::to_owned));
+        let listing = cache.list(&selection, &Page::default());
+        let all = listing.entries.iter();
+        all.filter(|entry| entry.unreadable().is_none())
+            .cloned()
+            .collect()
     }
 
     /// The outer `None`: the store gave no answer.
@@ -96,6 +110,10 @@ impl ObjectReader for CacheReader {
         readable(&cache.list(&selection, &Page::default()).entries)
     }
 
+    fn crd_outlines(&self) -> Vec<Arc<Value>> {
+        Outlines(self).list(&DEFINITIONS, None)
+    }
+
     fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {
         let Some(cache) = self.loaded(&GroupResource::new("", "pods")) else {
             return Vec::new();
@@ -113,5 +131,33 @@ impl ObjectReader for CacheReader {
         // The cache of a custom resource can be replaced, and its generation with it.
         let entries = self.built_in.get(resource)?.written_since(generation)?;
         Some(readable(&entries))
+    }
+}
+
+/// Reads CRDs as their [outlines](outline).
+pub(crate) struct Outlines<'a>(pub(crate) &'a CacheReader);
+
+fn outlines(entries: &[Arc<Entry>]) -> Vec<Arc<Value>> {
+    let readable = entries.iter().filter(|entry| entry.unreadable().is_none());
+    readable.map(|entry| outline::of(entry)).collect()
+}
+
+impl ObjectReader for Outlines<'_> {
+    fn get(&self, resource: &GroupResource, _: Option<&str>, name: &str) -> Option<Arc<Value>> {
+        let entry = self.0.cache(resource)?.get(name)?;
+        entry.unreadable().is_none().then(|| outline::of(&entry))
+    }
+
+    fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        outlines(&self.0.entries(resource, namespace))
+    }
+
+    fn generation(&self, resource: &GroupResource) -> u64 {
+        self.0.generation(resource)
+    }
+
+    fn written_since(&self, resource: &GroupResource, generation: u64) -> Option<Vec<Arc<Value>>> {
+        let entries = self.0.built_in.get(resource)?.written_since(generation)?;
+        Some(outlines(&entries))
     }
 }

@@ -27,7 +27,6 @@ const KEPT_PARSED: &[&str] = &[
     "validatingadmissionpolicybindings",
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
-    "customresourcedefinitions",
     "apiservices",
     "volumeattributesclasses",
     "csidrivers",
@@ -48,6 +47,11 @@ const SHOW_DELETED: &[&str] = &[
 /// Whether the cache keeps the parsed object beside its bytes.
 pub fn is_kept_parsed(info: &ResourceInfo) -> bool {
     KEPT_PARSED.contains(&&*info.resource)
+}
+
+/// Whether the cache keeps an [outline](super::outline) of each object, and the rest compressed.
+pub(crate) fn is_outlined(info: &ResourceInfo) -> bool {
+    info.storage_prefix == "apiextensions.k8s.io/customresourcedefinitions"
 }
 
 /// Whether DELETE returns the object instead of a `Status`.

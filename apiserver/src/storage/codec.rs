@@ -187,7 +187,7 @@ pub(crate) fn whole_member(text: &[u8], at: usize, name: &str) -> Option<Range<u
 }
 
 /// The start of [`member`], which is found without reading the value.
-fn member_start(text: &[u8], at: usize, name: &str) -> Option<usize> {
+pub(crate) fn member_start(text: &[u8], at: usize, name: &str) -> Option<usize> {
     let mut members = Members::of(text, at)?;
     while members.key()? != name.as_bytes() {
         members.value()?;

@@ -25,6 +25,12 @@ pub trait ObjectReader: Send + Sync {
         pods
     }
 
+    /// All CRDs, for their names, versions and status. Their schemas, labels and annotations may be left out.
+    fn crd_outlines(&self) -> Vec<Arc<Value>> {
+        let definitions = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
+        self.list(&definitions, None)
+    }
+
     /// Grows with every change of the resource: equal numbers mean equal contents, so what was computed from
     /// a list can be kept until the number moves.
     fn generation(&self, resource: &GroupResource) -> u64;

@@ -10,8 +10,6 @@ use serde_json::Value;
 use super::Versions;
 use crate::value::{items, str_of};
 
-const DEFINITIONS: GroupResource = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
-
 /// Where the objects of a `paramKind` are.
 struct Source {
     resource: GroupResource,
@@ -32,7 +30,7 @@ fn source_of(kind: &Value, reader: &dyn ObjectReader) -> Option<Source> {
         });
     }
     let is_served = |one: &Value| one["name"] == *version.version && one["served"] == true;
-    let definitions = reader.list(&DEFINITIONS, None);
+    let definitions = reader.crd_outlines();
     let own = definitions
         .iter()
         .map(|definition| &definition["spec"])
@@ -148,7 +146,8 @@ mod tests {
 
     #[test]
     fn custom_parameters_come_in_the_named_served_version() {
-        let definition = json!({"kind": DEFINITIONS.to_string(), "metadata": {"name": "caps.example.com"},
+        let kind = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions").to_string();
+        let definition = json!({"kind": kind, "metadata": {"name": "caps.example.com"},
             "spec": {"group": "example.com", "scope": "Cluster", "names": {"kind": "Cap", "plural": "caps"},
                 "versions": [{"name": "v1", "served": false}, {"name": "v2", "served": true}]}});
         let cap =

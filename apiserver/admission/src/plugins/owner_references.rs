@@ -9,8 +9,6 @@ use serde_json::Value;
 use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
-const DEFINITIONS: GroupResource = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
-
 /// Maps an owner's `apiVersion` and `kind` to its group and plural. CRDs are searched for a kind it does not know.
 pub type ResourceOf = dyn Fn(&str, &str) -> Option<(String, String)> + Send + Sync;
 
@@ -116,7 +114,7 @@ impl OwnerReferencesPermissionEnforcement {
                 namespaced,
             ));
         }
-        let definitions = reader.list(&DEFINITIONS, None);
+        let definitions = reader.crd_outlines();
         let spec = &definitions.iter().find(|crd| {
             crd["spec"]["group"] == *group
                 && crd["status"]["acceptedNames"]["kind"] == kind
@@ -168,7 +166,8 @@ mod tests {
             ..case.attributes()
         };
         for (scope, allowed) in [("Namespaced", true), ("Cluster", false)] {
-            let crd = json!({"kind": DEFINITIONS.to_string(), "metadata": {"name": "databases.example.com"},
+            let kind = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions").to_string();
+            let crd = json!({"kind": kind, "metadata": {"name": "databases.example.com"},
                 "spec": {"group": "example.com", "scope": scope, "names": {"plural": "databases"},
                     "versions": [{"name": "v1"}]},
                 "status": {"acceptedNames": {"kind": "Database"}}});

@@ -3,7 +3,7 @@
 use keelson_cel::formats;
 use keelson_machinery::{FieldErrors, Path, Value};
 
-const ANNOTATION: &str = "api-approved.kubernetes.io";
+pub(super) const ANNOTATION: &str = "api-approved.kubernetes.io";
 const REFERENCE: &str = "https://github.com/kubernetes/enhancements/pull/1111";
 
 pub(super) enum Approval<'a> {

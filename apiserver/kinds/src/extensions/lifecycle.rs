@@ -17,6 +17,9 @@ use crate::set;
 /// Keeps a definition until its instances are gone.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
+/// The only annotation that these transitions read.
+pub const APPROVAL: &str = super::approval::ANNOTATION;
+
 /// Whether a condition holds.
 pub fn is_true(definition: &Value, condition: &str) -> bool {
     list(&definition["status"]["conditions"])

@@ -27,6 +27,24 @@ pub(super) struct Packed {
 }
 
 impl Packed {
+    /// For a text that is long enough to need no dictionary. `None`: compression gains too little.
+    pub(super) fn alone(text: &[u8]) -> Option<Self> {
+        if text.len() < PACKED_BYTES_MIN {
+            return None;
+        }
+        Self::new(text, Arc::new(Dictionary(Box::default())))
+    }
+
+    fn new(text: &[u8], dictionary: Arc<Dictionary>) -> Option<Self> {
+        let block = block::compress_with_dict(text, &dictionary.0);
+        (block.len() < text.len() / 4 * 3).then(|| Self {
+            // Copied, because the allocator may not shrink a block in place.
+            block: block.as_slice().into(),
+            dictionary,
+            length: text.len(),
+        })
+    }
+
     pub(super) fn len(&self) -> usize {
         self.length
     }
@@ -61,13 +79,7 @@ impl Dictionaries {
             return None;
         }
         let dictionary = self.choose(&text[..text.len().min(DICTIONARY_BYTES_MAX)], group, member);
-        let block = block::compress_with_dict(text, &dictionary.0);
-        (block.len() < text.len() / 4 * 3).then(|| Packed {
-            // Copied, because the allocator may not shrink a block in place.
-            block: block.as_slice().into(),
-            dictionary,
-            length: text.len(),
-        })
+        Packed::new(text, dictionary)
     }
 
     fn choose(&self, sample: &[u8], group: u64, member: u64) -> Arc<Dictionary> {

@@ -14,9 +14,11 @@ use keelson_kinds::extensions::lifecycle;
 use keelson_machinery::{ObjectReader, Status, Value, meta};
 use parking_lot::Mutex;
 
-use crate::registry::Backend;
+use crate::cache::Entry;
 use crate::registry::changes::Changes;
 use crate::registry::crd::{CustomResources, DEFINITIONS, Defined};
+use crate::registry::reader::Outlines;
+use crate::registry::{Backend, outline};
 use crate::tasks;
 
 /// Runs until shutdown.
@@ -35,6 +37,7 @@ async fn follow(backend: Arc<Backend>) {
         backend: backend.clone(),
         looked_at: HashMap::new(),
         emptied: HashSet::new(),
+        structural: HashMap::new(),
         holders: Mutex::default(),
     };
     loop {
@@ -49,6 +52,8 @@ struct Follower {
     looked_at: HashMap<String, String>,
     /// Definitions whose instances are being deleted, by uid.
     emptied: HashSet<String>,
+    /// The generations whose schemas were found structural, by uid.
+    structural: HashMap<String, i64>,
     holders: Mutex<names::Holders>,
 }
 
@@ -57,21 +62,23 @@ impl Follower {
     async fn sync(&mut self) -> Result<(), Status> {
         let backend = self.backend.clone();
         let generation = backend.reader.generation(&DEFINITIONS);
-        let all = backend.reader.list(&DEFINITIONS, None);
-        self.serve(&all).await?;
+        let entries = backend.reader.entries(&DEFINITIONS, None);
+        let all: Vec<Arc<Value>> = entries.iter().map(|entry| outline::of(entry)).collect();
+        self.serve(&entries).await?;
         backend.followed.reached(generation.max(1));
         let names: HashSet<&str> = all.iter().map(|definition| meta::name(definition)).collect();
         let uids: HashSet<&str> = all.iter().map(|definition| meta::uid(definition)).collect();
         self.looked_at.retain(|name, _| names.contains(name.as_str()));
         self.emptied.retain(|uid| uids.contains(uid.as_str()));
+        self.structural.retain(|uid, _| uids.contains(uid.as_str()));
         // One that cannot be written does not hold up the others.
         let mut outcome = Ok(());
-        for definition in &all {
+        for (entry, definition) in entries.iter().zip(&all) {
             let (name, version) = (meta::name(definition), meta::resource_version(definition));
             if self.looked_at.get(name).is_some_and(|seen| seen == version) {
                 continue;
             }
-            if let Err(error) = self.advance(definition).await {
+            if let Err(error) = self.advance(entry, definition).await {
                 outcome = Err(error);
                 continue;
             }
@@ -83,12 +90,15 @@ impl Follower {
         outcome
     }
 
-    /// The next step in a definition's life.
-    async fn advance(&mut self, definition: &Arc<Value>) -> Result<(), Status> {
+    /// The next step in a definition's life. `definition` is the outline of `entry`.
+    async fn advance(&mut self, entry: &Arc<Entry>, definition: &Value) -> Result<(), Status> {
         let now = Timestamp::now();
         let name = meta::name(definition);
         let named = |stored: &Value| {
-            let rivals = self.holders.lock().rivals(&*self.backend.reader, stored);
+            let rivals = self
+                .holders
+                .lock()
+                .rivals(&Outlines(&self.backend.reader), stored);
             lifecycle::named(stored, &rivals, now)
         };
         if named(definition).is_some() {
@@ -99,7 +109,7 @@ impl Follower {
         if lifecycle::established(definition, now).is_some() {
             return write(&self.backend, name, |stored| lifecycle::established(stored, now)).await;
         }
-        if lifecycle::structure_checked(definition, now).is_some() {
+        if self.has_outdated_structure_condition(entry, definition).await? {
             return write(&self.backend, name, |stored| {
                 lifecycle::structure_checked(stored, now)
             })
@@ -114,18 +124,44 @@ impl Follower {
         Ok(())
     }
 
+    /// Whether the condition `NonStructuralSchema` must change. Finding out parses the whole CRD.
+    async fn has_outdated_structure_condition(
+        &mut self,
+        entry: &Arc<Entry>,
+        definition: &Value,
+    ) -> Result<bool, Status> {
+        let (uid, generation) = (meta::uid(definition), meta::generation(definition));
+        let has_condition = lifecycle::is_non_structural(definition);
+        if !has_condition && self.structural.get(uid) == Some(&generation) {
+            return Ok(false);
+        }
+        let entry = entry.clone();
+        let check = move || lifecycle::structure_checked(&entry.value(), Timestamp::now()).is_some();
+        let is_outdated = tokio::task::spawn_blocking(check)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        if !is_outdated && !has_condition {
+            self.structural.insert(uid.to_owned(), generation);
+        }
+        Ok(is_outdated)
+    }
+
     /// Serves what the definitions define now.
-    async fn serve(&self, all: &[Arc<Value>]) -> Result<(), Status> {
+    async fn serve(&self, all: &[Arc<Entry>]) -> Result<(), Status> {
         let (backend, old) = (&self.backend, self.backend.registry.custom_resources());
         let mut new = CustomResources::default();
         let mut made: Vec<Arc<Defined>> = Vec::new();
-        for definition in all.iter().filter(|definition| lifecycle::is_served(definition)) {
-            let name = meta::name(definition);
-            let kept = old.0.get(name).and_then(|defined| defined.renewed(definition));
+        for entry in all {
+            let definition = outline::of(entry);
+            if !lifecycle::is_served(&definition) {
+                continue;
+            }
+            let name = meta::name(&definition);
+            let kept = old.0.get(name).and_then(|defined| defined.renewed(entry));
             let defined = Arc::new(match kept {
                 Some(kept) => kept,
                 None => {
-                    let defined = Defined::new(definition, backend);
+                    let defined = Defined::new(entry, backend);
                     let added = backend.feed.add(defined.storage_prefix(), defined.routes());
                     if let Err(error) = added.await {
                         made.iter()

@@ -15,7 +15,6 @@ use serde_json::json;
 
 use super::API_SERVICES;
 use super::availability::Verdict;
-use crate::registry::crd::DEFINITIONS;
 use crate::registry::{Backend, additions};
 
 /// Who keeps an APIService: `onstart` or `true`.
@@ -171,7 +170,7 @@ pub async fn own_groups(backend: &Backend) -> Result<(), Status> {
 pub async fn custom_resources(backend: &Backend) -> Result<(), Status> {
     let steps = || {
         let there = backend.reader.list(&API_SERVICES, None);
-        let definitions = backend.reader.list(&DEFINITIONS, None);
+        let definitions = backend.reader.crd_outlines();
         plan(&of_customs(&definitions), &there, ALWAYS)
     };
     let mut planned = steps();

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_base::version::FULL;
 use keelson_machinery::Status;
 use keelson_openapi::{Other, Published};
+use keelson_schema::resources::ResourceInfo;
 
 use crate::handlers::Api;
 use crate::handlers::aggregator::remote::Remotes;
@@ -82,9 +83,10 @@ impl Sources {
     }
 
     fn published<T>(&self, read: impl FnOnce(Published<'_>) -> T) -> T {
-        let custom_resources = self.custom_resources.published();
+        let custom_resources = self.custom_resources.described();
         let held_back = additions::resources_after(self.minor);
-        read(Published::new(&custom_resources, &held_back))
+        let schema = |info: &ResourceInfo| self.custom_resources.published_schema(info);
+        read(Published::new(&custom_resources, &held_back).with_schemas(&schema))
     }
 
     fn others(&self) -> Vec<&Other> {

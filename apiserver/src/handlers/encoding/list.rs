@@ -230,7 +230,7 @@ fn in_yaml(
 fn write_item(served: &Served, entry: &Entry, out: &mut Rope) {
     let head = served.head.as_bytes();
     if served.conversion.is_none() {
-        let has_head = served.def.custom.is_none() && entry.text.front().starts_with(head);
+        let has_head = !served.is_custom() && entry.text.front().starts_with(head);
         if has_head {
             out.put(b"{");
         }

@@ -38,7 +38,10 @@ impl<'a> Raw<'a> {
     /// # Errors
     /// A kind without protobuf form.
     pub fn of(served: &Served, entry: &'a Entry, shape: Shape) -> Result<Self, Status> {
-        if served.def.custom.is_some() {
+        // The message of a whole CRD is too large to keep for the sake of its metadata.
+        if served.is_custom()
+            || shape == Shape::Metadata && crate::registry::traits::is_outlined(&served.info)
+        {
             return metadata_of(entry).map(Self::Converted);
         }
         match (&served.conversion, shape) {
@@ -105,9 +108,10 @@ impl<'a> Raw<'a> {
 fn metadata_of(entry: &Entry) -> Result<Vec<u8>, Status> {
     let def = types::of("meta.k8s.io", "v1", "PartialObjectMetadata")
         .ok_or_else(|| Status::internal("PartialObjectMetadata has no definition"))?;
-    let partial = metadata::partial(&entry.json());
+    let mut partial = Rope::default();
+    metadata::write_partial(entry, &mut partial);
     let value: Value =
-        serde_json::from_slice(&partial).map_err(|error| Status::internal(error.to_string()))?;
+        serde_json::from_slice(&partial.join()).map_err(|error| Status::internal(error.to_string()))?;
     protobuf::encode_as(&value, def).map_err(|error| Status::internal(error.to_string()))
 }
 

@@ -57,7 +57,7 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn new(served: &Served, entries: &[Arc<Entry>]) -> Self {
-        let classes = match served.def.custom.is_none() && served.gvk.kind == "StorageClass" {
+        let classes = match !served.is_custom() && served.gvk.kind == "StorageClass" {
             true => entries.iter().map(|entry| entry.value()).collect(),
             false => Vec::new(),
         };
@@ -91,7 +91,7 @@ pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
             row.conditions
         }
         None => {
-            let value = entry.value();
+            let value = entry.outline().unwrap_or_else(|| entry.value());
             let conditions = served.kind.row_conditions(&value);
             // The rows of a kind made at run time may differ between its versions.
             let same_for_all = matches!(served.kind, KindRef::Static(_));

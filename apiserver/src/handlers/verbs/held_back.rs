@@ -14,7 +14,7 @@ pub(super) async fn refuse_fields(
 ) -> Result<(), Status> {
     let minor = &backend.registry.minor;
     if !minor.is_behind()
-        || target.served.def.custom.is_some()
+        || target.served.is_custom()
         || additions::fields_after(minor.get(), new, old).is_empty()
     {
         return Ok(());

@@ -90,10 +90,13 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
     };
     check_path(&served, info)?;
     // Upstream routes built-in resources by method, and custom ones by verb.
-    if context.parts.method == Method::HEAD && served.def.custom.is_none() && info.subresource != "proxy" {
+    if context.parts.method == Method::HEAD && !served.is_custom() && info.subresource != "proxy" {
         return Err(method_not_allowed());
     }
     api.wait_synced(&served.hub).await?;
+    if served.is_custom() && matches!(&*info_verb, "create" | "update" | "patch") {
+        Box::pin(crd::building::for_write(&api.registry, &served)).await;
+    }
     let mut target = target(context, served)?;
     if target.has_verb(&info_verb) {
         write_options::check(&info_verb, &context.query, &context.parts.headers)?;
@@ -148,7 +151,7 @@ fn is_collection(verb: &str) -> bool {
 /// Refuses paths that do not fit the resource's scope or the verb.
 fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
     if served.info.namespaced && info.namespace.is_empty() && !matches!(&*info.verb, "list" | "watch") {
-        return Err(if info.name.is_empty() && served.def.custom.is_none() {
+        return Err(if info.name.is_empty() && !served.is_custom() {
             method_not_allowed()
         } else {
             Status::no_such_path()
@@ -189,7 +192,7 @@ async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Stat
             }
             Ok(found)
         }
-        Some(served) if served.def.custom.is_some() => {
+        Some(served) if served.is_custom() => {
             Box::pin(crd::wait_for_change(api, &served.info)).await;
             Ok(find())
         }
@@ -206,9 +209,9 @@ pub fn method_not_allowed() -> Status {
 pub fn target(context: &Context, served: Arc<Served>) -> Result<Target, Status> {
     let info = &context.info;
     let watch = info.verb == "watch";
-    let form = match served.def.custom {
-        Some(_) => Form::negotiate_custom(&context.parts.headers, &context.query, watch)?,
-        None => Form::negotiate(&context.parts.headers, &context.query, watch)?,
+    let form = match served.is_custom() {
+        true => Form::negotiate_custom(&context.parts.headers, &context.query, watch)?,
+        false => Form::negotiate(&context.parts.headers, &context.query, watch)?,
     };
     let include = match context.query.get("includeObject") {
         None | Some("" | "Metadata") => IncludeObject::Metadata,

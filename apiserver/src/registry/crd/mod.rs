@@ -2,17 +2,21 @@
 //!
 //! `controllers::crd` replaces [`CustomResources`] atomically, so a request sees one consistent state. Each version is
 //! an ordinary [`Served`] with its own cache, except that versions converted by a webhook share one ([`versions`]).
+//!
+//! A CRD is served from its [`outline`]. A version's schema is built when an object of it is first decoded, and its rules at
+//! its first write ([`building`]). Discovery, and lists and watches of a resource without objects, need neither.
 
+pub(crate) mod building;
 mod review;
 pub mod versions;
 mod views;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keelson_kinds::Kind;
-use keelson_kinds::custom::CustomResource;
+use keelson_kinds::custom::{CustomResource, SchemaLoader};
 use keelson_kinds::extensions::lifecycle;
 use keelson_machinery::{GroupResource, GroupVersionKind, ObjectReader, Status, Value, meta};
 use keelson_openapi::Custom;
@@ -24,10 +28,12 @@ use tokio::sync::watch;
 pub use versions::Converted;
 pub use views::Views;
 
-use crate::cache::ResourceCache;
 use crate::cache::feed::Route;
+use crate::cache::{Entry, ResourceCache};
 use crate::limits::{CACHE_WAIT, START_WAIT};
 use crate::registry::Backend;
+use crate::registry::outline::{self, Source};
+use crate::registry::reader::Outlines;
 use crate::registry::{Hub, KindRef, Served};
 use crate::storage::codec;
 use review::Webhook;
@@ -43,11 +49,13 @@ pub struct CustomResources(pub(crate) BTreeMap<String, Arc<Defined>>);
 
 /// The resources of one CRD.
 pub struct Defined {
+    /// The CRD without its schemas, labels, managed fields and most annotations.
     pub definition: Arc<Value>,
     /// The served versions, and those that objects may be stored in.
     pub(crate) versions: Vec<Version>,
-    /// By version, the schemas that are published in another form than the CRD has them.
-    schemas: Arc<BTreeMap<String, Value>>,
+    source: Arc<Source>,
+    /// By version, once [`CustomResources::published`] has parsed them.
+    schemas: OnceLock<BTreeMap<String, Value>>,
 }
 
 #[derive(Clone)]
@@ -91,9 +99,19 @@ impl CustomResources {
         })
     }
 
-    /// Their OpenAPI description.
+    /// Their OpenAPI description. This parses all schemas and keeps them, so the server does not use it.
     pub fn published(&self) -> Vec<Custom<'_>> {
         self.0.values().flat_map(|defined| defined.published()).collect()
+    }
+
+    /// Their OpenAPI description without the schemas, which [`Self::published_schema`] provides.
+    pub(crate) fn described(&self) -> Vec<Custom<'_>> {
+        self.0.values().flat_map(|defined| defined.described()).collect()
+    }
+
+    pub(crate) fn published_schema(&self, info: &ResourceInfo) -> Value {
+        let defined = self.get(&info.group, &info.resource);
+        defined.map_or(Value::Null, |defined| defined.published_schema(&info.version))
     }
 
     /// Where the objects of a resource are cached, in whichever version.
@@ -123,11 +141,10 @@ impl CustomResources {
 }
 
 impl Defined {
-    pub(crate) fn new(definition: &Arc<Value>, backend: &Backend) -> Self {
-        let forms: Vec<Form> = CustomResource::all(definition)
-            .into_iter()
-            .map(Form::new)
-            .collect();
+    pub(crate) fn new(entry: &Arc<Entry>, backend: &Backend) -> Self {
+        let definition = &outline::of(entry);
+        let source = Arc::new(Source::new(entry.clone()));
+        let forms = Form::all(definition, source.clone());
         let versions = match Webhook::of(definition) {
             None => {
                 let own = forms.into_iter().map(|form| {
@@ -141,23 +158,29 @@ impl Defined {
         Self {
             definition: definition.clone(),
             versions,
-            schemas: Arc::new(published_schemas(definition)),
+            source,
+            schemas: OnceLock::new(),
         }
     }
 
     /// A copy for a newer revision of the CRD that serves the same resources.
-    pub(crate) fn renewed(&self, definition: &Arc<Value>) -> Option<Self> {
-        let (old, new) = (&self.definition, definition);
-        // Most are the very same, and large.
+    pub(crate) fn renewed(&self, entry: &Arc<Entry>) -> Option<Self> {
+        let (old, new) = (&self.definition, &outline::of(entry));
+        // Most are the very same.
         let same = Arc::ptr_eq(old, new)
             || old["metadata"]["uid"] == new["metadata"]["uid"]
                 && old["spec"] == new["spec"]
                 && lifecycle::is_non_structural(old) == lifecycle::is_non_structural(new)
                 && old["status"]["acceptedNames"] == new["status"]["acceptedNames"];
-        same.then(|| Self {
-            definition: definition.clone(),
+        if !same {
+            return None;
+        }
+        self.source.renew(entry.clone());
+        Some(Self {
+            definition: new.clone(),
             versions: self.versions.clone(),
-            schemas: self.schemas.clone(),
+            source: self.source.clone(),
+            schemas: OnceLock::new(),
         })
     }
 
@@ -167,26 +190,41 @@ impl Defined {
     }
 
     fn published(&self) -> impl Iterator<Item = Custom<'_>> {
+        let schemas = self.schemas.get_or_init(|| {
+            let names = self.served().map(|served| &*served.info.version);
+            names
+                .map(|name| (name.to_owned(), self.published_schema(name)))
+                .collect()
+        });
+        self.described().map(move |custom| Custom {
+            schema: schemas.get(&*custom.info.version).unwrap_or(custom.schema),
+            ..custom
+        })
+    }
+
+    fn published_schema(&self, name: &str) -> Value {
+        match find_version(&self.definition, name) {
+            Some((index, version)) => published_schema(&self.definition, version, self.source.schema(index)),
+            None => Value::Null,
+        }
+    }
+
+    fn described(&self) -> impl Iterator<Item = Custom<'_>> {
+        static NO_SCHEMA: Value = Value::Null;
         let (uid, generation) = (meta::uid(&self.definition), meta::generation(&self.definition));
         let mark = if lifecycle::is_non_structural(&self.definition) {
             "/non-structural"
         } else {
             ""
         };
-        self.served().map(move |served| {
-            let versions = self.definition["spec"]["versions"].as_array();
-            let mut versions = versions.into_iter().flatten();
-            let version = versions.find(|version| version["name"] == *served.info.version);
-            let schema = version.map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]);
-            Custom {
-                info: &served.info,
-                list_kind: &served.list_kind,
-                schema: self.schemas.get(&*served.info.version).unwrap_or(schema),
-                stamp: format!(
-                    "{uid}/{generation}/{}/{}/{}{mark}",
-                    served.info.version, served.info.kind, served.list_kind
-                ),
-            }
+        self.served().map(move |served| Custom {
+            info: &served.info,
+            list_kind: &served.list_kind,
+            schema: &NO_SCHEMA,
+            stamp: format!(
+                "{uid}/{generation}/{}/{}/{}{mark}",
+                served.info.version, served.info.kind, served.list_kind
+            ),
         })
     }
 
@@ -217,34 +255,30 @@ impl Defined {
     }
 }
 
+/// The version with this name, and its index.
+fn find_version<'a>(definition: &'a Value, name: &str) -> Option<(usize, &'a Value)> {
+    let mut versions = definition["spec"]["versions"].as_array()?.iter().enumerate();
+    versions.find(|(_, version)| version["name"] == *name)
+}
+
 /// Null for a schema that is not structural. Others get the CRD's selectable fields and `preserveUnknownFields`.
-fn published_schemas(definition: &Value) -> BTreeMap<String, Value> {
-    let keeps_unknown = definition["spec"]["preserveUnknownFields"] == true;
-    let published = |version: &Value| {
-        let name = version["name"].as_str()?.to_owned();
-        let declared = &version["schema"]["openAPIV3Schema"];
-        if lifecycle::is_non_structural(definition) && !lifecycle::is_structural(declared) {
-            return Some((name, Value::Null));
-        }
-        let fields = version["selectableFields"].as_array();
-        if fields.is_none() && !keeps_unknown {
-            return None;
-        }
-        let mut schema = declared.as_object()?.clone();
-        if let Some(fields) = fields {
+fn published_schema(definition: &Value, version: &Value, mut declared: Value) -> Value {
+    if lifecycle::is_non_structural(definition) && !lifecycle::is_structural(&declared) {
+        return Value::Null;
+    }
+    if let Value::Object(schema) = &mut declared {
+        if let Some(fields) = version["selectableFields"].as_array() {
             let paths = fields
                 .iter()
                 .filter_map(|field| field["jsonPath"].as_str()?.strip_prefix('.'));
             let fields = paths.map(|path| serde_json::json!({"fieldPath": path})).collect();
             schema.insert("x-kubernetes-selectable-fields".to_owned(), fields);
         }
-        if keeps_unknown {
+        if definition["spec"]["preserveUnknownFields"] == true {
             schema.insert("x-kubernetes-preserve-unknown-fields".to_owned(), true.into());
         }
-        Some((name, Value::Object(schema)))
-    };
-    let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
-    versions.filter_map(published).collect()
+    }
+    declared
 }
 
 /// The versions between which a webhook converts: one cache for all.
@@ -284,20 +318,29 @@ struct Form {
 }
 
 impl Form {
-    fn new(kind: CustomResource) -> Self {
+    /// Of a CRD's outline.
+    fn all(definition: &Value, source: Arc<Source>) -> Vec<Self> {
+        let load: SchemaLoader = Arc::new(move |index: usize| source.schema(index));
+        let kinds = CustomResource::deferred(definition, &load).into_iter();
+        kinds.map(|kind| Self::new(Arc::new(kind), definition)).collect()
+    }
+
+    fn new(kind: Arc<CustomResource>, definition: &Value) -> Self {
         let info = kind.info().clone();
         let gvk = info.group_version_kind();
         let name = keelson_openapi::definition_name(&gvk.group, &gvk.version, &gvk.kind);
+        let own = kind.clone();
         Self {
             head: codec::head(&gvk.kind, &gvk.api_version()),
             list_kind: kind.list_kind().to_owned(),
-            def: TypeRef::Made(Arc::new(structural::definition(
-                name.into(),
-                kind.schema().clone(),
-            ))),
-            has_expressions: kind.has_expressions(),
+            def: TypeRef::deferred(move || {
+                own.build_schemas();
+                structural::definition(name.clone().into(), own.schema().clone())
+            }),
+            has_expressions: find_version(definition, &info.version)
+                .is_some_and(|(_, version)| outline::has_expressions(version)),
             is_served: kind.is_served() && !is_built_in(&info),
-            kind: KindRef::Shared(Arc::new(kind)),
+            kind: KindRef::Shared(kind),
             info,
             gvk,
         }
@@ -414,7 +457,7 @@ pub(crate) async fn wait_for_change(backend: &Backend, info: &ResourceInfo) {
     }
     let is_outdated = |defined: &Arc<Defined>| {
         let old = &defined.definition;
-        let new = backend.reader.get(&DEFINITIONS, None, meta::name(old));
+        let new = Outlines(&backend.reader).get(&DEFINITIONS, None, meta::name(old));
         new.is_some_and(|new| meta::generation(&new) != meta::generation(old))
     };
     let served = backend.registry.custom_resources();
@@ -458,16 +501,44 @@ mod tests {
     #[test]
     fn publishes_only_the_structural_versions_of_an_old_crd() {
         use serde_json::json;
-        let version = |name: &str, field: Value| {
+        let definition = json!({"spec": {"preserveUnknownFields": true},
+            "status": {"conditions": [{"type": "NonStructuralSchema"}]}});
+        let published = |field: Value| {
             let schema = json!({"type": "object", "properties": {"a": field}});
-            json!({"name": name, "schema": {"openAPIV3Schema": schema}})
+            published_schema(&definition, &json!({}), schema)
         };
-        let versions = [version("v1", json!({})), version("v2", json!({"type": "string"}))];
-        let schemas = published_schemas(
-            &json!({"spec": {"preserveUnknownFields": true, "versions": versions},
-            "status": {"conditions": [{"type": "NonStructuralSchema"}]}}),
+        assert_eq!(published(json!({})), Value::Null);
+        assert_eq!(
+            published(json!({"type": "string"}))["x-kubernetes-preserve-unknown-fields"],
+            true
         );
-        assert_eq!(schemas["v1"], Value::Null);
-        assert_eq!(schemas["v2"]["x-kubernetes-preserve-unknown-fields"], true);
+    }
+
+    #[tokio::test]
+    async fn builds_only_the_schema_that_is_used() {
+        use serde_json::json;
+        let version = |name: &str| {
+            let schema = json!({"type": "object", "properties": {name: {"type": "string"}}});
+            json!({"name": name, "served": true, "schema": {"openAPIV3Schema": schema}})
+        };
+        let definition = json!({"metadata": {"name": "as.example.com"},
+            "spec": {"group": "example.com", "versions": [version("v1"), version("v2")]}});
+        let served = codec::serve(definition.to_string().as_bytes(), 7).unwrap();
+        let no_fields: &[(&str, String)] = &[];
+        let interner = crate::cache::text::Interner::default();
+        let entry = Arc::new(Entry::new(
+            "as.example.com",
+            7,
+            served,
+            no_fields,
+            false,
+            &interner,
+        ));
+        let forms = Form::all(&outline::of(&entry), Arc::new(Source::new(entry.clone())));
+        assert!(!forms[1].def.is_built());
+        building::definition(&forms[1].def).unwrap().await;
+        assert!(building::definition(&forms[1].def).is_none());
+        assert!(forms[1].def.field("v2").is_some() && forms[1].def.field("v1").is_none());
+        assert!(!forms[0].def.is_built() && !forms[1].kind.has_built_rules());
     }
 }

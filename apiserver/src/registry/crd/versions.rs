@@ -128,6 +128,9 @@ impl Versions {
         }
         let from = kind_of(first);
         let converted = self.ask(backend, &asked, &from, &target.gvk).await?;
+        if let Some(building) = super::building::definition(&target.def) {
+            building.await;
+        }
         for (index, mut object) in others.into_iter().zip(converted) {
             decode::normalize(&mut object, &target.def).map_err(refusal)?;
             objects[index] = object;
