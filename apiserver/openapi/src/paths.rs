@@ -33,7 +33,9 @@ pub(crate) fn roots(resources: &[&ResourceInfo], customs: &Definitions<'_>) -> B
     roots
 }
 
-/// The resources of each group and version, in the order of their paths. The operations of all are too large to hold at once.
+/// The resources of each group and version, in the order of their paths.
+///
+/// The operations of all resources are too large to hold at once.
 pub(crate) fn by_group_version<'a>(resources: &[&'a ResourceInfo]) -> Vec<Vec<&'a ResourceInfo>> {
     let mut parts: BTreeMap<String, Vec<&'a ResourceInfo>> = BTreeMap::new();
     for &one in resources {

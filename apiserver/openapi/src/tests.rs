@@ -247,3 +247,28 @@ fn fields_are_published_as_the_table_says() {
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));
     assert!(seen > 2_000, "only {seen} fields");
 }
+
+#[test]
+fn loaded_schemas_give_the_same_documents_as_held_ones() {
+    use keelson_schema::resources::{self, ResourceInfo};
+    use serde_json::{Value, json};
+    let mut info = resources::find("apps", "v1", "controllerrevisions")
+        .unwrap()
+        .clone();
+    info.group = "example.com".into();
+    let schema = json!({"type": "object", "properties": {"size": {"type": "integer"}},
+        "x-kubernetes-selectable-fields": [{"fieldPath": "size"}]});
+    let held = [crate::Custom {
+        info: &info,
+        list_kind: "Revisions",
+        schema: &schema,
+        stamp: String::new(),
+    }];
+    let (mut bare, null) = (held.clone(), Value::Null);
+    bare[0].schema = &null;
+    let load = |_: &ResourceInfo| schema.clone();
+    let path = "apis/example.com/v1";
+    let expected = crate::Published::new(&held, &[]).v3(path, "v1").unwrap();
+    let loaded = crate::Published::new(&bare, &[]).with_schemas(&load);
+    assert_eq!(loaded.v3(path, "v1").unwrap(), expected);
+}

@@ -1,7 +1,7 @@
 //! The outline of a CRD: all that the server reads often, which leaves out the schemas.
 //!
-//! A parsed schema takes about ten times its text, so schemas stay compressed text in the cache until they are needed. In
-//! the outline, each version's `schema` is replaced by `{"digest": "…", "hasExpressions": true}`. Two outlines therefore have
+//! A parsed schema takes many times its text, so schemas stay compressed in the cache until they are needed. In the
+//! outline, each version's `schema` is replaced by `{"digest": "...", "hasExpressions": true}`, so two outlines have
 //! equal `spec`s if their CRDs have. Labels, managed fields and annotations other than the API approval are left out.
 
 use std::ops::Range;
@@ -114,7 +114,10 @@ mod tests {
     }
 
     fn definition(rule: &str) -> Value {
-        let version = |name: &str, rule: Option<&str>| json!({"name": name, "schema": {"openAPIV3Schema": schema(rule)}});
+        let version = |name: &str, rule: Option<&str>| {
+            let schema = schema(rule);
+            json!({"name": name, "schema": {"openAPIV3Schema": schema}})
+        };
         let annotations = json!({"api-approved.kubernetes.io": "unapproved", "other": "long"});
         json!({
             "metadata": {"name": "as.example.com", "annotations": annotations},

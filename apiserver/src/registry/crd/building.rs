@@ -54,3 +54,24 @@ async fn run(build: impl FnOnce() + Send + 'static) {
         tracing::warn!(%error, "failed to build the schema of a custom resource");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// The garbage collector lists and watches every resource, so one such read would build the schemas of all CRDs.
+    #[test]
+    fn lists_and_watches_do_not_read_the_schema_to_recognize_custom_resources() {
+        macro_rules! handlers {
+            ($($path:literal),*) => { [$(($path, include_str!(concat!("../../handlers/", $path, ".rs")))),*] };
+        }
+        let verbs = handlers!("verbs/mod", "verbs/list", "verbs/watch", "verbs/held_back");
+        let encodings = handlers!(
+            "encoding/list",
+            "encoding/watch",
+            "encoding/protobuf",
+            "encoding/table"
+        );
+        for (path, source) in verbs.into_iter().chain(encodings) {
+            assert!(!source.contains("def.custom"), "use Served::is_custom in {path}");
+        }
+    }
+}

@@ -3,8 +3,8 @@
 //! `controllers::crd` replaces [`CustomResources`] atomically, so a request sees one consistent state. Each version is
 //! an ordinary [`Served`] with its own cache, except that versions converted by a webhook share one ([`versions`]).
 //!
-//! A CRD is served from its [`outline`]. A version's schema is built when an object of it is first decoded, and its rules at
-//! its first write ([`building`]). Discovery, and lists and watches of a resource without objects, need neither.
+//! A CRD is served from its outline. A version's schema is built when an object of it is first decoded, and its rules
+//! at its first write. Discovery, and lists and watches of a resource without objects, need neither.
 
 pub(crate) mod building;
 mod review;

@@ -47,7 +47,11 @@ impl TypeRef {
 
     /// Builds the definition now, so that the caller chooses the thread.
     pub fn build(&self) {
-        let _: &TypeDef = self;
+        if let Self::Made(made) = self
+            && let Some(deferred) = &made.deferred
+        {
+            deferred.get();
+        }
     }
 }
 
