@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use keelson_machinery::Status;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use super::compressed::Compressed;
 use crate::limits::{OPENAPI_BUILDS_AT_ONCE, OPENAPI_IDLE_TIME};
 
 pub(super) struct Built {
@@ -21,7 +21,7 @@ pub(super) struct Built {
 
 struct Slot {
     hash: String,
-    document: watch::Receiver<Option<Bytes>>,
+    document: watch::Receiver<Option<Compressed>>,
     asked: Instant,
 }
 
@@ -39,7 +39,7 @@ impl Built {
         name: String,
         hash: &str,
         build: impl FnOnce() -> Vec<u8> + Send + 'static,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Compressed, Status> {
         let mut document = self.subscribe(name, hash, build);
         let built = document
             .wait_for(Option::is_some)
@@ -54,7 +54,7 @@ impl Built {
         name: String,
         hash: &str,
         build: impl FnOnce() -> Vec<u8> + Send + 'static,
-    ) -> watch::Receiver<Option<Bytes>> {
+    ) -> watch::Receiver<Option<Compressed>> {
         let mut slots = self.slots.lock();
         // A build that failed has closed its channel.
         if let Some(slot) = slots.get_mut(&name)
@@ -78,7 +78,7 @@ impl Built {
     /// Builds a document, and ends when it has been replaced or has expired.
     async fn keep(
         self: Arc<Self>,
-        sender: watch::Sender<Option<Bytes>>,
+        sender: watch::Sender<Option<Compressed>>,
         build: impl FnOnce() -> Vec<u8> + Send + 'static,
     ) {
         let turn = tokio::select! {
@@ -86,11 +86,11 @@ impl Built {
             () = sender.closed() => return,
             turn = self.turns.acquire() => turn,
         };
-        let Ok(bytes) = tokio::task::spawn_blocking(build).await else {
+        let Ok(document) = tokio::task::spawn_blocking(move || Compressed::new(&build())).await else {
             return;
         };
         drop(turn);
-        sender.send_replace(Some(bytes.into_boxed_slice().into()));
+        sender.send_replace(Some(document));
         while tokio::time::timeout(OPENAPI_IDLE_TIME, sender.closed())
             .await
             .is_err()
@@ -114,6 +114,8 @@ mod tests {
         built
             .get("v2".to_owned(), hash, move || vec![byte])
             .await
+            .unwrap()
+            .block(0)
             .unwrap()[0]
     }
 
@@ -142,7 +144,7 @@ mod tests {
             sender.send(1_u8).unwrap();
         };
         let (document, ()) = tokio::join!(building, other);
-        assert_eq!(document.unwrap()[0], 1);
+        assert_eq!(document.unwrap().block(0).unwrap()[0], 1);
     }
 
     #[tokio::test]

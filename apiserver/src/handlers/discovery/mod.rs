@@ -4,6 +4,7 @@
 
 mod aggregated;
 mod built;
+mod compressed;
 mod legacy;
 pub mod oidc;
 pub mod openapi;

@@ -9,6 +9,7 @@ use keelson_machinery::Status;
 use keelson_openapi::{Other, Published};
 use keelson_schema::resources::ResourceInfo;
 
+use super::compressed::Compressed;
 use crate::handlers::Api;
 use crate::handlers::aggregator::remote::Remotes;
 use crate::handlers::aggregator::{AllTold, discovery};
@@ -32,7 +33,7 @@ pub(crate) async fn serve_shared(api: &Api, context: &Context) -> Option<Result<
         return None;
     }
     let path = context.info.path.trim_end_matches('/');
-    let mut last: Option<(Document, Bytes)> = None;
+    let mut last: Option<(Document, Compressed)> = None;
     // If the sources changed during the wait, the request waits once more, for the newer document.
     for _ in 0..2 {
         let (sources, document) = match plan(api, context, path)? {
@@ -49,11 +50,17 @@ pub(crate) async fn serve_shared(api: &Api, context: &Context) -> Option<Result<
         let build = move || wanted.build(&sources);
         let built = api.discovery.openapi.get(name, &document.hash, build).await;
         match built {
-            Ok(bytes) => last = Some((document, bytes)),
+            Ok(text) => last = Some((document, text)),
             Err(status) => return Some(Err(status)),
         }
     }
-    last.map(|(document, bytes)| Ok(document.respond(context, bytes)))
+    let (document, text) = last?;
+    let mut response = document.respond(context, Bytes::new());
+    response
+        .headers_mut()
+        .insert(header::CONTENT_LENGTH, text.length().into());
+    *response.body_mut() = text.into_body();
+    Some(Ok(response))
 }
 
 /// The response if the path is an OpenAPI path. The document is built on the caller's thread, and not kept.
