@@ -11,29 +11,38 @@ use crate::limits::FRAME_BYTES;
 use crate::wire::Rope;
 use crate::wire::body::Body;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Compressed {
-    /// Each with the length of its text.
-    blocks: Arc<Vec<(Box<[u8]>, usize)>>,
+    blocks: Arc<[Block]>,
+}
+
+#[derive(Debug)]
+struct Block {
+    packed: Box<[u8]>,
+    /// Of its text.
+    length: usize,
 }
 
 impl Compressed {
     pub(super) fn new(text: &[u8]) -> Self {
-        // Copied, because the allocator may not shrink a block in place.
-        let compress = |part: &[u8]| (Box::from(block::compress(part).as_slice()), part.len());
+        let compress = |part: &[u8]| Block {
+            // Copied, because the allocator may not shrink a block in place.
+            packed: block::compress(part).as_slice().into(),
+            length: part.len(),
+        };
         Self {
-            blocks: Arc::new(text.chunks(FRAME_BYTES).map(compress).collect()),
+            blocks: text.chunks(FRAME_BYTES).map(compress).collect(),
         }
     }
 
     /// The length of the text.
     pub(super) fn length(&self) -> usize {
-        self.blocks.iter().map(|(_, length)| length).sum()
+        self.blocks.iter().map(|one| one.length).sum()
     }
 
     pub(super) fn block(&self, index: usize) -> Option<Vec<u8>> {
-        let (packed, length) = self.blocks.get(index)?;
-        Some(block::decompress(packed, *length).expect("the block was compressed by `new`"))
+        let one = self.blocks.get(index)?;
+        Some(block::decompress(&one.packed, one.length).expect("the block was compressed by `new`"))
     }
 
     pub(super) fn into_body(self) -> Body {
