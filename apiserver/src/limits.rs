@@ -54,6 +54,11 @@ pub(crate) const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const HELD_CHANGES_MAX: usize = 4_096;
 /// Revisions of the store before its start that a server reads into its windows.
 pub const HISTORY_REVISIONS: i64 = 4_096;
+/// Revisions that a watch of relevant changes may fall behind before it gets a bookmark. It can then resume on a server
+/// that has restarted, instead of listing again.
+pub(crate) const FILTERED_LAG_MAX: u64 = HISTORY_REVISIONS.unsigned_abs() / 2;
+/// Earlier changes whose relevance is decided when one such watch resumes. Further undecided ones are sent.
+pub(crate) const BACKLOG_COMPARISONS_MAX: usize = 64;
 /// Events waiting for one watcher; one that is further behind is ended and resumes by its resourceVersion.
 pub const WATCHER_EVENTS_MAX: usize = 1_024;
 /// Bytes gathered into one frame of a streamed list or watch: each wakes the connection once.

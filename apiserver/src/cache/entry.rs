@@ -334,7 +334,11 @@ pub struct Event {
     summary: OnceLock<Arc<Event>>,
     /// The same change, for the frames without `managedFields`.
     twin: OnceLock<Arc<Event>>,
+    relevant: OnceLock<bool>,
 }
+
+/// Whether the difference between an old and a new state matters to filtered watches. A resource has only one such rule.
+pub(crate) type Relevance = fn(&Entry, &Entry) -> bool;
 
 /// Encodings worth keeping per event: they are the same for every watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -376,12 +380,29 @@ impl Event {
             frames: Default::default(),
             summary: OnceLock::new(),
             twin: OnceLock::new(),
+            relevant: OnceLock::new(),
         }
     }
 
     /// The same change with a frame cache of its own.
     pub(super) fn for_watchers(&self) -> Arc<Self> {
-        Arc::new(Self::new(self.revision, self.old.clone(), self.new.clone()))
+        Arc::new(Self {
+            relevant: self.relevant.clone(),
+            ..Self::new(self.revision, self.old.clone(), self.new.clone())
+        })
+    }
+
+    /// Decided once for all watchers. Creations, deletions and unreadable states are always relevant.
+    pub(super) fn is_relevant(&self, rule: Relevance) -> bool {
+        *self.relevant.get_or_init(|| match (&self.old, &self.new) {
+            (Some(old), Some(new)) if self.check().is_ok() => rule(old, new),
+            _ => true,
+        })
+    }
+
+    /// `None` until [`Self::is_relevant`] has decided.
+    pub(super) fn known_relevance(&self) -> Option<bool> {
+        self.relevant.get().copied()
     }
 
     /// The same change with a second frame cache, shared by the watchers that drop `managedFields`.

@@ -19,10 +19,10 @@ use keelson_machinery::Status;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{mpsc, watch};
 
-use super::entry::{Entry, Event};
+use super::entry::{Entry, Event, Relevance};
 use super::progress::Progress;
 use super::selection::Selection;
-use crate::limits::{HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
+use crate::limits::{BACKLOG_COMPARISONS_MAX, HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
 use crate::wire::idle;
 use label_index::LabelIndex;
 use watchers::Watchers;
@@ -208,11 +208,17 @@ pub struct Subscription {
     pub revision: i64,
     /// Later changes, unselected.
     pub events: mpsc::Receiver<Arc<Event>>,
+    is_filtered: bool,
     id: watchers::Id,
     cache: Arc<ResourceCache>,
 }
 
 impl Subscription {
+    /// Whether the change was queued only to show how far the cache is.
+    pub(crate) fn is_progress(&self, event: &Event) -> bool {
+        self.is_filtered && event.known_relevance() == Some(false)
+    }
+
     /// The revision up to which every change has been queued for this watch.
     pub fn cache_revision(&self) -> i64 {
         let state = self.cache.state.read();
@@ -365,6 +371,18 @@ impl ResourceCache {
         from: Option<i64>,
         selection: &Selection,
     ) -> Result<Subscription, BeyondWindow> {
+        self.watch_relevant(from, selection, None)
+    }
+
+    /// As [`Self::watch`], without the changes that `relevance` rejects. A watch with a selection gets them all, because
+    /// any change may move an object into it.
+    pub(crate) fn watch_relevant(
+        self: &Arc<Self>,
+        from: Option<i64>,
+        selection: &Selection,
+        relevance: Option<Relevance>,
+    ) -> Result<Subscription, BeyondWindow> {
+        let relevance = relevance.filter(|_| selection.is_everything());
         let (sender, events) = mpsc::channel(WATCHER_EVENTS_MAX);
         let mut state = self.state.write();
         let floor = state.window.floor;
@@ -373,7 +391,7 @@ impl ResourceCache {
         }
         let id = state
             .watchers
-            .add(idle::connection(), selection, self.namespaced, sender);
+            .add(idle::connection(), selection, self.namespaced, relevance, sender);
         // Readers may go on, but no change comes between the registration and the state that the watch starts from.
         let state = RwLockWriteGuard::downgrade(state);
         let (mut initial, mut backlog) = (Arc::default(), Vec::new());
@@ -390,7 +408,7 @@ impl ResourceCache {
                 self.progress.revision().max(state.last)
             }
             Some(from) => {
-                backlog.extend(state.window.after(from).map(Event::for_watchers));
+                backlog = relevant_changes(state.window.after(from), relevance);
                 from
             }
         };
@@ -399,6 +417,7 @@ impl ResourceCache {
             backlog,
             revision,
             events,
+            is_filtered: relevance.is_some(),
             id,
             cache: self.clone(),
         })
@@ -457,6 +476,22 @@ impl ResourceCache {
     }
 }
 
+/// The cache is locked meanwhile, so only a few changes are compared.
+fn relevant_changes<'a>(
+    events: impl Iterator<Item = &'a Event>,
+    relevance: Option<Relevance>,
+) -> Vec<Arc<Event>> {
+    let mut comparisons = 0;
+    let kept = events.filter(|event| {
+        let Some(rule) = relevance else { return true };
+        event.known_relevance().unwrap_or_else(|| {
+            comparisons += 1;
+            comparisons > BACKLOG_COMPARISONS_MAX || event.is_relevant(rule)
+        })
+    });
+    kept.map(Event::for_watchers).collect()
+}
+
 fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
     state.objects.clear();
     state.on_node.clear();
@@ -495,6 +530,8 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
     state.window.trim(now);
 }
 
+#[cfg(test)]
+mod relevance_tests;
 #[cfg(test)]
 mod selector_tests;
 #[cfg(test)]

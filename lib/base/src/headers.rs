@@ -6,6 +6,12 @@ use http::HeaderName;
 /// Upstream's programs ignore it.
 pub const WATCH_EPOCH: HeaderName = HeaderName::from_static("keelson-watch-epoch");
 
+/// With the value [`RELEVANT_CHANGES`], a watch of all Nodes or pods asks only for the changes that matter to the programs
+/// of other nodes. Other servers ignore it and send every change.
+pub const WATCH_CHANGES: HeaderName = HeaderName::from_static("keelson-watch-changes");
+/// The only value of [`WATCH_CHANGES`]. Another rule needs another value, because earlier clients rely on this one.
+pub const RELEVANT_CHANGES: &str = "relevant";
+
 /// The clauses of an `Accept` header, best first. Those with the quality 0 are left out.
 pub fn accept_clauses(accept: &str) -> Vec<&str> {
     let mut ranked: Vec<(f32, &str)> = accept

@@ -8,8 +8,10 @@ use keelson_machinery::labels::Selector;
 use tokio::sync::mpsc;
 
 use super::NODE;
+use crate::cache::entry::Relevance;
 use crate::cache::labels::{self, Digest, Term, digest};
 use crate::cache::{Entry, Event, Selection};
+use crate::limits::FILTERED_LAG_MAX;
 
 /// A property of an object whose changes wake a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,6 +21,8 @@ enum Trigger {
     Label(Scope, Term),
     LabelKey(Scope, Digest),
     Any(Scope),
+    /// Any object, if the change is relevant.
+    Relevant,
 }
 
 /// A namespace; `None`: all.
@@ -51,6 +55,9 @@ pub struct Watchers {
     by_trigger: HashMap<Trigger, BTreeSet<Id>>,
     /// Watchers that have labels as their triggers.
     by_label: usize,
+    /// The rule of [`Trigger::Relevant`], and the revision of the last change that had this trigger.
+    relevance: Option<Relevance>,
+    filtered_revision: i64,
     /// The cache is closed: new watches end immediately.
     pub is_over: bool,
 }
@@ -65,12 +72,17 @@ impl Watchers {
         connection: u64,
         selection: &Selection,
         namespaced: bool,
+        relevance: Option<Relevance>,
         sender: mpsc::Sender<Arc<Event>>,
     ) -> Id {
         self.next_number += 1;
         let id = (connection, self.next_number);
         if !self.is_over {
-            let triggers = self.choose_triggers(selection, namespaced);
+            self.relevance = relevance.or(self.relevance);
+            let triggers = match relevance {
+                Some(_) => vec![Trigger::Relevant],
+                None => self.choose_triggers(selection, namespaced),
+            };
             for trigger in &triggers {
                 self.by_trigger.entry(*trigger).or_default().insert(id);
             }
@@ -131,7 +143,8 @@ impl Watchers {
             return 0;
         }
         let copy = LazyCell::new(|| event.for_watchers());
-        let mut ids = self.concerned(event);
+        let wakes_filtered = self.wakes_filtered(event);
+        let mut ids = self.concerned(event, wakes_filtered);
         ids.retain(|id| self.by_id[id].sender.try_send(Arc::clone(&copy)).is_err());
         for id in &ids {
             self.remove(*id);
@@ -139,13 +152,30 @@ impl Watchers {
         ids.len() as u64
     }
 
-    fn concerned(&self, event: &Event) -> Vec<Id> {
+    /// Now and then an irrelevant change wakes the filtered watchers too, so that they send a bookmark.
+    fn wakes_filtered(&mut self, event: &Event) -> bool {
+        let is_used = |_: &Relevance| self.by_trigger.contains_key(&Trigger::Relevant);
+        let Some(rule) = self.relevance.filter(is_used) else {
+            return false;
+        };
+        let wakes =
+            event.is_relevant(rule) || event.revision.abs_diff(self.filtered_revision) >= FILTERED_LAG_MAX;
+        if wakes {
+            self.filtered_revision = event.revision;
+        }
+        wakes
+    }
+
+    fn concerned(&self, event: &Event, wakes_filtered: bool) -> Vec<Id> {
         let mut ids = Vec::new();
         if event.check().is_err() {
             // The node and labels of an unreadable object are unknown.
             ids.extend(self.by_id.keys());
         } else {
             let mut visit = |trigger| ids.extend(self.by_trigger.get(&trigger).into_iter().flatten());
+            if wakes_filtered {
+                visit(Trigger::Relevant);
+            }
             let mut states = event.old.iter().chain(&event.new).map(Arc::as_ref);
             if let Some(first) = states.next() {
                 self.visit_triggers(first, states.next(), &mut visit);

@@ -16,6 +16,7 @@ pub(super) mod owners;
 pub mod patch;
 mod pod_summary;
 mod privileged;
+mod relevance;
 pub mod rules;
 pub(super) mod unchanged_spec;
 mod unsafe_delete;

@@ -77,7 +77,7 @@ pub(super) fn of(entry: &Entry) -> Arc<Entry> {
     })
 }
 
-fn summarize(pod: &Value) -> Value {
+pub(super) fn summarize(pod: &Value) -> Value {
     let mut summary = pick(pod, &["kind", "apiVersion"]);
     summary["metadata"] = pick(&pod["metadata"], METADATA);
     if let Some(mirror) = pod["metadata"]["annotations"].get(MIRROR_ANNOTATION) {

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Sleep};
 
 use super::list_options::ListOptions;
-use super::{Target, pod_summary};
+use super::{Target, pod_summary, relevance};
 use crate::cache::entry::Event;
 use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
@@ -55,11 +55,12 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let selection = converting.as_ref().map_or(&options.selection, |own| &own.place);
     let epoch = hub.progress().epoch();
     let seen_in = context.parts.headers.get(WATCH_EPOCH);
+    let rule = relevance::requested(context, target);
     let subscription = match from.filter(|_| from == options.revision) {
         Some(asked) if epoch.has_lost(asked, seen_in) || hub.progress().is_in_future(asked).await? => Err(
             Status::expired(format!("resource version {asked} is not in the store's history")),
         ),
-        _ => hub.cache.watch(from, selection).map_err(|beyond| {
+        _ => hub.cache.watch_relevant(from, selection, rule).map_err(|beyond| {
             let asked = from.unwrap_or(0);
             Status::expired(format!("too old resource version: {asked} ({})", beyond.floor))
         }),
@@ -342,6 +343,12 @@ impl Watch {
             };
         }
         self.sent_revision = self.sent_revision.max(event.revision);
+        if self.subscription.is_progress(&event) {
+            let frame = self.framer.bookmark(&self.served, self.sent_revision, false).ok();
+            return frame
+                .filter(|_| self.bookmarks)
+                .inspect(|frame| self.events.sent(frame.len()));
+        }
         let kind = self.selection.event(&event)?;
         if self.summarizes {
             event = event.summary(pod_summary::of);
