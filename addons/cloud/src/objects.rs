@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, NodeAddress, Service};
+use keelson_client::Informers;
 
 /// The condition that marks a Service's addresses as ours. Only those are announced.
 pub const ASSIGNED: &str = "keelson.io/AddressAssigned";
@@ -27,6 +28,11 @@ pub fn load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     load_balancer_status(service)
         .iter()
         .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
+}
+
+/// Starts the cache of Nodes, unless it runs already.
+pub(crate) fn watch_nodes(informers: &Informers) {
+    informers.get_trimmed(|node: &mut Node| node.status.iter_mut().for_each(|status| status.images = None));
 }
 
 pub fn node_addresses(node: &Node) -> &[NodeAddress] {

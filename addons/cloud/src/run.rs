@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Node;
 use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
@@ -15,6 +14,7 @@ use crate::announcer;
 use crate::bare_metal::{self, BareMetal};
 use crate::controllers::{self, Context};
 use crate::flags::{COMPONENT, Controller, Flags};
+use crate::objects::watch_nodes;
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -22,8 +22,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let config = keelson_client::load_config_at(flags.kubeconfig.as_deref(), flags.master.as_deref()).await?;
     let client = keelson_client::connect_config(config, &user_agent)?;
     let recorder = Recorder::new(client.clone(), COMPONENT, flags.node_name.as_deref());
-    let informers = Informers::new(client);
-    informers.get_trimmed(|node: &mut Node| node.status.iter_mut().for_each(|status| status.images = None));
+    let informers = start_informers(&flags, client);
 
     let registry = Registry::default();
     let component = keelson_serving::Component {
@@ -74,6 +73,22 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn has_controllers(flags: &Flags) -> bool {
+    [Controller::Node, Controller::Route, Controller::Service]
+        .into_iter()
+        .any(|one| flags.runs(one))
+}
+
+/// The controllers write Nodes, so they need every version. The announcer, which runs on every node, does not.
+fn start_informers(flags: &Flags, client: kube::Client) -> Informers {
+    if !has_controllers(flags) {
+        return Informers::new(keelson_client::relevant_changes_only(client));
+    }
+    let informers = Informers::new(client);
+    watch_nodes(&informers);
+    informers
+}
+
 /// Losing the lease stops only the controllers: the announcer must outlast an outage of the API server.
 async fn control(
     flags: &Flags,
@@ -82,10 +97,7 @@ async fn control(
     registry: &Registry,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
-    if ![Controller::Node, Controller::Route, Controller::Service]
-        .into_iter()
-        .any(|one| flags.runs(one))
-    {
+    if !has_controllers(flags) {
         return Ok(());
     }
     let client = informers.client();

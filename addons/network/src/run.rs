@@ -86,6 +86,7 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     let enforcer = Enforcer::new(flags, &name, &command.ingress_user).await?;
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
+    let client = keelson_client::relevant_changes_only(client);
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
     let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));
     let events = repairs::report(recorder.clone(), &nodes, &name);
@@ -113,7 +114,8 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     .map(drop)
 }
 
-/// Only what `Member`, `peers` and `annotations` read stays in memory.
+/// Only what `Member`, `peers` and `annotations` read stays in memory. It must all count as a relevant change; see
+/// [`keelson_client::relevant_changes_only`].
 fn trim(node: &mut Node) {
     let probe = peers::trimmed_annotations(node).into_iter().flatten();
     node.metadata.annotations = Some(probe.chain(annotations::trimmed(node)).collect());

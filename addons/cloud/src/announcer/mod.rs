@@ -24,7 +24,7 @@ use kube::ResourceExt;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::objects::{is_assigned, load_balancer_ips};
+use crate::objects::{is_assigned, load_balancer_ips, watch_nodes};
 use segment::{Candidacies, Segment};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -51,7 +51,12 @@ pub async fn run(
     recorder: &Recorder,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
+    tokio::select! {
+        () = first_assignment(informers) => {}
+        () = shutdown.wait() => return Ok(()),
+    }
     let interfaces = Monitor::routes()?;
+    watch_nodes(informers);
     let slices = informers.get_trimmed(|slice: &mut EndpointSlice| {
         for endpoint in slice.endpoints.iter_mut().flatten() {
             (endpoint.addresses, endpoint.target_ref) = (Vec::new(), None);
@@ -93,6 +98,12 @@ pub async fn run(
     announcer.segments.clear();
     announcer.tasks.join_all().await;
     Ok(())
+}
+
+/// Until then, no node needs to watch the Nodes and EndpointSlices.
+async fn first_assignment(informers: &Informers) {
+    let mut services = informers.get::<Service>().subscribe();
+    while !is_assigned(services.recv().await.object()) {}
 }
 
 fn notify_on<K: Object>(informers: &Informers, notify: Arc<Notify>) {

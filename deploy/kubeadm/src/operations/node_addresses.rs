@@ -34,7 +34,7 @@ pub(crate) async fn watch(settings: &Settings) -> anyhow::Result<Informer<Node>>
         api::connect(&conf, Some(&settings.node_server())).await?
     };
     Ok(informer_trimmed(
-        Api::<Node>::all(client),
+        Api::<Node>::all(keelson_client::relevant_changes_only(client)),
         watcher::Config::default(),
         trim,
     ))
