@@ -214,12 +214,16 @@ async fn check_tasks(client: &Client, settings: &Arc<Settings>, findings: &Findi
 }
 
 async fn network_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures, findings: &Findings) {
+    let nodes = settings
+        .node
+        .control_plane
+        .then(|| lost_endpoints::watch_nodes(client));
     tokio::join!(
-        dns::run(client, settings, failures, findings),
+        dns::run(client, settings, nodes.as_ref(), failures, findings),
         network_switch::run(client, settings, failures),
         async {
-            if settings.node.control_plane {
-                lost_endpoints::run(client, failures).await;
+            if let Some(nodes) = &nodes {
+                lost_endpoints::run(client, nodes, failures).await;
             }
         },
     );

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use keelson_client::informer::informer_trimmed;
-use keelson_client::{Event, await_condition, informer};
+use keelson_client::{Event, Informer, await_condition, informer};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
@@ -18,7 +17,7 @@ use tokio::task::spawn_blocking;
 
 use super::findings::Findings;
 use super::holds::unless_held;
-use super::{Failures, RETRY_DELAY, lost_endpoints, on_change, repeat};
+use super::{Failures, RETRY_DELAY, on_change, repeat};
 use crate::host::cri;
 use crate::host::images;
 use crate::host::images::archive::Archive;
@@ -36,7 +35,14 @@ const IMAGE_TASK: &str = "DNS image";
 /// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failures, findings: &Findings) {
+/// Only a control node has `nodes`.
+pub(super) async fn run(
+    client: &Client,
+    settings: &Settings,
+    nodes: Option<&Informer<Node>>,
+    failures: &Failures,
+    findings: &Findings,
+) {
     let (has_pods, control_plane) = (dns_pods::apply_to(&settings.cluster), settings.node.control_plane);
     tokio::join!(
         async {
@@ -55,8 +61,8 @@ pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failure
             }
         },
         async {
-            if has_pods && control_plane {
-                follow_pods(client, findings).await;
+            if has_pods && let Some(nodes) = nodes {
+                follow_pods(client, nodes, findings).await;
             }
         },
     );
@@ -125,9 +131,7 @@ async fn import(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Reports why no pod serves, and restarts the pods once the nodes have another release. Never returns.
-async fn follow_pods(client: &Client, findings: &Findings) {
-    let with_image = watcher::Config::default().labels(RELEASE_KEY);
-    let nodes = informer_trimmed(Api::<Node>::all(client.clone()), with_image, lost_endpoints::trim);
+async fn follow_pods(client: &Client, nodes: &Informer<Node>, findings: &Findings) {
     let named = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
     let deployments = informer(pods::deployments(client), named);
     let changed = Arc::new(Notify::new());
@@ -142,8 +146,10 @@ async fn follow_pods(client: &Client, findings: &Findings) {
     tokio::join!(nodes.synced(), deployments.synced());
     repeat("restart the DNS pods", RETRY_DELAY, async || {
         let deployment = deployments.get(NAMESPACE, NAME);
-        findings.set_dns_notice(notice(deployment.as_deref(), !nodes.is_empty()));
-        if let Some(release) = deployment.and_then(|found| new_release(&found, &nodes.list())) {
+        let mut with_image = nodes.list();
+        with_image.retain(|node| node.labels().contains_key(RELEASE_KEY));
+        findings.set_dns_notice(notice(deployment.as_deref(), !with_image.is_empty()));
+        if let Some(release) = deployment.and_then(|found| new_release(&found, &with_image)) {
             pods::restart_for(client, &release).await?;
         }
         changed.notified().await;

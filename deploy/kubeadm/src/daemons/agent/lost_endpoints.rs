@@ -30,8 +30,13 @@ const SERVICES: [(&str, &str, &str); 2] = [
 ];
 const OVERRULE_LIFETIME: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(client: &Client, failures: &Failures) {
-    let nodes = &informer_trimmed(Api::<Node>::all(client.clone()), watcher::Config::default(), trim);
+/// The labels and readiness of all Nodes. The watch lasts as long as the process.
+pub(super) fn watch_nodes(client: &Client) -> Informer<Node> {
+    let nodes = Api::all(keelson_client::relevant_changes_only(client.clone()));
+    informer_trimmed(nodes, watcher::Config::default(), trim)
+}
+
+pub(super) async fn run(client: &Client, nodes: &Informer<Node>, failures: &Failures) {
     let tasks = SERVICES.map(|(task, namespace, name)| async move {
         let follower = Follower::start(client, nodes, namespace, name);
         repeat("mark the endpoints of lost nodes", RETRY_DELAY, async || {
@@ -42,8 +47,8 @@ pub(super) async fn run(client: &Client, failures: &Failures) {
     futures::future::join_all(tasks).await;
 }
 
-/// Keeps of a Node only its identity and whether it is ready.
-pub(super) fn trim(node: &mut Node) {
+/// Keeps of a Node only its identity, its labels and whether it is ready.
+fn trim(node: &mut Node) {
     let conditions = node.status.take().and_then(|status| status.conditions);
     let ready = conditions
         .into_iter()
