@@ -49,17 +49,38 @@ async fn renew(
     owner: Option<&str>,
     duration_s: i32,
 ) -> Result<Lease, kube::Error> {
-    let current = match held {
-        Some(lease) => Some(lease),
-        None => api.get_opt(name).await?,
-    };
-    let fresh = current.is_none();
-    let mut lease = current.unwrap_or_default();
+    let params = PostParams::default();
+    if let Some(held) = held {
+        match api
+            .replace(name, &params, &renewed(held, name, owner, duration_s))
+            .await
+        {
+            // The node's agent keeps an annotation in this Lease.
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            outcome => return outcome,
+        }
+    }
+    match api.get_opt(name).await? {
+        Some(current) => {
+            api.replace(name, &params, &renewed(current, name, owner, duration_s))
+                .await
+        }
+        None => {
+            api.create(&params, &renewed(Lease::default(), name, owner, duration_s))
+                .await
+        }
+    }
+}
+
+/// Keeps the labels and annotations of other writers, as upstream does.
+fn renewed(mut lease: Lease, name: &str, owner: Option<&str>, duration_s: i32) -> Lease {
     lease.metadata = ObjectMeta {
         name: Some(name.to_owned()),
         namespace: Some(NAMESPACE.into()),
         resource_version: lease.metadata.resource_version,
         uid: lease.metadata.uid,
+        labels: lease.metadata.labels,
+        annotations: lease.metadata.annotations,
         owner_references: owner.map(|uid| {
             vec![OwnerReference {
                 api_version: "v1".into(),
@@ -77,9 +98,47 @@ async fn renew(
         renew_time: Some(MicroTime(Timestamp::now())),
         ..LeaseSpec::default()
     });
-    if fresh {
-        api.create(&PostParams::default(), &lease).await
-    } else {
-        api.replace(name, &PostParams::default(), &lease).await
+    lease
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http::{Method, Request, Response};
+    use kube::client::Body;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A server on which another writer has annotated the Lease.
+    async fn serve(request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let (code, answer) = if request.method() == Method::GET {
+            let metadata = json!({"name": "a", "resourceVersion": "2", "annotations": {"other": "kept"}});
+            (200_u16, json!({"metadata": metadata}))
+        } else {
+            let body = request.into_body().collect_bytes().await.unwrap();
+            let sent: Value = serde_json::from_slice(&body).unwrap();
+            match sent["metadata"]["resourceVersion"].as_str() {
+                Some("2") => (200, sent),
+                _ => (
+                    409,
+                    json!({"status": "Failure", "reason": "Conflict", "code": 409}),
+                ),
+            }
+        };
+        let body = Body::from(answer.to_string().into_bytes());
+        Ok(Response::builder().status(code).body(body).unwrap())
+    }
+
+    #[tokio::test]
+    async fn renewal_keeps_the_annotation_of_another_writer() {
+        let api: Api<Lease> =
+            Api::namespaced(kube::Client::new(tower::service_fn(serve), "default"), NAMESPACE);
+        let mut held = Lease::default();
+        held.metadata.resource_version = Some("1".to_owned());
+        let lease = renew(&api, Some(held), "a", None, 40).await.unwrap();
+        assert_eq!(lease.metadata.annotations.unwrap()["other"], "kept");
+        assert!(lease.spec.unwrap().renew_time.is_some());
     }
 }
