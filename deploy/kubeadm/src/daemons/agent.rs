@@ -52,6 +52,7 @@ use crate::model::holds as held;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
+use crate::operations::status::heartbeat::{self, Heartbeat};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
 use crate::operations::{api, cluster, encryption, identity, legacy, repairs, versions};
 
@@ -187,7 +188,10 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
             None => Ok(()),
         }
     };
-    tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
+    let both = futures::future::join(withdraw, heartbeat::withdraw(client, name));
+    let (report, beat) = tokio::time::timeout(WITHDRAW_TIMEOUT, both).await?;
+    report?;
+    Ok(beat?)
 }
 
 async fn check_tasks(client: &Client, settings: &Arc<Settings>, findings: &Findings) {
@@ -411,7 +415,7 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
     renewed
 }
 
-/// Updates the Node's annotation whenever it differs from the local state, and before it expires.
+/// Updates the Node's annotation whenever it differs from the local state, and keeps it from expiring.
 /// Its watch also delivers the orders.
 async fn report(
     client: &Client,
@@ -424,7 +428,7 @@ async fn report(
     let mut found = findings.subscribe();
     let nodes = kube::Api::<Node>::all(client.clone());
     let mut versions = watch_object(nodes.clone(), &settings.node.name);
-    let (mut node, mut interval) = (None, REPORT_INTERVAL);
+    let (mut node, mut interval, mut heartbeat) = (None, REPORT_INTERVAL, Heartbeat::new(client));
     loop {
         tokio::select! {
             next = versions.try_next() => match next? {
@@ -455,13 +459,21 @@ async fn report(
             REPORT_INTERVAL
         };
         let now = Timestamp::now();
-        if Published::of(node).is_none_or(|published| current.supersedes(published, now)) {
+        let is_outdated = Published::of(node).is_none_or(|published| {
+            if heartbeat.suffices() {
+                current.corrects(published)
+            } else {
+                current.supersedes(published, now)
+            }
+        });
+        if is_outdated {
             current
                 .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
                 .await?;
             // The write wakes this loop, and a cause with a changing number in it would keep it spinning.
             tokio::time::sleep(REPORT_INTERVAL_DOWN).await;
         }
+        heartbeat.renew_if_due(settings).await;
     }
 }
 

@@ -6,6 +6,7 @@ mod causes;
 pub(crate) mod checks;
 pub(crate) mod conditions;
 pub(crate) mod expiring;
+pub(crate) mod heartbeat;
 mod holds;
 pub(crate) mod local;
 pub(crate) mod observe;
@@ -17,8 +18,9 @@ pub(crate) mod verdict;
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, Time};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde::{Deserialize, Serialize};
@@ -39,7 +41,7 @@ pub(crate) const ANNOTATION: &str = "keelson.io/status";
 const ENTRIES_MAX: usize = 32;
 const PROBLEM_BYTES_MAX: usize = 400;
 const LOCAL_SETTINGS_BYTES_MAX: usize = 160;
-/// How long a published report is trusted. Agents renew it after half of this.
+/// How long a published report or a heartbeat is trusted. Agents renew one of them after half of this.
 pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
@@ -237,6 +239,14 @@ impl Published {
         self.facts != published.facts || self.report.supersedes(published.report, now)
     }
 
+    /// Whether the annotation differs from this or was withdrawn. A heartbeat extends any other.
+    pub(crate) fn corrects(&self, mut published: Self) -> bool {
+        let end = published.report.valid_until.take();
+        end.is_none_or(|end| end.0 == Timestamp::UNIX_EPOCH)
+            || self.facts != published.facts
+            || self.report != published.report
+    }
+
     pub(crate) async fn publish(
         mut self,
         nodes: &Api<Node>,
@@ -263,7 +273,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    fn of(node: &Node, now: Timestamp) -> Self {
+    fn of(node: &Node, lease: Option<&Lease>, now: Timestamp) -> Self {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
         let mut report = Report::of(node).unwrap_or_else(|| Report {
             version: info.map(|info| word(&info.kubelet_version)).unwrap_or_default(),
@@ -278,7 +288,7 @@ impl NodeStatus {
         let is_expired = report
             .valid_until
             .take()
-            .is_some_and(|end| expiry(node, end.0) < now);
+            .is_some_and(|end| expiry(node, lease, end.0) < now);
         for (component, health) in &mut report.components {
             // The kubelet has a heartbeat of its own.
             if is_silent || (is_expired && component != "kubelet") {
@@ -318,18 +328,24 @@ impl NodeStatus {
 }
 
 /// When a report expires. The API server's time stamp of the write covers an agent whose clock is wrong.
-fn expiry(node: &Node, claimed: Timestamp) -> Timestamp {
-    let written = node.managed_fields().iter().find_map(|entry| {
-        let annotations = &entry.fields_v1.as_ref()?.0["f:metadata"]["f:annotations"];
-        annotations
-            .get(format!("f:{ANNOTATION}"))
-            .and(entry.time.as_ref())
-    });
+fn expiry(node: &Node, lease: Option<&Lease>, claimed: Timestamp) -> Timestamp {
     let is_withdrawn = claimed == Timestamp::UNIX_EPOCH;
-    written
-        .filter(|_| !is_withdrawn)
-        .and_then(|time| time.0.checked_add(REPORT_LIFETIME).ok())
-        .unwrap_or(claimed)
+    if is_withdrawn {
+        return claimed;
+    }
+    let own = written(node.managed_fields(), ANNOTATION)
+        .and_then(|time| time.checked_add(REPORT_LIFETIME).ok())
+        .unwrap_or(claimed);
+    lease.and_then(heartbeat::end).map_or(own, |end| end.max(own))
+}
+
+/// When the API server stored an annotation.
+fn written(fields: &[ManagedFieldsEntry], annotation: &str) -> Option<Timestamp> {
+    fields.iter().find_map(|entry| {
+        let annotations = &entry.fields_v1.as_ref()?.0["f:metadata"]["f:annotations"];
+        annotations.get(format!("f:{annotation}"))?;
+        Some(entry.time.as_ref()?.0)
+    })
 }
 
 /// Nodes by name.
@@ -372,9 +388,13 @@ mod tests {
                 "metadata": {"annotations": {ANNOTATION: r#"{"components": {"kube-proxy": "Healthy"}}"#}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]},
             });
-            NodeStatus::of(&serde_json::from_value(node).unwrap(), Timestamp::UNIX_EPOCH)
-                .report
-                .components["kube-proxy"]
+            NodeStatus::of(
+                &serde_json::from_value(node).unwrap(),
+                None,
+                Timestamp::UNIX_EPOCH,
+            )
+            .report
+            .components["kube-proxy"]
         };
         assert_eq!(
             [health("True"), health("Unknown")],
@@ -392,7 +412,7 @@ mod tests {
         let node = serde_json::from_value(node).unwrap();
         let health = |now: &str| {
             Vec::from_iter(
-                NodeStatus::of(&node, now.parse().unwrap())
+                NodeStatus::of(&node, None, now.parse().unwrap())
                     .report
                     .components
                     .into_values(),
@@ -420,6 +440,17 @@ mod tests {
     }
 
     #[test]
+    fn with_a_heartbeat_only_a_changed_or_withdrawn_report_is_written() {
+        let published = |version: &str, until: &str| -> Published {
+            serde_json::from_value(json!({"version": version, "validUntil": until})).unwrap()
+        };
+        let current = Published::default();
+        assert!(!current.corrects(published("", "2001-01-01T00:00:00Z")));
+        assert!(current.corrects(published("old", "2001-01-01T00:00:00Z")));
+        assert!(current.corrects(published("", "1970-01-01T00:00:00Z")));
+    }
+
+    #[test]
     fn report_is_renewed_after_the_clock_was_set_back() {
         let now = Timestamp::UNIX_EPOCH;
         let published = Report {
@@ -439,7 +470,7 @@ mod tests {
                 "managedFields": [{"time": "2031-01-01T00:00:00Z"},
                     {"time": "2030-01-01T00:00:00Z", "fieldsV1": fields}],
             }});
-            let status = NodeStatus::of(&serde_json::from_value(node).unwrap(), now.parse().unwrap());
+            let status = NodeStatus::of(&serde_json::from_value(node).unwrap(), None, now.parse().unwrap());
             status.report.components["kube-proxy"] == Health::Healthy
         };
         assert!(is_trusted("2029-12-31T23:00:00Z", "2030-01-01T00:01:59Z"));

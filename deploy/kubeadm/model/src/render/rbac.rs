@@ -115,6 +115,13 @@ pub fn configuration_rules() -> Vec<Value> {
             &["get", "list", "watch"],
         ),
         image_rules(),
+        // An agent sees in the Leases of the control nodes whether they read its heartbeat.
+        grant(
+            Some("kube-node-lease"),
+            "keelson:heartbeats",
+            &[rule("coordination.k8s.io", &["leases"], &["get"])],
+            &[NODES],
+        ),
     ]
     .concat()
 }

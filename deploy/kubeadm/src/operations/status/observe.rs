@@ -15,7 +15,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use super::verdict::{ControlNode, LEASES, Member, Observations};
-use super::{checks, conditions, local};
+use super::{checks, conditions, heartbeat, local};
 use crate::host::health::Endpoint;
 use crate::host::store_client;
 use crate::host::store_client::Store;
@@ -47,7 +47,7 @@ pub(crate) async fn through_api(client: &Client) -> anyhow::Result<Observations>
             .list(&ListParams::default())
             .await?;
         let leases = |namespace| Api::<Lease>::namespaced(client.clone(), namespace);
-        let heartbeats = match leases("kube-node-lease").list(&ListParams::default()).await {
+        let heartbeats = match heartbeat::leases(client).list(&ListParams::default()).await {
             // A restricted kubeconfig still gets the nodes' conditions.
             Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
             listed => listed?.items,
@@ -69,6 +69,17 @@ pub(crate) async fn through_api(client: &Client) -> anyhow::Result<Observations>
     within(LIST_TIMEOUT, read).await
 }
 
+/// A worker may read only its own Node.
+async fn own_node(client: &Client, name: &str) -> anyhow::Result<Observations> {
+    let node = Api::<Node>::all(client.clone()).get_opt(name).await?;
+    let lease = heartbeat::leases(client).get_opt(name).await?;
+    Ok(Observations {
+        nodes: Vec::from_iter(node),
+        heartbeats: BTreeMap::from_iter(lease.map(|lease| (name.to_owned(), lease))),
+        ..Observations::at(Timestamp::now())
+    })
+}
+
 /// Everything that this node can find out, with or without the API.
 pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observations> {
     let read = async {
@@ -76,20 +87,9 @@ pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observation
             let client = api::any_admin(settings).await?;
             anyhow::Ok((through_api(&client).await?, client))
         } else {
-            // A worker may read only its own Node.
             let client = api::kubelet(settings).await?;
-            let nodes = Api::<Node>::all(client.clone());
-            let own = within(REQUEST_TIMEOUT, async {
-                Ok(nodes.get_opt(&settings.node.name).await?)
-            })
-            .await?;
-            Ok((
-                Observations {
-                    nodes: Vec::from_iter(own),
-                    ..Observations::at(Timestamp::now())
-                },
-                client,
-            ))
+            let own = within(REQUEST_TIMEOUT, own_node(&client, &settings.node.name)).await?;
+            Ok((own, client))
         }
     };
     let (own, read) = tokio::join!(local::measure(settings), read);

@@ -11,7 +11,9 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::conditions::{self, condition};
-use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, local};
+use super::{
+    Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, heartbeat, local,
+};
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
 use crate::io::text::{printable, word};
@@ -74,7 +76,7 @@ pub(crate) struct Observations {
     pub api_error: Option<String>,
     pub write_error: Option<String>,
     pub nodes: Vec<Node>,
-    /// The kubelets' Leases.
+    /// The kubelets' Leases, with the heartbeats of the agents.
     pub heartbeats: BTreeMap<String, Lease>,
     pub leaders: Vec<Lease>,
     pub control_nodes: BTreeMap<String, ControlNode>,
@@ -184,7 +186,7 @@ impl Verdict {
 
     fn add_node(&mut self, node: &Node, seen: &Observations) {
         let name = node.name_any();
-        let mut status = NodeStatus::of(node, seen.now);
+        let mut status = NodeStatus::of(node, seen.heartbeats.get(&name), seen.now);
         let components = &mut status.report.components;
         for unit in ["kubelet", units::AGENT] {
             components.entry(unit.to_owned()).or_insert(Health::Unknown);
@@ -398,6 +400,7 @@ fn overdue(lease: &Lease, now: Timestamp) -> Option<SignedDuration> {
     let written = lease
         .managed_fields()
         .iter()
+        .filter(|entry| entry.manager.as_deref() != Some(heartbeat::MANAGER))
         .filter_map(|entry| Some(entry.time.as_ref()?.0));
     let renewed = written.chain(spec.renew_time.as_ref().map(|time| time.0)).max()?;
     let age = now.duration_since(renewed);

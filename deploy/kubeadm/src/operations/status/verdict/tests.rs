@@ -226,6 +226,40 @@ fn worker_faults_show_with_their_cause() {
     );
 }
 
+/// Node w has a report that is valid `until`. Its Lease was last written by the kubelet and the agent at these times.
+fn with_heartbeat(until: &str, kubelet: &str, agent: &str) -> Observations {
+    let (mut seen, mut report) = (cluster(), report());
+    report["validUntil"] = until.into();
+    seen.nodes[3] = ready("w", &report);
+    let fields = json!({"f:metadata": {"f:annotations": {format!("f:{}", heartbeat::ANNOTATION): {}}}});
+    let lease = json!({"spec": {}, "metadata": {
+        "annotations": {(heartbeat::ANNOTATION): "2040-01-01T00:00:00Z"},
+        "managedFields": [
+            {"manager": "kubelet", "time": kubelet},
+            {"manager": heartbeat::MANAGER, "time": agent, "fieldsV1": fields},
+        ],
+    }});
+    seen.heartbeats
+        .insert("w".into(), serde_json::from_value(lease).unwrap());
+    seen
+}
+
+#[test]
+fn heartbeat_extends_a_report_unless_that_is_withdrawn() {
+    let (old, silent) = ("2029-12-31T23:57:59Z", ["w keelson-agent", "w keelson-ingress"]);
+    assert_bad(&with_heartbeat(old, NOW, "2029-12-31T23:58:01Z"), &[], &[]);
+    assert_bad(&with_heartbeat(old, NOW, old), &silent, &["does not report"]);
+    assert_bad(&with_heartbeat("1970-01-01T00:00:00Z", NOW, NOW), &silent, &[]);
+    // After a rollback, the agent renews its report and leaves the heartbeat behind.
+    assert_bad(&with_heartbeat("2030-01-01T00:01:00Z", NOW, old), &[], &[]);
+}
+
+#[test]
+fn heartbeat_of_the_agent_does_not_count_for_the_kubelet() {
+    let seen = with_heartbeat(NOW, "2029-12-31T23:58:00Z", NOW);
+    assert!(!Verdict::of(&seen).nodes["w"].ready);
+}
+
 #[test]
 fn old_settings_and_low_headroom_are_notices() {
     let mut seen = Observations {

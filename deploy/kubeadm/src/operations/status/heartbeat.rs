@@ -1,0 +1,112 @@
+//! The agent's heartbeat: an annotation on its node's Lease that extends the life of the report in the Node.
+//!
+//! A node may write only this one Lease, and no node watches Leases. The kubelet owns the rest of it.
+//!
+//! Releases before 0.5.0 need the report itself to be renewed: their kubelet removes the annotation, and their `kubeadm
+//! status` does not read it. Both show as a Lease without the annotation, on this node or on a control node.
+
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::api::{Api, Patch, PatchParams};
+use kube::{Client, ResourceExt};
+use serde_json::json;
+
+use super::{REPORT_LIFETIME, written};
+use crate::io::text::describe;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+
+/// Its value is the time until which the report is valid, by the agent's clock.
+pub(super) const ANNOTATION: &str = "keelson.io/status-valid-until";
+/// Keeps the API server's time stamp of these writes apart from the kubelet's.
+pub(super) const MANAGER: &str = "keelson-agent";
+const INTERVAL: Duration = Duration::from_secs(REPORT_LIFETIME.as_secs().unsigned_abs() / 2);
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) fn leases(client: &Client) -> Api<Lease> {
+    Api::namespaced(client.clone(), "kube-node-lease")
+}
+
+/// When the heartbeat in a Lease ends. The API server's time stamp covers an agent whose clock is wrong.
+pub(super) fn end(lease: &Lease) -> Option<Timestamp> {
+    let claimed: Timestamp = lease.annotations().get(ANNOTATION)?.parse().ok()?;
+    let stamped = written(lease.managed_fields(), ANNOTATION);
+    Some(
+        stamped
+            .and_then(|time| time.checked_add(REPORT_LIFETIME).ok())
+            .unwrap_or(claimed),
+    )
+}
+
+/// Shows the other nodes that this agent has stopped, since an earlier release may take its place.
+pub(crate) async fn withdraw(client: &Client, node: &str) -> kube::Result<()> {
+    write(&leases(client), node, None).await
+}
+
+/// Never creates the Lease, which would pass for a sign of life of the kubelet.
+async fn write(leases: &Api<Lease>, node: &str, until: Option<Timestamp>) -> kube::Result<()> {
+    let value = until.map(|time| time.to_string());
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: value}}}));
+    leases
+        .patch(node, &PatchParams::apply(MANAGER), &patch)
+        .await
+        .map(drop)
+}
+
+/// The writer of one node's heartbeat.
+pub(crate) struct Heartbeat {
+    leases: Api<Lease>,
+    last: Option<Instant>,
+    suffices: bool,
+}
+
+impl Heartbeat {
+    pub(crate) fn new(client: &Client) -> Self {
+        Self {
+            leases: leases(client),
+            last: None,
+            suffices: false,
+        }
+    }
+
+    /// Whether an unchanged report needs no renewal.
+    pub(crate) fn suffices(&self) -> bool {
+        self.suffices
+    }
+
+    /// Call this only while the Node has the current report. After a failure, the report is renewed instead.
+    pub(crate) async fn renew_if_due(&mut self, settings: &Settings) {
+        if self.last.is_some_and(|last| last.elapsed() < INTERVAL) {
+            return;
+        }
+        self.last = Some(Instant::now());
+        let control_nodes = Vec::from_iter(Servers::recorded_control_nodes(settings).into_keys());
+        let renewal = tokio::time::timeout(TIMEOUT, renew(&self.leases, &settings.node.name, &control_nodes));
+        let outcome = renewal.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let suffices = matches!(outcome, Ok(true));
+        if suffices != self.suffices {
+            let place = if suffices { "Lease" } else { "Node" };
+            let error = outcome.err().map(|error| describe(&error));
+            tracing::info!(error, "renewing the status report in the {place}");
+        }
+        self.suffices = suffices;
+    }
+}
+
+/// Returns whether the last heartbeat has stayed in the Lease, and every control node has one too.
+async fn renew(leases: &Api<Lease>, node: &str, control_nodes: &[String]) -> anyhow::Result<bool> {
+    let has_heartbeat = |lease: Lease| lease.annotations().contains_key(ANNOTATION);
+    let has_stayed = has_heartbeat(leases.get(node).await?);
+    write(leases, node, Some(Timestamp::now() + REPORT_LIFETIME)).await?;
+    if !has_stayed || control_nodes.is_empty() {
+        return Ok(false);
+    }
+    for name in control_nodes.iter().filter(|name| *name != node) {
+        if !leases.get_opt(name).await?.is_some_and(has_heartbeat) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
