@@ -72,7 +72,7 @@ impl Default for Options {
             streams_max: STREAMS_PER_CONNECTION_MAX,
             keepalive_interval: None,
             keepalive_timeout: Duration::from_secs(20),
-            quota_bytes: 2 << 30,
+            quota_bytes: 8 << 30,
             election_timeout: Duration::from_secs(1),
             progress_interval: Duration::from_secs(600),
             client_cert_auth: false,

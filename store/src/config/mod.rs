@@ -21,8 +21,8 @@ use security::{Dial, Tls};
 
 /// The feature gate of etcd 3.6 that has a meaning here.
 pub const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
-/// etcd's quota when none is given.
-const QUOTA_BYTES: u64 = 2 << 30;
+/// The quota when none is given. etcd's 2 GiB would not hold 150,000 pods and their history.
+const QUOTA_BYTES: u64 = 8 << 30;
 /// Longest election timeout etcd takes, in milliseconds.
 const ELECTION_MS_MAX: u64 = 50_000;
 /// What `--max-request-bytes` may be: a request must fit into one frame between members.

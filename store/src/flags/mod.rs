@@ -185,7 +185,7 @@ pub struct Flags {
     pub listen_client_http_urls: String,
     #[command(flatten)]
     pub security: Security,
-    /// Bytes of live data at which writes are refused; 0 means 2 GiB.
+    /// Bytes of live data at which writes are refused; 0 means 8 GiB.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,
     /// Maximum number of operations in a transaction.

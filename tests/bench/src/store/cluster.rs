@@ -69,7 +69,7 @@ impl Cluster {
                 format!("--initial-advertise-peer-urls={peer}"),
                 format!("--initial-cluster={}", peers.join(",")),
                 "--initial-cluster-token=bench".to_owned(),
-                // Room for the memory part; the default of 2 GiB would refuse it.
+                // Room for the memory part; etcd's default of 2 GiB would refuse it.
                 format!("--quota-backend-bytes={}", 8_u64 << 30),
             ];
             members.push(Member {
