@@ -38,7 +38,11 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let scraper = Arc::new(Scraper::new(config, &flags, &registry));
     let running = watcher::Config::default().fields("status.phase=Running");
     let api = Arc::new(MetricsApi {
-        nodes: informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim_node),
+        nodes: informer_trimmed(
+            Api::all(keelson_client::relevant_changes_only(client.clone())),
+            watcher::Config::default(),
+            trim_node,
+        ),
         pods: informer_trimmed(Api::all(client.clone()), running, trim_pod),
         readings: scraper.readings.clone(),
         history: Default::default(),

@@ -46,6 +46,7 @@ mod protobuf_subresources;
 mod raw;
 mod refusals;
 mod relay;
+mod relevant_changes;
 mod replicas;
 mod rights;
 #[path = "../../kinds/tests/kinds/samples.rs"]
