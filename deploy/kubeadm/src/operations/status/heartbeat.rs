@@ -81,12 +81,12 @@ impl Heartbeat {
         if self.last.is_some_and(|last| last.elapsed() < INTERVAL) {
             return;
         }
-        self.last = Some(Instant::now());
+        let is_first = self.last.replace(Instant::now()).is_none();
         let control_nodes = Vec::from_iter(Servers::recorded_control_nodes(settings).into_keys());
         let renewal = tokio::time::timeout(TIMEOUT, renew(&self.leases, &settings.node.name, &control_nodes));
         let outcome = renewal.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let suffices = matches!(outcome, Ok(true));
-        if suffices != self.suffices {
+        if is_first || suffices != self.suffices {
             let place = if suffices { "Lease" } else { "Node" };
             let error = outcome.err().map(|error| describe(&error));
             tracing::info!(error, "renewing the status report in the {place}");

@@ -49,7 +49,12 @@ pub(crate) async fn through_api(client: &Client) -> anyhow::Result<Observations>
         let leases = |namespace| Api::<Lease>::namespaced(client.clone(), namespace);
         let heartbeats = match heartbeat::leases(client).list(&ListParams::default()).await {
             // A restricted kubeconfig still gets the nodes' conditions.
-            Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                tracing::warn!(
+                    "cannot list the Leases in kube-node-lease; running agents may show as Unknown"
+                );
+                Vec::new()
+            }
             listed => listed?.items,
         };
         let mut leaders = Vec::new();
