@@ -6,8 +6,8 @@ use std::time::Duration;
 pub const REQUEST_BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Bytes of an oversized body that are discarded before the 413 is sent.
 pub const REQUEST_BODY_DRAIN_MAX: usize = 64 * 1024 * 1024;
-/// Connections served at once, upgraded ones among them; fewer where the process may open fewer files. Five thousand default
-/// workers have 45,000 with their balancers, and one server must take them all when the others fail.
+/// Connections served at once, upgraded ones among them; fewer where the process may open fewer files. Five thousand
+/// default workers have 45,000 with their balancers, and one server must take them all when the others fail.
 pub const CONNECTIONS_MAX: usize = 65_536;
 /// File descriptors reserved for the store, kubelets and local files.
 pub const FILES_RESERVED: usize = 256;
@@ -29,8 +29,8 @@ pub const HTTP2_STREAM_WINDOW: u32 = 256 << 10;
 pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// Longest name of a new object. Escaping can triple it, and a request for the object must still fit the header.
 pub(crate) const NAME_BYTES_MAX: usize = HEADER_BYTES_MAX as usize / 4;
-/// Watches and other long-running requests at one time: a hundred of each of five thousand nodes. One that is idle costs a
-/// few KiB.
+/// Watches and other long-running requests at one time: a hundred of each of five thousand nodes. One that is idle
+/// costs a few KiB.
 pub const LONG_RUNNING_MAX: usize = 500_000;
 
 /// How long a change stays available to watches that resume, as upstream: longer than the bookmark interval.

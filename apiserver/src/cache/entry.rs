@@ -337,7 +337,8 @@ pub struct Event {
     relevant: OnceLock<bool>,
 }
 
-/// Whether the difference between an old and a new state matters to filtered watches. A resource has only one such rule.
+/// Whether the difference between an old and a new state matters to filtered watches. A resource has only one such
+/// rule.
 pub(crate) type Relevance = fn(&Entry, &Entry) -> bool;
 
 /// Encodings worth keeping per event: they are the same for every watcher.

@@ -374,8 +374,8 @@ impl ResourceCache {
         self.watch_relevant(from, selection, None)
     }
 
-    /// As [`Self::watch`], without the changes that `relevance` rejects. A watch with a selection gets them all, because
-    /// any change may move an object into it.
+    /// As [`Self::watch`], without the changes that `relevance` rejects. A watch with a selection gets them all,
+    /// because any change may move an object into it.
     pub(crate) fn watch_relevant(
         self: &Arc<Self>,
         from: Option<i64>,

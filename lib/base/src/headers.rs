@@ -6,8 +6,8 @@ use http::HeaderName;
 /// Upstream's programs ignore it.
 pub const WATCH_EPOCH: HeaderName = HeaderName::from_static("keelson-watch-epoch");
 
-/// With the value [`RELEVANT_CHANGES`], a watch of all Nodes or pods asks only for the changes that matter to the programs
-/// of other nodes. Other servers ignore it and send every change.
+/// With the value [`RELEVANT_CHANGES`], a watch of all Nodes or pods asks only for the changes that matter to the
+/// programs of other nodes. Other servers ignore it and send every change.
 pub const WATCH_CHANGES: HeaderName = HeaderName::from_static("keelson-watch-changes");
 /// The only value of [`WATCH_CHANGES`]. Another rule needs another value, because earlier clients rely on this one.
 pub const RELEVANT_CHANGES: &str = "relevant";

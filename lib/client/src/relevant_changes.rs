@@ -7,12 +7,12 @@ use kube::client::Body;
 
 use crate::selection::is_watch;
 
-/// A client whose watches of all Nodes or pods may skip changes. Other servers than Keelson's send them all. Must be called
-/// inside a Tokio runtime.
+/// A client whose watches of all Nodes or pods may skip changes. Other servers than Keelson's send them all. Must be
+/// called inside a Tokio runtime.
 ///
-/// Of a Node, these become outdated: images, volumes, conditions apart from their status, and the agent's report apart from
-/// its probe addresses. Of a pod, only the fields of its summary stay current. The `resourceVersion` of both falls behind,
-/// so a program that waits for its own writes to reach its cache must not use this.
+/// Of a Node, these become outdated: images, volumes, conditions apart from their status, and the agent's report apart
+/// from its probe addresses. Of a pod, only the fields of its summary stay current. The `resourceVersion` of both falls
+/// behind, so a program that waits for its own writes to reach its cache must not use this.
 pub fn relevant_changes_only(client: Client) -> Client {
     let namespace = client.default_namespace().to_owned();
     let service = tower::service_fn(move |mut request: Request<Body>| {

@@ -1,7 +1,7 @@
 //! Which changes of Nodes and pods matter to the programs of other nodes, which ask for these with a header.
 //!
-//! Every node watches all Nodes, so without this rule the kubelets' periodic reports would cost the square of the nodes.
-//! The objects that are sent stay whole.
+//! Every node watches all Nodes, so without this rule the kubelets' periodic reports would cost the square of the
+//! nodes. The objects that are sent stay whole.
 
 use keelson_base::headers::{RELEVANT_CHANGES, WATCH_CHANGES};
 use keelson_machinery::Value;
