@@ -69,6 +69,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::cache::text::Interner;
+    use crate::storage::codec;
+
+    #[test]
+    fn only_the_summary_of_a_pod_matters() {
+        let pod = |revision: i64, address: &str, message: &str| {
+            let pod = json!({"metadata": {"name": "a"}, "status": {"podIP": address, "message": message}});
+            let served = codec::with_revision(pod.to_string().as_bytes(), revision).unwrap();
+            let no_fields: &[(&str, String)] = &[];
+            Entry::new("ns/a", revision, served, no_fields, false, &Interner::default())
+        };
+        let old = pod(1, "10.244.0.2", "a");
+        assert!(!pod_differs(&old, &pod(2, "10.244.0.2", "b")));
+        assert!(pod_differs(&old, &pod(2, "10.244.0.3", "a")));
+    }
 
     #[test]
     fn routine_reports_of_a_node_do_not_matter() {

@@ -95,18 +95,42 @@ impl Heartbeat {
     }
 }
 
-/// Returns whether the last heartbeat has stayed in the Lease, and every control node has one too.
+/// Returns whether the heartbeat suffices.
 async fn renew(leases: &Api<Lease>, node: &str, control_nodes: &[String]) -> anyhow::Result<bool> {
-    let has_heartbeat = |lease: Lease| lease.annotations().contains_key(ANNOTATION);
-    let has_stayed = has_heartbeat(leases.get(node).await?);
+    let own = leases.get(node).await?;
     write(leases, node, Some(Timestamp::now() + REPORT_LIFETIME)).await?;
-    if !has_stayed || control_nodes.is_empty() {
-        return Ok(false);
+    let mut readers = Vec::new();
+    for name in control_nodes {
+        readers.push(leases.get_opt(name).await?);
     }
-    for name in control_nodes.iter().filter(|name| *name != node) {
-        if !leases.get_opt(name).await?.is_some_and(has_heartbeat) {
-            return Ok(false);
-        }
+    Ok(is_kept_and_read(&own, &readers))
+}
+
+/// Whether the last heartbeat has stayed in this node's Lease, and every control node has one too. Its age does not
+/// matter, because a control node that is off keeps its release.
+fn is_kept_and_read(own: &Lease, control_nodes: &[Option<Lease>]) -> bool {
+    let has_heartbeat = |lease: &Lease| lease.annotations().contains_key(ANNOTATION);
+    has_heartbeat(own)
+        && !control_nodes.is_empty()
+        && control_nodes
+            .iter()
+            .all(|lease| lease.as_ref().is_some_and(has_heartbeat))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeat_does_not_suffice_beside_an_earlier_release() {
+        let (old, mut new) = (Lease::default(), Lease::default());
+        new.annotations_mut()
+            .insert(ANNOTATION.to_owned(), "2001-01-01T00:00:00Z".to_owned());
+        let (earlier, current) = (|| Some(old.clone()), || Some(new.clone()));
+        assert!(is_kept_and_read(&new, &[current(), current()]));
+        assert!(!is_kept_and_read(&old, &[current()]));
+        assert!(!is_kept_and_read(&new, &[current(), earlier()]));
+        assert!(!is_kept_and_read(&new, &[current(), None]));
+        assert!(!is_kept_and_read(&new, &[]));
     }
-    Ok(true)
 }
