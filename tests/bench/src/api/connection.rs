@@ -1,25 +1,34 @@
-//! HTTP/2 connections to the API server of a kubeconfig, with windows as wide as client-go's.
+//! Connections to the API server of a kubeconfig: HTTP/2 with windows as wide as client-go's, or HTTP/1.1.
 //!
 //! Left out: credentials other than a client certificate.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::ConfigExt;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Mutex;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Go's windows: 4 MiB of each stream, 1 GiB of a connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
+/// A worker's programs ping a connection that has been silent for this long.
+const PING_AFTER_IDLE: Duration = Duration::from_secs(30);
+/// The loopback address of the first worker.
+const FIRST_WORKER: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
 /// JSON, as most clients ask for it.
 pub const JSON: &str = "application/json";
@@ -31,7 +40,9 @@ pub const APPLY: &str = "application/apply-patch+yaml";
 pub struct Cluster {
     address: String,
     name: ServerName<'static>,
-    tls: TlsConnector,
+    tls: Arc<ClientConfig>,
+    /// The number of the simulated worker that connects.
+    worker: Option<u32>,
 }
 
 impl Cluster {
@@ -49,31 +60,74 @@ impl Cluster {
         Ok(Self {
             address: format!("{host}:{port}"),
             name: ServerName::try_from(name).context("the server's name")?,
-            tls: TlsConnector::from(Arc::new(tls)),
+            tls: Arc::new(tls),
+            worker: None,
         })
+    }
+
+    /// The same cluster as a program on a worker reaches it. Without `tls`, it keeps these credentials.
+    pub fn for_worker(&self, number: usize, tls: Option<ClientConfig>) -> Self {
+        Self {
+            address: self.address.clone(),
+            name: self.name.clone(),
+            tls: tls.map_or_else(|| self.tls.clone(), Arc::new),
+            worker: Some(number as u32),
+        }
+    }
+
+    /// On loopback each worker has its own address, because one address has only 28,000 ports.
+    async fn dial(&self) -> std::io::Result<TcpStream> {
+        match (self.worker, self.address.parse::<SocketAddr>()) {
+            (Some(number), Ok(server)) if server.is_ipv4() && server.ip().is_loopback() => {
+                let socket = TcpSocket::new_v4()?;
+                let own = Ipv4Addr::from_bits(FIRST_WORKER.to_bits() + number);
+                socket.bind(SocketAddr::from((own, 0)))?;
+                socket.connect(server).await
+            }
+            _ => TcpStream::connect(&self.address).await,
+        }
+    }
+
+    async fn handshake(&self, tls: Arc<ClientConfig>) -> anyhow::Result<TokioIo<TlsStream<TcpStream>>> {
+        let stream = self
+            .dial()
+            .await
+            .with_context(|| format!("connect to {}", self.address))?;
+        stream.set_nodelay(true)?;
+        let stream = TlsConnector::from(tls)
+            .connect(self.name.clone(), stream)
+            .await
+            .with_context(|| format!("TLS with {}", self.address))?;
+        Ok(TokioIo::new(stream))
     }
 
     /// A connection of its own.
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        let stream = TcpStream::connect(&self.address)
-            .await
-            .with_context(|| format!("connect to {}", self.address))?;
-        stream.set_nodelay(true)?;
-        let stream = self
-            .tls
-            .connect(self.name.clone(), stream)
-            .await
-            .with_context(|| format!("TLS with {}", self.address))?;
+        let stream = self.handshake(self.tls.clone()).await?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(self.worker.map(|_| PING_AFTER_IDLE))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .handshake(TokioIo::new(stream))
+            .handshake(stream)
             .await?;
         // Its error also fails the requests on it.
         tokio::spawn(connection);
         Ok(Connection {
-            sender,
-            base: format!("https://{}", self.address).into(),
+            sender: Sender::Http2(sender),
+            authority: self.address.as_str().into(),
+        })
+    }
+
+    /// A connection that carries one request at a time.
+    pub async fn connect_http1(&self) -> anyhow::Result<Connection> {
+        let mut tls = ClientConfig::clone(&self.tls);
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let (sender, connection) = http1::handshake(self.handshake(Arc::new(tls)).await?).await?;
+        tokio::spawn(connection);
+        Ok(Connection {
+            sender: Sender::Http1(Arc::new(Mutex::new(sender))),
+            authority: self.address.as_str().into(),
         })
     }
 
@@ -89,8 +143,14 @@ impl Cluster {
 /// A connection; clones share it.
 #[derive(Clone)]
 pub struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    base: Arc<str>,
+    sender: Sender,
+    authority: Arc<str>,
+}
+
+#[derive(Clone)]
+enum Sender {
+    Http1(Arc<Mutex<http1::SendRequest<Full<Bytes>>>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
 impl Connection {
@@ -104,15 +164,30 @@ impl Connection {
     ) -> anyhow::Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
-            .uri(format!("{}{path}", self.base))
             .header(header::USER_AGENT, "keelson-bench/1");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let mut sender = self.sender.clone();
-        sender.ready().await.context("the connection is closed")?;
-        let response = sender.send_request(request.body(Full::new(body))?).await?;
-        Ok(response)
+        let body = Full::new(body);
+        match self.sender.clone() {
+            Sender::Http1(sender) => {
+                let request = request
+                    .uri(path)
+                    .header(header::HOST, &*self.authority)
+                    .body(body)?;
+                let mut sender = sender.lock().await;
+                sender.ready().await.context("the connection is closed")?;
+                let response = sender.send_request(request).await?;
+                Ok(response)
+            }
+            Sender::Http2(mut sender) => {
+                let request = request
+                    .uri(format!("https://{}{path}", self.authority))
+                    .body(body)?;
+                sender.ready().await.context("the connection is closed")?;
+                Ok(sender.send_request(request).await?)
+            }
+        }
     }
 
     /// Opens a GET whose answer must be 200.
@@ -176,7 +251,7 @@ pub async fn length(mut body: Incoming) -> anyhow::Result<usize> {
 }
 
 /// The status and the start of what the server says about it.
-async fn refusal(response: Response<Incoming>) -> String {
+pub async fn refusal(response: Response<Incoming>) -> String {
     let status = response.status();
     let text = response.into_body().collect().await;
     let text = text.map(|whole| whole.to_bytes()).unwrap_or_default();

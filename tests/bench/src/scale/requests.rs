@@ -1,11 +1,13 @@
 //! The CPU time of the API server and the store for the requests that Helm, operators and kubelets send all day.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
+use futures::future::try_join_all;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -13,10 +15,11 @@ use super::plane::{PerProcess, Plane, Programs};
 use super::sides::{Figures, Sides};
 use super::watches::Watches;
 use super::{CRDS, chart, samples, until};
-use crate::api::connection::{APPLY, JSON, MERGE, STRATEGIC};
-use crate::api::{Bench, fill, load, objects};
+use crate::api::connection::{APPLY, Connection, JSON, MERGE, STRATEGIC};
+use crate::api::{Bench, fill, objects};
 
 const CLIENTS: usize = 16;
+const HTTP1_CLIENTS: usize = 8;
 const PODS_PER_APP: usize = 8;
 /// Nodes, Deployments and routes. With more of them than clients, no two writes conflict.
 const OBJECTS: usize = 100;
@@ -39,6 +42,9 @@ pub struct Options {
     /// The Gateway API's CustomResourceDefinition of HTTPRoute, as YAML
     #[arg(long)]
     route_crd: PathBuf,
+    /// Send from eight clients with an HTTP/1.1 connection each, instead of sixteen that share four of HTTP/2
+    #[arg(long)]
+    http1: bool,
     /// Also draw the result in this SVG file
     #[arg(long)]
     chart: Option<PathBuf>,
@@ -60,6 +66,7 @@ struct Work {
     bench: Bench,
     apps: usize,
     requests: usize,
+    http1: bool,
 }
 
 impl Work {
@@ -80,6 +87,7 @@ impl Work {
             bench,
             apps: options.apps.into(),
             requests: options.requests,
+            http1: options.http1,
         })
     }
 
@@ -184,6 +192,20 @@ impl Work {
         self.send(Method::PATCH, APPLY, applies).await
     }
 
+    async fn clients(&self) -> anyhow::Result<Vec<Connection>> {
+        if self.http1 {
+            return try_join_all((0..HTTP1_CLIENTS).map(|_| self.bench.cluster.connect_http1())).await;
+        }
+        Ok(self
+            .bench
+            .connections
+            .iter()
+            .cycle()
+            .take(CLIENTS)
+            .cloned()
+            .collect())
+    }
+
     /// Sends paths and bodies, and returns the CPU time per request. Bodies are encoded in advance.
     async fn send(
         &self,
@@ -200,19 +222,14 @@ impl Work {
         };
         let requests = &Vec::from_iter(requests.map(|(path, body)| (path, encode(body))));
         let (method, headers) = (&method, &[("content-type", content_type)]);
+        let (clients, next) = (self.clients().await?, &Cell::new(0_usize));
         let before = self.plane.cpu_ms()?;
-        load::run(
-            &self.bench,
-            0..requests.len(),
-            CLIENTS,
-            |connection, index| async move {
-                let (path, body) = &requests[index];
-                connection
-                    .run(method.clone(), path, headers, body.clone())
-                    .await
-                    .map(drop)
-            },
-        )
+        try_join_all(clients.into_iter().map(|client| async move {
+            while let Some((path, body)) = requests.get(next.replace(next.get() + 1)) {
+                client.run(method.clone(), path, headers, body.clone()).await?;
+            }
+            anyhow::Ok(())
+        }))
         .await?;
         tokio::time::sleep(DELIVERY).await;
         self.plane.cpu_ms_each(&before, requests.len())
