@@ -1,11 +1,9 @@
 //! The same work on two control planes in alternation, with ratios per process and in total.
 
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use serde_json::Value;
 
 use super::nodes::Nodes;
 use super::plane::{PerProcess, Plane, Programs};
@@ -16,17 +14,15 @@ use super::working_set::Cgroup;
 use crate::api::{Bench, fill, load, objects, watchers};
 
 const CLIENTS: usize = 16;
-/// A scheduler that does not exist, for pods that must stay unscheduled.
-const NO_SCHEDULER: &str = "none";
 
 #[derive(Args, Debug)]
 pub struct Options {
     #[command(flatten)]
     sides: Sides,
-    /// Simulated nodes
+    /// Simulated workers
     #[arg(long, default_value_t = 1_000)]
     nodes: usize,
-    /// Pods in all: half are only created, the others created and scheduled
+    /// Pods, which are all scheduled and started
     #[arg(long, default_value_t = 10_000)]
     pods: usize,
     #[command(flatten)]
@@ -46,10 +42,10 @@ pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
 async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figures> {
     let cgroup = Cgroup::create()?;
     let mut plane = Plane::start_in(programs, &cgroup).await?;
-    let (bench, half) = (plane.connect().await?, options.pods / 2);
-    let variety = options.variety;
-    fill::make_namespaces(&bench).await?;
-    let nodes = Nodes::start(&mut plane, options.nodes).await?;
+    fill::make_namespaces(&plane.connect().await?).await?;
+    let mut nodes = Nodes::start(&mut plane, options.nodes).await?;
+    nodes.complete().await?;
+    let bench = plane.connect().await?;
     let _informer = Watches::pod_informer(&bench.cluster).await?;
     nodes.settled(&bench).await?;
     let meter = Meter {
@@ -57,26 +53,15 @@ async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figur
         nodes: &nodes,
         bench: &bench,
     };
-    let pods = encode(variety, 0..half, |pod| {
-        pod["spec"]["schedulerName"] = NO_SCHEDULER.into()
-    });
-    let (created, _) = meter.cost(half, create(&bench, 0, &pods)).await?;
-    let pods = encode(variety, half..half * 2, |pod| {
-        pod["spec"]["schedulerName"] = "default-scheduler".into()
-    });
-    let schedule = async {
-        create(&bench, half, &pods).await?;
-        until("all pods run", async || Ok(nodes.pods() == half)).await
-    };
-    let (scheduled, elapsed) = meter.cost(half, schedule).await?;
+    let pods = encode(options.variety, options.pods);
+    let (scheduled, elapsed) = meter.cost(pods.len(), run_pods(&bench, &nodes, &pods)).await?;
     let (watched, _) = meter.cost(1, watchers::run(&bench, &options.fan_out)).await?;
     plane.check()?;
     Ok(vec![
-        ("create a pod, CPU ms", created),
         ("create, schedule and start, CPU ms", scheduled),
         (
             "create, schedule and start, pods/s",
-            vec![half as f64 / elapsed.as_secs_f64()],
+            vec![pods.len() as f64 / elapsed.as_secs_f64()],
         ),
         ("watchers, CPU ms", watched),
         ("resident memory, MiB", plane.memory_mib()?),
@@ -107,19 +92,17 @@ impl Meter<'_> {
 }
 
 /// Request bodies are made in advance, because the client shares the CPUs with the servers.
-fn encode(variety: objects::Variety, numbers: Range<usize>, change: fn(&mut Value)) -> Vec<Bytes> {
-    let body = |number| {
-        let mut pod = variety.pod(&format!("pod-{number}"), number);
-        change(&mut pod);
-        objects::bytes(&pod)
-    };
-    numbers.map(body).collect()
+pub fn encode(variety: objects::Variety, count: usize) -> Vec<Bytes> {
+    let body = |number: usize| objects::bytes(&variety.pod(&format!("pod-{number}"), number));
+    (0..count).map(body).collect()
 }
 
-async fn create(bench: &Bench, first: usize, pods: &[Bytes]) -> anyhow::Result<()> {
+/// Creates the pods, and waits until the nodes have started them all.
+pub async fn run_pods(bench: &Bench, nodes: &Nodes, pods: &[Bytes]) -> anyhow::Result<()> {
     let created = load::run(bench, 0..pods.len(), CLIENTS, |connection, index| async move {
-        let path = objects::pods(&objects::namespace(first + index));
+        let path = objects::pods(&objects::namespace(index));
         connection.ensure(&path, pods[index].clone()).await
     });
-    created.await.map(drop)
+    created.await?;
+    until("all pods run", async || Ok(nodes.pods() == pods.len())).await
 }

@@ -1,80 +1,79 @@
-//! Simulated nodes. Each renews its Lease, reports its pods as running and completes their deletion.
+//! Simulated workers, with the connections, watches and writes of default ones.
+//!
+//! They start with what a kubelet needs to run pods. [`Nodes::complete`] adds the rest, so a cluster can be filled
+//! without sending every EndpointSlice of the way there to every worker.
 
-use std::collections::HashSet;
+mod authority;
+mod heartbeats;
+mod link;
+mod pods;
+mod programs;
+mod registration;
+mod watch;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use http::Method;
-use http_body_util::BodyExt;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use parking_lot::Mutex;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use self::authority::Authority;
+use self::heartbeats::LEASES;
+pub use self::link::Incidents;
+use self::link::{Link, Tally};
+use self::pods::Pods;
+use self::programs::{KUBELET, OTHERS, Program, Role};
+use self::watch::Watch;
 use super::plane::Plane;
-use super::{samples, until};
-use crate::api::connection::{Cluster, Connection, JSON, MERGE, length};
-use crate::api::{Bench, load, objects};
+use super::until;
+use crate::api::Bench;
+use crate::api::connection::Cluster;
 
-const HEARTBEAT: Duration = Duration::from_secs(10);
 /// Writes per second, beyond the heartbeats, of a control plane that has nothing left to do.
 const IDLE_WRITES_MAX: usize = 20;
-const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-
-struct Shared {
-    cluster: Cluster,
-    /// For each node, its running pods.
-    pods: Vec<AtomicUsize>,
-    latencies: Mutex<Vec<Duration>>,
-}
+/// Descriptors that the API server, and this process, need for other things than workers.
+const FILES_RESERVED: usize = 800;
+/// Workers that are completed before their watches are awaited.
+const BATCH: usize = 100;
 
 pub struct Nodes {
-    shared: Arc<Shared>,
-    _tasks: JoinSet<()>,
+    /// The node whose Lease the agents read.
+    pub control_node: String,
+    count: usize,
+    cluster: Cluster,
+    /// Without it, all programs use the kubeconfig's credentials.
+    authority: Option<Authority>,
+    tally: Arc<Tally>,
+    running: Arc<AtomicUsize>,
+    kubelets: Vec<Arc<Link>>,
+    tasks: JoinSet<()>,
 }
 
-#[derive(Deserialize)]
-struct Event {
-    r#type: String,
-    object: Pod,
-}
-
-#[derive(Deserialize)]
-struct Pod {
-    metadata: Metadata,
-    status: Status,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    namespace: String,
-    name: String,
-    deletion_timestamp: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Status {
-    phase: String,
-}
-
-/// The path of a node's Lease, and the merge patch that renews it.
+/// The path of a node's Lease, and a merge patch that renews it.
 pub fn renewal(number: usize) -> (String, Value) {
     (
-        format!("{LEASES}/node-{number}"),
+        format!("{LEASES}/{}", registration::name(number)),
         json!({"spec": {"renewTime": MicroTime(Timestamp::now())}}),
     )
 }
 
+/// How many complete workers the limit of open files allows. The API server inherits the same limit.
+pub fn workers_max() -> usize {
+    keelson_base::files::raise_limit().saturating_sub(FILES_RESERVED) / (OTHERS.len() + 1)
+}
+
 impl Nodes {
-    /// Registers `count` nodes and waits until they accept pods.
+    /// Registers `count` nodes in a new control plane, and waits until they accept pods.
     pub async fn start(plane: &mut Plane, count: usize) -> anyhow::Result<Self> {
-        let nodes = Self::register(&plane.kubeconfig(), count).await?;
+        let (kubeconfig, bench) = (plane.kubeconfig(), plane.connect().await?);
+        registration::grant_rights(&bench.connections[0]).await?;
+        registration::create_add_on_objects(&bench, count).await?;
+        let nodes = Self::join(&kubeconfig, count).await?;
         until("no node is tainted", async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             plane.check()?;
@@ -84,39 +83,105 @@ impl Nodes {
         Ok(nodes)
     }
 
+    /// Registers nodes with their own identities. The cluster's CA must be in `pki` beside the kubeconfig.
+    pub async fn join(kubeconfig: &Path, count: usize) -> anyhow::Result<Self> {
+        Self::register_with(kubeconfig, count, Some(Authority::beside(kubeconfig)?)).await
+    }
+
+    /// Registers nodes that act as the kubeconfig's user.
     pub async fn register(kubeconfig: &Path, count: usize) -> anyhow::Result<Self> {
+        Self::register_with(kubeconfig, count, None).await
+    }
+
+    async fn register_with(
+        kubeconfig: &Path,
+        count: usize,
+        authority: Option<Authority>,
+    ) -> anyhow::Result<Self> {
         let bench = Bench::connect(kubeconfig).await?;
-        load::run(&bench, 0..count, 16, |connection, number| async move {
-            let name = format!("node-{number}");
-            connection
-                .ensure("/api/v1/nodes", objects::bytes(&samples::node(&name)))
-                .await?;
-            // Upstream ignores the renewals of a Lease that it first saw without a time.
-            let lease = json!({"metadata": {"name": name}, "spec": {
-                "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": MicroTime(Timestamp::now()),
-            }});
-            connection.ensure(LEASES, objects::bytes(&lease)).await
-        })
-        .await?;
-        let shared = Arc::new(Shared {
+        registration::create_nodes(&bench, count).await?;
+        let mut nodes = Self {
+            control_node: "bench".to_owned(),
+            count,
             cluster: bench.cluster,
-            pods: (0..count).map(|_| AtomicUsize::new(0)).collect(),
-            latencies: Mutex::default(),
-        });
-        let tasks = (0..count).map(|number| shared.clone().run_node(number)).collect();
-        Ok(Self {
-            shared,
-            _tasks: tasks,
+            authority,
+            tally: Arc::default(),
+            running: Arc::default(),
+            kubelets: Vec::new(),
+            tasks: JoinSet::new(),
+        };
+        for number in 0..count {
+            let link = nodes.link(number, &KUBELET)?;
+            nodes.tasks.spawn(heartbeats::keep_lease(link.clone()));
+            nodes.tasks.spawn(heartbeats::report_status(link.clone()));
+            nodes
+                .tasks
+                .spawn(Pods::new(link.clone(), nodes.running.clone()).run());
+            nodes.kubelets.push(link);
+        }
+        Ok(nodes)
+    }
+
+    fn link(&self, number: usize, program: &Program) -> anyhow::Result<Arc<Link>> {
+        let node = registration::name(number);
+        let tls = self
+            .authority
+            .as_ref()
+            .map(|authority| authority.client(&program.user(&node), program.group));
+        let cluster = self.cluster.for_worker(number, tls.transpose()?);
+        let phase = number as f64 / self.count as f64;
+        Ok(Arc::new(Link::new(cluster, self.tally.clone(), node, phase)))
+    }
+
+    /// Starts the workers' other programs and the kubelets' other watches, and waits until all watches are open.
+    pub async fn complete(&mut self) -> anyhow::Result<()> {
+        let (count, most) = (self.count, workers_max());
+        ensure!(
+            count <= most,
+            "the hard limit of open files allows {most} workers, not {count}"
+        );
+        for (number, kubelet) in std::mem::take(&mut self.kubelets).into_iter().enumerate() {
+            self.watch(&kubelet, &KUBELET);
+            for program in &OTHERS {
+                let link = self.link(number, program)?;
+                self.watch(&link, program);
+                if program.role == Role::Agent {
+                    self.tasks
+                        .spawn(heartbeats::extend_report(link, self.control_node.clone()));
+                }
+            }
+            if (number + 1).is_multiple_of(BATCH) || number + 1 == count {
+                self.wait_for_watches(number + 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn watch(&mut self, link: &Arc<Link>, program: &Program) {
+        self.tally
+            .unopened
+            .fetch_add(program.watches.len(), Ordering::Relaxed);
+        for watched in program.watches {
+            self.tasks.spawn(Watch::new(link.clone(), *watched).follow(true));
+        }
+    }
+
+    async fn wait_for_watches(&self, workers: usize) -> anyhow::Result<()> {
+        let tally = &self.tally;
+        until("all watches are open", async || {
+            let refused = tally.incidents.lock().refused_connections;
+            ensure!(
+                refused < BATCH,
+                "{refused} connections of {workers} workers were refused"
+            );
+            Ok(tally.unopened.load(Ordering::Relaxed) == 0)
         })
+        .await
     }
 
     /// Running pods.
     pub fn pods(&self) -> usize {
-        self.shared
-            .pods
-            .iter()
-            .map(|count| count.load(Ordering::Relaxed))
-            .sum()
+        self.running.load(Ordering::Relaxed)
     }
 
     /// Waits for a second in which little but the nodes' own writes is stored.
@@ -127,7 +192,7 @@ impl Nodes {
                 .as_str()
                 .unwrap_or_default()
                 .parse()?;
-            anyhow::Ok(revision.saturating_sub(self.shared.latencies.lock().len()))
+            anyhow::Ok(revision.saturating_sub(self.tally.latencies.lock().len()))
         };
         until("the control plane is idle", async || {
             let before = other_writes().await?;
@@ -139,17 +204,24 @@ impl Nodes {
 
     /// The sorted latencies of the nodes' writes since the last call.
     pub fn take_latencies(&self) -> Vec<Duration> {
-        let mut sample = std::mem::take(&mut *self.shared.latencies.lock());
+        let mut sample = std::mem::take(&mut *self.tally.latencies.lock());
         sample.sort_unstable();
         sample
     }
+
+    /// What the nodes have met since the last call.
+    pub fn take_incidents(&self) -> Incidents {
+        std::mem::take(&mut *self.tally.incidents.lock())
+    }
 }
 
-/// Nodes that are tainted or not Ready. A simulated node never rewrites its status, so a wrong verdict stays visible.
+/// Nodes that are tainted or not Ready. A simulated node never rewrites a verdict, so a wrong one stays visible.
 pub async fn unready(plane: &Plane) -> anyhow::Result<usize> {
     let list = plane.connect().await?.connections[0].get("/api/v1/nodes").await?;
     let is_unready = |node: &&Value| {
-        node["spec"]["taints"][0].is_object() || node["status"]["conditions"][0]["status"] != "True"
+        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        node["spec"]["taints"][0].is_object()
+            || !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     };
     Ok(list["items"]
         .as_array()
@@ -157,92 +229,4 @@ pub async fn unready(plane: &Plane) -> anyhow::Result<usize> {
         .iter()
         .filter(is_unready)
         .count())
-}
-
-impl Shared {
-    /// Runs a node on its own connection, and reconnects after any error.
-    async fn run_node(self: Arc<Self>, number: usize) {
-        loop {
-            if let Ok(connection) = self.cluster.connect().await {
-                let outcome = futures::try_join!(
-                    self.renew_lease(&connection, number),
-                    self.watch_pods(&connection, number)
-                );
-                if let (Err(error), 0) = (outcome, number) {
-                    eprintln!("nodes reconnect: {error:#}");
-                }
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    }
-
-    async fn renew_lease(&self, connection: &Connection, number: usize) -> anyhow::Result<()> {
-        tokio::time::sleep(HEARTBEAT.mul_f64(number as f64 / self.pods.len() as f64)).await;
-        loop {
-            let (path, patch) = renewal(number);
-            self.write(connection, Method::PATCH, &path, patch).await?;
-            tokio::time::sleep(HEARTBEAT).await;
-        }
-    }
-
-    async fn watch_pods(&self, connection: &Connection, number: usize) -> anyhow::Result<()> {
-        let path =
-            format!("/api/v1/pods?watch=true&resourceVersion=0&fieldSelector=spec.nodeName%3Dnode-{number}");
-        let mut body = connection.open(&path, JSON).await?;
-        let (mut buffer, mut counted) = (Vec::new(), HashSet::new());
-        loop {
-            let frame = body.frame().await.context("the watch ended")??;
-            buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
-            while let Some(end) = memchr::memchr(b'\n', &buffer) {
-                let Event { r#type, object: pod } = serde_json::from_slice(buffer.drain(..=end).as_slice())?;
-                let path = format!("{}/{}", objects::pods(&pod.metadata.namespace), pod.metadata.name);
-                if r#type == "DELETED" {
-                    counted.remove(&path);
-                } else if pod.metadata.deletion_timestamp.is_some() {
-                    self.write(
-                        connection,
-                        Method::DELETE,
-                        &path,
-                        json!({"gracePeriodSeconds": 0}),
-                    )
-                    .await?;
-                } else if pod.status.phase == "Running" {
-                    counted.insert(path);
-                } else {
-                    self.write(
-                        connection,
-                        Method::PATCH,
-                        &format!("{path}/status"),
-                        samples::running(&path, &number.to_string()),
-                    )
-                    .await?;
-                }
-                self.pods[number].store(counted.len(), Ordering::Relaxed);
-            }
-        }
-    }
-
-    async fn write(
-        &self,
-        connection: &Connection,
-        method: Method,
-        path: &str,
-        body: Value,
-    ) -> anyhow::Result<()> {
-        let content_type = if method == Method::PATCH { MERGE } else { JSON };
-        let began = Instant::now();
-        let response = connection
-            .send(
-                method,
-                path,
-                &[("content-type", content_type)],
-                objects::bytes(&body),
-            )
-            .await?;
-        let status = response.status();
-        length(response.into_body()).await?;
-        self.latencies.lock().push(began.elapsed());
-        ensure!(status.is_success() || status == 404, "{path}: {status}");
-        Ok(())
-    }
 }

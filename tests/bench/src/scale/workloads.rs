@@ -1,19 +1,23 @@
 //! Long runs on one control plane whose pods belong to Deployments.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
 
-use super::nodes::{self, Nodes};
+use super::nodes::{self, Incidents, Nodes};
 use super::plane::{Plane, Programs};
 use super::watches::Watches;
-use super::{samples, until};
+use super::{median, samples, until};
 use crate::api::connection::Connection;
 use crate::api::load::{millis, percentile};
 use crate::api::{fill, objects};
 
+const WORKERS: usize = 5_000;
+const PODS_PER_WORKER: usize = 30;
 const REPLICAS: usize = 100;
 /// Pods that may be on their way while the cluster is filled.
 const STARTING_MAX: usize = 500;
@@ -24,14 +28,17 @@ const OBSERVATION: Duration = Duration::from_secs(70);
 
 #[derive(Args, Debug)]
 pub struct Capacity {
-    /// Simulated nodes
-    #[arg(long, default_value_t = 5_000)]
-    nodes: usize,
-    /// Running pods, rounded up to hundreds
-    #[arg(long, default_value_t = 150_000)]
-    pods: usize,
+    /// Simulated workers [default: 5000, or as many as the hard limit of open files allows]
+    #[arg(long)]
+    nodes: Option<usize>,
+    /// Running pods, rounded up to hundreds [default: 30 for each worker]
+    #[arg(long)]
+    pods: Option<usize>,
+    /// Give the rolled Deployments Services too, so that each step of a rollout goes to three programs of every worker
+    #[arg(long)]
+    roll_services: bool,
     /// Rollouts and restarts on the filled cluster
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Fill the cluster through this API server, so that the restarts are those after an upgrade
     #[arg(long)]
@@ -59,25 +66,32 @@ fn collection(number: usize) -> String {
     )
 }
 
+/// The Deployments with a number in `served` get a Service.
 async fn populate(
     plane: &mut Plane,
     nodes: usize,
     deployments: usize,
+    served: Range<usize>,
     variety: objects::Variety,
-) -> anyhow::Result<(Nodes, Connection)> {
+) -> anyhow::Result<Nodes> {
     let bench = plane.connect().await?;
     fill::make_namespaces(&bench).await?;
     let nodes = Nodes::start(plane, nodes).await?;
+    // The server may have closed the idle connections meanwhile.
+    let bench = plane.connect().await?;
     let began = Instant::now();
     for number in 0..deployments {
         let name = format!("app-{number}");
         let pod = variety.pod(&name, number);
         let core = format!("/api/v1/namespaces/{}", objects::namespace(number));
-        for (path, object) in [
+        let mut application = vec![
             (collection(number), samples::deployment(&pod, REPLICAS)),
-            (format!("{core}/services"), samples::service(&pod)),
             (format!("{core}/secrets"), samples::helm_release(&name)),
-        ] {
+        ];
+        if served.contains(&number) {
+            application.push((format!("{core}/services"), samples::service(&pod)));
+        }
+        for (path, object) in application {
             bench.connections[0]
                 .ensure(&path, objects::bytes(&object))
                 .await?;
@@ -96,7 +110,7 @@ async fn populate(
             );
         }
     }
-    Ok((nodes, bench.connections[0].clone()))
+    Ok(nodes)
 }
 
 async fn roll_app(connection: &Connection, number: usize, revision: u32) -> anyhow::Result<()> {
@@ -126,22 +140,60 @@ pub async fn roll(connection: &Connection, path: &str, revision: u32) -> anyhow:
 }
 
 pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result<()> {
+    let most = nodes::workers_max();
+    let workers = options.nodes.unwrap_or(WORKERS.min(most));
+    ensure!(
+        workers <= most,
+        "the hard limit of open files allows {most} workers"
+    );
+    let deployments = options
+        .pods
+        .unwrap_or(workers * PODS_PER_WORKER)
+        .div_ceil(REPLICAS);
+    println!(
+        "{workers} workers and {} pods; the limit of open files allows {most} workers",
+        deployments * REPLICAS
+    );
     let first = match &options.old_api_server {
         Some(program) => programs.with_api_server(program.canonicalize()?),
         None => programs.clone(),
     };
     let mut plane = Plane::start(&first).await?;
     plane.upgrade_api_server(programs)?;
-    let deployments = options.pods.div_ceil(REPLICAS);
-    let (nodes, _) = populate(&mut plane, options.nodes, deployments, options.variety).await?;
-    for round in 0..options.rounds {
-        roll_and_restart(&mut plane, &nodes, deployments.min(ROLLED), round).await?;
-    }
-    let end = Instant::now() + OBSERVATION;
-    until("the grace period is over", async || {
-        plane.restart_ended().map(|()| Instant::now() > end)
-    })
+    let rolled = deployments.min(ROLLED);
+    let served = if options.roll_services { 0 } else { rolled };
+    let mut nodes = populate(
+        &mut plane,
+        workers,
+        deployments,
+        served..deployments,
+        options.variety,
+    )
     .await?;
+    report("while filling", nodes.take_incidents());
+    // An earlier release may not admit the connections of complete workers.
+    if options.old_api_server.is_some() {
+        restart(&mut plane, 0).await?;
+        report("in the first upgrade", nodes.take_incidents());
+    }
+    nodes.complete().await?;
+    observe(&mut plane).await?;
+    report("while the workers connect and idle", nodes.take_incidents());
+    println!("complete workers: {}", plane.usage()?);
+
+    let mut rounds = Vec::new();
+    for round in 1..=options.rounds {
+        roll_many(&plane, &nodes, rolled, 2 * round).await?;
+        report("in the rollout", nodes.take_incidents());
+        let memory_mib = plane.memory_mib()?.iter().sum::<f64>();
+        let [ready_s, rolled_s] = restart(&mut plane, 2 * round + 1).await?;
+        observe(&mut plane).await?;
+        report("since the kill", nodes.take_incidents());
+        rounds.push([memory_mib, ready_s, rolled_s]);
+    }
+    let [memory_mib, ready_s, rolled_s] =
+        [0, 1, 2].map(|index| median(rounds.iter().map(|round| round[index]).collect()));
+    println!("medians: {memory_mib:.0} MiB, ready after {ready_s:.1} s, next rollout after {rolled_s:.1} s");
     println!(
         "{} nodes were marked NotReady: {}",
         nodes::unready(&plane).await?,
@@ -150,13 +202,32 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
     Ok(())
 }
 
-async fn roll_and_restart(plane: &mut Plane, nodes: &Nodes, rolled: usize, round: u32) -> anyhow::Result<()> {
+fn report(when: &str, met: Incidents) {
+    println!(
+        "{when}: {} refused and {} broken connections, {} lost Leases, {} throttled requests, {} expired watches",
+        met.refused_connections,
+        met.broken_connections,
+        met.lost_leases,
+        met.throttled_requests,
+        met.expired_watches
+    );
+}
+
+async fn observe(plane: &mut Plane) -> anyhow::Result<()> {
+    let end = Instant::now() + OBSERVATION;
+    until("the grace period is over", async || {
+        plane.restart_ended().map(|()| Instant::now() > end)
+    })
+    .await
+}
+
+async fn roll_many(plane: &Plane, nodes: &Nodes, rolled: usize, revision: u32) -> anyhow::Result<()> {
     let bench = plane.connect().await?;
     let _informer = Watches::pod_informer(&bench.cluster).await?;
     nodes.take_latencies();
     let began = Instant::now();
     futures::future::try_join_all(
-        (0..rolled).map(|number| roll_app(&bench.connections[0], number, 2 * round)),
+        (0..rolled).map(|number| roll_app(&bench.connections[0], number, revision)),
     )
     .await?;
     let sample = nodes.take_latencies();
@@ -168,29 +239,32 @@ async fn roll_and_restart(plane: &mut Plane, nodes: &Nodes, rolled: usize, round
         plane.usage()?
     );
     println!("{} writes of nodes: p50 {p50} ms, p99 {p99} ms", sample.len());
+    Ok(())
+}
 
+/// Returns the seconds from the kill until the API server is ready, and until the next rollout is complete.
+async fn restart(plane: &mut Plane, revision: u32) -> anyhow::Result<[f64; 2]> {
     let began = Instant::now();
     plane.restart_api_server().await?;
-    println!("API server ready again after {} s", began.elapsed().as_secs());
+    let ready_s = began.elapsed().as_secs_f64();
+    println!("API server ready again after {ready_s:.1} s");
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
     let bench = plane.connect().await?;
     tokio::select! {
-        rolled = roll_app(&bench.connections[0], 0, 2 * round + 1) => rolled?,
+        rolled = roll_app(&bench.connections[0], 0, revision) => rolled?,
         failed = until("the rollout is complete", async || plane.restart_ended().map(|()| false)) => failed?,
     }
-    println!("next rollout complete after {} s", began.elapsed().as_secs());
-    Ok(())
+    let rolled_s = began.elapsed().as_secs_f64();
+    println!("next rollout complete after {rolled_s:.1} s");
+    Ok([ready_s, rolled_s])
 }
 
 pub async fn churn(programs: &Programs, options: &Churn) -> anyhow::Result<()> {
     let mut plane = Plane::start(programs).await?;
-    let (nodes, connection) = populate(
-        &mut plane,
-        options.deployments * 5,
-        options.deployments,
-        options.variety,
-    )
-    .await?;
+    let count = options.deployments;
+    let mut nodes = populate(&mut plane, count * 5, count, 0..count, options.variety).await?;
+    nodes.complete().await?;
+    let connection = plane.connect().await?.connections[0].clone();
     for minute in 1..=options.minutes {
         let end = tokio::time::sleep(Duration::from_secs(60));
         for number in 0..options.deployments {

@@ -1,0 +1,160 @@
+//! A simulated program's watch. It is renewed and resumed as a real one, but its events are neither parsed nor kept.
+//!
+//! It starts as if the program had its list already: real workers join over time, and thousands of first lists at
+//! once would take longer than the measurement. A watch that cannot resume does read the whole list.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use memchr::memmem;
+
+use super::link::{Failure, Link};
+use super::programs::Watched;
+use crate::api::connection::length;
+
+const TIMEOUT_S: u32 = 290;
+/// Before each request, so that a watch that ends at once is not renewed in a tight loop.
+const BACKOFF: Duration = Duration::from_millis(50);
+const VERSION_KEY: &[u8] = b"\"resourceVersion\":\"";
+/// It occurs only in the event that ends an expired watch.
+const EXPIRED: &[u8] = b"\"code\":410";
+
+pub struct Watch {
+    link: Arc<Link>,
+    path: String,
+    accept: &'static str,
+    is_relevant_only: bool,
+    /// The first timeout is shorter, which spreads the nodes' renewals.
+    timeout_s: u32,
+    /// Everything up to this version has arrived. Without one, the next watch begins with the existing objects.
+    version: u64,
+    is_expired: bool,
+}
+
+impl Watch {
+    pub fn new(link: Arc<Link>, watched: Watched) -> Self {
+        Self {
+            path: watched.path.replace("{node}", &link.node),
+            accept: watched.accept,
+            is_relevant_only: watched.is_relevant_only,
+            timeout_s: TIMEOUT_S - (f64::from(TIMEOUT_S) * link.phase) as u32,
+            version: 0,
+            is_expired: false,
+            link,
+        }
+    }
+
+    pub fn with_path(self, path: String) -> Self {
+        Self { path, ..self }
+    }
+
+    /// Follows the collection for ever. If `is_awaited`, the tally learns when the watch is first open.
+    pub async fn follow(mut self, mut is_awaited: bool) {
+        let mut needs_list = false;
+        loop {
+            needs_list |= self.take_expiry();
+            if self.version == 0 && self.list(needs_list).await.is_err() {
+                self.link.pause().await;
+                continue;
+            }
+            needs_list = false;
+            let Some(mut body) = self.open().await else {
+                continue;
+            };
+            if std::mem::take(&mut is_awaited) {
+                self.link.tally.unopened.fetch_sub(1, Ordering::Relaxed);
+            }
+            while self.read(&mut body).await.is_some() {}
+        }
+    }
+
+    /// Learns the collection's version.
+    async fn list(&mut self, is_whole: bool) -> Result<(), Failure> {
+        let accept = self.accept.replace("ObjectMetadata;", "ObjectMetadataList;");
+        if is_whole {
+            let headers = [("accept", accept.as_str())];
+            let all = self
+                .link
+                .send(Method::GET, &self.path, &headers, Bytes::new())
+                .await?;
+            length(all).await.map_err(|_| Failure::Transport)?;
+        }
+        let page = self.link.get(&format!("{}&limit=1", self.path), &accept).await?;
+        let version = page["metadata"]["resourceVersion"].as_str();
+        self.version = version
+            .and_then(|text| text.parse().ok())
+            .ok_or(Failure::Transport)?;
+        Ok(())
+    }
+
+    /// Keeps the watch from resuming.
+    pub fn expire(&mut self) {
+        self.is_expired = true;
+    }
+
+    /// Whether the watch has expired since the last call. If so, it forgets its version.
+    pub fn take_expiry(&mut self) -> bool {
+        if self.is_expired {
+            self.link.tally.incidents.lock().expired_watches += 1;
+            self.version = 0;
+        }
+        std::mem::take(&mut self.is_expired)
+    }
+
+    pub async fn open(&mut self) -> Option<Incoming> {
+        tokio::time::sleep(BACKOFF).await;
+        let path = format!(
+            "{}&watch=true&timeoutSeconds={}&allowWatchBookmarks=true&resourceVersion={}",
+            self.path, self.timeout_s, self.version
+        );
+        let mut headers = vec![("accept", self.accept), ("accept-encoding", "identity")];
+        if self.is_relevant_only {
+            headers.push(("keelson-watch-changes", "relevant"));
+        }
+        match self.link.send(Method::GET, &path, &headers, Bytes::new()).await {
+            Ok(body) => {
+                self.timeout_s = TIMEOUT_S;
+                return Some(body);
+            }
+            Err(Failure::Status(StatusCode::GONE)) => self.is_expired = true,
+            Err(_) => self.link.pause().await,
+        }
+        None
+    }
+
+    /// The next part of the stream, or `None` at its end.
+    pub async fn read(&mut self, body: &mut Incoming) -> Option<Bytes> {
+        let data = body.frame().await?.ok()?.into_data().unwrap_or_default();
+        self.version = self.version.max(last_version(&data).unwrap_or(0));
+        self.is_expired |= memmem::find(&data, EXPIRED).is_some();
+        Some(data)
+    }
+}
+
+/// A version that lies across two frames is missed, which at worst repeats an event after a renewal.
+fn last_version(data: &[u8]) -> Option<u64> {
+    let start = memmem::find_iter(data, VERSION_KEY).last()? + VERSION_KEY.len();
+    let digits = &data[start..start + memchr::memchr(b'"', &data[start..])?];
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_last_complete_version() {
+        for (data, version) in [
+            (r#"{"resourceVersion":"7"} {"resourceVersion":"12"}"#, Some(12)),
+            (r#"{"resourceVersion":"12"#, None),
+            (r#"{"note":"\"resourceVersion\":\"9\""}"#, None),
+        ] {
+            assert_eq!(last_version(data.as_bytes()), version, "{data}");
+        }
+    }
+}
