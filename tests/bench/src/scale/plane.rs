@@ -49,12 +49,30 @@ impl Programs {
     }
 
     /// Upstream's servers, with certificates from our kubeadm.
-    pub fn upstream(&self) -> Self {
-        let servers = NAMES.map(|name| upstream::program(&name.replace("kube-store", "etcd")));
-        Self {
+    pub fn upstream(&self, dir: Option<&Path>) -> anyhow::Result<Self> {
+        let dir = dir
+            .map(Path::canonicalize)
+            .transpose()
+            .context("find --upstream")?;
+        let given = |name: &str| {
+            dir.as_ref()
+                .map(|dir| dir.join(name))
+                .filter(|path| path.exists())
+        };
+        ensure!(
+            dir.is_none() || given(NAMES[API_SERVER]).is_some(),
+            "--upstream has no kube-apiserver"
+        );
+        let servers = NAMES.map(|name| {
+            let name = name.replace("kube-store", "etcd");
+            let program = given(&name).unwrap_or_else(|| upstream::program(&name));
+            println!("upstream's {name} is {}", program.display());
+            program
+        });
+        Ok(Self {
             kubeadm: self.kubeadm.clone(),
             servers,
-        }
+        })
     }
 }
 
@@ -99,8 +117,7 @@ fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
             "--name=bench --data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
              --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=bench={peer} \
              --cert-file=pki/etcd/server.crt --key-file=pki/etcd/server.key --trusted-ca-file=pki/etcd/ca.crt \
-             --client-cert-auth --peer-cert-file=pki/etcd/peer.crt --peer-key-file=pki/etcd/peer.key \
-             --quota-backend-bytes=8589934592"
+             --client-cert-auth --peer-cert-file=pki/etcd/peer.crt --peer-key-file=pki/etcd/peer.key"
         ),
         format!(
             "--secure-port={api} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
@@ -109,7 +126,7 @@ fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
              --etcd-keyfile=pki/apiserver-etcd-client.key --service-account-issuer=https://kubernetes.default.svc \
              --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
              --service-cluster-ip-range=10.96.0.0/12 --tls-cert-file=pki/apiserver.crt \
-             --tls-private-key-file=pki/apiserver.key"
+             --tls-private-key-file=pki/apiserver.key --enable-admission-plugins=NodeRestriction"
         ),
         format!(
             "--kubeconfig=controller-manager.conf --use-service-account-credentials {unlimited} {controllers}"
@@ -218,6 +235,11 @@ impl Plane {
 
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir.path().join("super-admin.conf")
+    }
+
+    /// A file among the certificates and keys. The API server's certificate is valid for 127.0.0.1.
+    pub fn pki(&self, file: &str) -> PathBuf {
+        self.dir.path().join("pki").join(file)
     }
 
     pub async fn connect(&self) -> anyhow::Result<Bench> {

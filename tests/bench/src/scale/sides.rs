@@ -17,6 +17,9 @@ pub struct Sides {
     /// Compare with the Keelson programs in this directory instead of upstream
     #[arg(long)]
     baseline: Option<PathBuf>,
+    /// Directory of upstream's programs. Those that it lacks, except kube-apiserver, are the pinned ones
+    #[arg(long, conflicts_with = "baseline")]
+    upstream: Option<PathBuf>,
     /// Runs of each side; the figures are their medians
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -39,7 +42,7 @@ impl Sides {
     ) -> anyhow::Result<Vec<Row>> {
         let other = match &self.baseline {
             Some(dir) => Programs::keelson(&dir.canonicalize()?),
-            None => ours.upstream(),
+            None => ours.upstream(self.upstream.as_deref())?,
         };
         let mut runs = [Vec::new(), Vec::new()];
         for _ in 0..self.rounds {
@@ -52,12 +55,17 @@ impl Sides {
 
 fn print_table(runs: &[Vec<Figures>; 2]) -> Vec<Row> {
     let mut totals = Vec::new();
-    println!("\n{:36}{:>12}{:>12}{:>8}", "", "baseline", "Keelson", "ratio");
+    println!("\n{:44}{:>12}{:>12}{:>8}", "", "baseline", "Keelson", "ratio");
     for (row, (work, values)) in runs[0][0].iter().enumerate() {
         let print = |name: &str, processes: Range<usize>| {
             let sum = |run: &Figures| run[row].1[processes.clone()].iter().sum::<f64>();
             let [other, ours] = runs.each_ref().map(|side| median(side.iter().map(sum).collect()));
-            println!("{name:36}{other:>12.3}{ours:>12.3}{:>8.3}", ours / other);
+            let ratio = if other > 0.0 {
+                format!("{:.3}", ours / other)
+            } else {
+                "-".to_owned()
+            };
+            println!("{name:44}{other:>12.3}{ours:>12.3}{ratio:>8}");
             [other, ours]
         };
         totals.push(Row {
