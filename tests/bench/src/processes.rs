@@ -64,14 +64,20 @@ pub fn in_this_network() -> anyhow::Result<Vec<(u32, Vec<String>)>> {
 }
 
 /// User and system time so far of all threads, also of those that ended, by the kernel's clock of the process.
-#[expect(
-    unsafe_code,
-    reason = "clock_gettime of another process's clock; std has no call for it"
-)]
 pub fn cpu_us(pid: u32) -> anyhow::Result<u64> {
     // The kernel's number of a process's clock: the pid's complement above three bits of kind, 2 for the scheduler's
     // nanoseconds.
     let clock = (!libc::clockid_t::try_from(pid).context("a pid")? << 3) | 2;
+    clock_us(clock).with_context(|| format!("read the clock of process {pid}: is it gone?"))
+}
+
+/// User and system time so far of the calling thread.
+pub(crate) fn thread_cpu_us() -> std::io::Result<u64> {
+    clock_us(libc::CLOCK_THREAD_CPUTIME_ID)
+}
+
+#[expect(unsafe_code, reason = "clock_gettime of a CPU clock; std has no call for it")]
+fn clock_us(clock: libc::clockid_t) -> std::io::Result<u64> {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
@@ -79,8 +85,7 @@ pub fn cpu_us(pid: u32) -> anyhow::Result<u64> {
     // SAFETY: the kernel writes one timespec, which outlives the call.
     let failed = unsafe { libc::clock_gettime(clock, &raw mut time) };
     if failed != 0 {
-        return Err(std::io::Error::last_os_error())
-            .with_context(|| format!("read the clock of process {pid}: is it gone?"));
+        return Err(std::io::Error::last_os_error());
     }
     let (seconds, nanos) = (time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs());
     Ok(seconds * 1_000_000 + nanos / 1_000)
@@ -114,6 +119,16 @@ pub fn memory_mib(pid: u32) -> anyhow::Result<(f64, f64)> {
         kib("RssAnon:") / 1024.0,
         (kib("RssFile:") + kib("RssShmem:")) / 1024.0,
     ))
+}
+
+/// The bytes that loopback has carried in this network namespace, with their packets' headers.
+pub(crate) fn loopback_bytes() -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string("/proc/self/net/dev").context("read /proc/self/net/dev")?;
+    let counters = text
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("lo:"));
+    let received = counters.and_then(|counters| counters.split_whitespace().next());
+    Ok(received.context("there is no loopback interface")?.parse()?)
 }
 
 /// Time all CPUs of the machine spent on anything but idling, in microseconds.

@@ -2,8 +2,11 @@
 
 mod chart;
 mod compare;
+mod crds;
+mod delivery;
 mod endurance;
 mod growth;
+mod idle;
 mod nodes;
 mod plane;
 mod requests;
@@ -39,6 +42,14 @@ enum Run {
     Compare(compare::Options),
     /// The same for single requests: lists by label, patches and applies of several kinds
     Requests(requests::Options),
+    /// The same for watchers on their own connections, beside bare TLS writes of the same bytes
+    Watchers(delivery::Options),
+    /// The same for memory with many CRDs, and for /livez beside installations, OpenAPI requests and large lists
+    Crds(crds::Options),
+    /// The same for the bytes and CPU time of an idle cluster, and of one with ten times the workers
+    Idle(idle::Options),
+    /// One simulated worker in a running cluster; tests/system/machines/simulated-worker.sh starts it
+    Worker(idle::Worker),
     /// A month of a 20-node cluster, replayed on a running one; tests/system/endurance/run.sh starts it
     Endurance(endurance::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
@@ -64,6 +75,10 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     match &options.run {
         Run::Compare(options) => compare::run(&programs, options).await,
         Run::Requests(options) => requests::run(&programs, options).await,
+        Run::Watchers(options) => delivery::run(&programs, options).await,
+        Run::Crds(options) => crds::run(&programs, options).await,
+        Run::Idle(options) => idle::run(&programs, options).await,
+        Run::Worker(options) => idle::worker(options).await,
         Run::Endurance(options) => endurance::run(options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,

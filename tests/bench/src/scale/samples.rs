@@ -16,7 +16,7 @@ const NODE_IMAGES: usize = 50;
 const RELEASE_BYTES: usize = 24 << 10;
 
 /// Numbers that depend only on the seed, and do not compress.
-fn noise(seed: impl Hash) -> impl Iterator<Item = u64> {
+pub fn noise(seed: impl Hash) -> impl Iterator<Item = u64> {
     (0_u64..).map(move |index| {
         let mut hasher = DefaultHasher::new();
         (&seed, index).hash(&mut hasher);

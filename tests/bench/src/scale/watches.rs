@@ -17,6 +17,7 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub struct Watches {
     readers: JoinSet<()>,
     lines: Arc<AtomicUsize>,
+    bytes: Arc<AtomicUsize>,
 }
 
 impl Watches {
@@ -40,15 +41,21 @@ impl Watches {
         let mut body = connection
             .open(&format!("{path}&timeoutSeconds=86400"), accept)
             .await?;
-        let lines = self.lines.clone();
+        let (lines, bytes) = (self.lines.clone(), self.bytes.clone());
         self.readers.spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
                 let data = frame.into_data().unwrap_or_default();
+                bytes.fetch_add(data.len(), Ordering::Relaxed);
                 lines.fetch_add(memchr::memchr_iter(b'\n', &data).count(), Ordering::Relaxed);
             }
             drop(connection);
         });
         Ok(())
+    }
+
+    /// What has arrived in all, without the framing of HTTP and TLS.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Waits until so many events in JSON have arrived in all.
