@@ -1,20 +1,33 @@
 #!/usr/bin/env bash
 # Regenerates the figures of docs/reference/performance.md and sizing.md from one release build, and the README's chart.
 #   tests/bench/figures.sh [PART...]      needs root and an idle machine; default: all parts
-# Each part's output goes to target/figures/PART.txt. KEELSON_OPTIMIZED_BIN names programs that are already built, with bench.
-# OLD_API_SERVER names the last release's API server; the part capacity then measures restarts after an upgrade.
+# Each part's output goes to target/figures/PART.txt. The environment chooses the programs:
+#   KEELSON_OPTIMIZED_BIN   Keelson's, already built, with bench. By default they are built as the packages' are.
+#   PGO=1                   builds them with a profile of these benchmarks instead
+#   UPSTREAM_BIN            upstream's, in place of the pinned ones
+#   BASELINE_BIN            an earlier release's, which the parts with two sides then measure in place of upstream
+#   OLD_API_SERVER          the last release's API server; the part capacity then measures restarts after an upgrade
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$target/optimized}
+if [ -n "${PGO:-}" ]; then built=$target/optimized; else built=$target/release; fi
+export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$built}
 # shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
 # shellcheck source=deploy/lib/pgo.sh
 . deploy/lib/pgo.sh
-parts=(requests selectors store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest)
+parts=(requests http1 selectors watchers crds idle store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
-requests() { bench scale requests --route-crd "$(find_route_crd)" "$@"; }
+requests() { sides requests --route-crd "$(find_route_crd)" "$@"; }
+
+sides() {
+    if [ -n "${BASELINE_BIN:-}" ]; then
+        bench scale "$@" --baseline "$BASELINE_BIN"
+    else
+        bench scale "$@" ${UPSTREAM_BIN:+--upstream "$UPSTREAM_BIN"}
+    fi
+}
 
 envtest() {
     mkdir -p "$target/figures/upstream"
@@ -24,10 +37,12 @@ envtest() {
 
 measure() {
     case $1 in
-        requests) requests --chart docs/requests.svg ;;
+        requests) if [ -n "${BASELINE_BIN:-}" ]; then requests; else requests --chart docs/requests.svg; fi ;;
+        http1) requests --http1 ;;
+        watchers | crds | idle) sides "$1" ;;
         selectors) requests --apps 5000 --rounds 1 ;;
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
-        compare) bench scale compare --distinct ;;
+        compare) sides compare --distinct ;;
         capacity) bench scale capacity ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;
         growth) bench scale growth ;;
         footprint) tests/system/machines/footprint.sh "$KEELSON_BIN" ;;
@@ -43,9 +58,11 @@ for part; do
     [[ " ${parts[*]} " = *" $part "* ]] || { echo "unknown part $part; choose from: ${parts[*]}" >&2; exit 2; }
 done
 [ $# -gt 0 ] || set -- "${parts[@]}"
-[ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || build_optimized "$KEELSON_BIN"
+if [ -z "${KEELSON_OPTIMIZED_BIN:-}" ]; then
+    if [ -n "${PGO:-}" ]; then build_optimized "$built"; else build_release "$built" --package keelson-bench; fi
+fi
 etcd=$(tests/harness/reference/fetch.sh etcd)
-PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
+PATH=${UPSTREAM_BIN:+$(realpath "$UPSTREAM_BIN"):}$(tests/harness/reference/fetch.sh kubernetes):$PATH
 mkdir -p "$target/figures"
 for part; do
     echo "== $part"
