@@ -12,7 +12,7 @@ tools_of() {
         node-checks | node-checks-upstream | selinux) echo csi-driver device-driver ;;
         node-trees) echo csi-driver ;;
         upgrade | upgrade-older) echo bench false-worker ;;
-        endurance) echo bench ;;
+        endurance | simulated-worker) echo bench ;;
     esac
 }
 
@@ -69,7 +69,7 @@ sources_of() {
         */swaps) own='tests/scenarios tests/differential/swaps.sh' ;;
         */node-containerd2) own='tests/scenarios tests/system' ;;
         */dashboard* | */fuzz | */kubeadm-simulation | */combinations | */certificate-requests) own= ;;
-        */endurance) own='tests/system tests/bench' ;;
+        */endurance | */simulated-worker) own='tests/system tests/bench' ;;
         # These run commands or read tables of the manual.
         */upgrade | */upgrade-older) own='tests/system tests/bench docs' ;;
         */ansible | */examples | */hosts | */first-steps-vm | */guestbook | */revocation) own='tests/system docs README.md' ;;
