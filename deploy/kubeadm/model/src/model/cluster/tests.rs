@@ -15,7 +15,9 @@ ClusterConfiguration:
   clusterName: shop
   controlPlaneEndpoint: 192.0.2.100:6443
   networking: {podSubnet: 10.9.0.0/16}
-  apiServer: {certSANs: [api.example], extraArgs: [{name: own, value: a}, {name: audit-log-maxbackup, value: '3'}]}
+  apiServer:
+    certSANs: [api.example]
+    extraArgs: [{name: own, value: a}, {name: audit-log-maxbackup, value: '3'}, {name: audit-policy-file, value: /own}]
   controllerManager: {extraArgs: [{name: own, value: b}]}
   scheduler: {extraEnvs: [{name: OWN, value: c}]}
   proxy: {disabled: true}
