@@ -45,6 +45,9 @@ pub mod wire;
 
 pub mod options;
 
+// Keeps long computations off the worker threads.
+mod long_work;
+
 pub mod build_info;
 pub mod limits;
 mod tasks;

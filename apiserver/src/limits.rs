@@ -70,8 +70,18 @@ pub const FRAME_COPIED_BYTES: usize = 64 * 1024;
 pub const GATHERED_BYTES_MAX: usize = 128 * 1024;
 /// How long a list keeps all its seats while it is sent. A slow reader costs one frame, so it then keeps only one.
 pub const LIST_SEATS_TIME: Duration = Duration::from_secs(1);
-/// Objects of a list that are encoded before other requests have their turn.
+/// Pods of a list that are summarized before other requests have their turn.
 pub const LIST_TURN: usize = 64;
+/// How long a loop computes, or a thread waits for a cache, before the worker's other tasks run.
+pub(crate) const WORK_SLICE: Duration = Duration::from_millis(1);
+/// An object of this size takes more than a slice to decode, validate or convert.
+pub(crate) const LONG_WORK_BYTES: usize = 64 * 1024;
+/// More objects than this take more than a slice to match against a selector.
+pub(crate) const LONG_SCAN_OBJECTS: usize = 8_192;
+/// More objects than this take more than a slice to parse or index.
+pub(crate) const LONG_LOAD_OBJECTS: usize = 256;
+/// Requests about large objects that compute at once: one per core, within this range.
+pub(crate) const LONG_TURNS: std::ops::RangeInclusive<usize> = 2..=16;
 
 /// Objects asked of the store at once: by the initial read, and by lists as of long ago.
 pub const STORE_PAGE: i64 = 1_000;

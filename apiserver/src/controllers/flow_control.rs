@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 
 use super::bootstrap::Done;
 use crate::limits::START_WAIT;
+use crate::long_work;
 use crate::registry::Backend;
 use crate::registry::changes::Changes;
 
@@ -96,6 +97,7 @@ async fn rebalance(dispatcher: &Dispatcher) {
         (0..runtime.num_workers())
             .map(|worker| runtime.worker_total_busy_duration(worker))
             .sum::<Duration>()
+            + long_work::busy_duration()
     };
     let mut has_borrowed = false;
     loop {

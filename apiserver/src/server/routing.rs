@@ -18,6 +18,7 @@ use crate::handlers::discovery;
 use crate::handlers::encoding::object::respond_status;
 use crate::handlers::verbs;
 use crate::limits::{START_WAIT, STORE_GONE_WAIT};
+use crate::long_work;
 use crate::metrics::UnknownResource;
 use crate::request::audit;
 use crate::request::context::{Context, Peer};
@@ -132,6 +133,7 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
     let outcome = {
         let deadline = context.deadline;
         let routed = pin!(route(server, context));
+        let routed = pin!(long_work::run(routed));
         match deadline {
             Some(deadline) => filters::until(deadline, routed).await,
             None => Some(routed.await),

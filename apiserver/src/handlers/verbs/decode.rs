@@ -9,6 +9,7 @@ use keelson_schema::types::TypeDef;
 use keelson_schema::{protobuf, types};
 
 use crate::limits::{REQUEST_BODY_BYTES_MAX, REQUEST_BODY_DRAIN_MAX};
+use crate::long_work;
 use crate::request::context::Context;
 use crate::wire::negotiate::{Encoding, body_encoding};
 
@@ -42,6 +43,7 @@ pub async fn read_body(context: &mut Context) -> Result<Bytes, Status> {
         }
     }
     let whole = gathered.map_or(first, BytesMut::freeze);
+    long_work::expect_bytes(whole.len()).await;
     if let Some(record) = &mut context.audit {
         record.sent(&whole);
     }

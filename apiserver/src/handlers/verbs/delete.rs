@@ -45,6 +45,7 @@ pub async fn run(
     options: &DeleteOptions,
     evicted: bool,
 ) -> Result<Done, Status> {
+    target.expect_stored().await;
     let mut transaction = unchanged_spec::begin(api, target, !options.dry_run);
     loop {
         unchanged_spec::attach(context, &transaction);

@@ -9,8 +9,10 @@ use super::list_options::parse_revision;
 use crate::cache::Entry;
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
+use crate::long_work;
 use crate::request::context::Context;
 use crate::wire::Response;
+use crate::wire::negotiate::{Encoding, Shape};
 
 pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
     if context.query.flag("export") == Some(true) {
@@ -19,6 +21,9 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
         ));
     }
     let mut entry = fetch(api, context, target).await?;
+    if target.form.encoding != Encoding::Json || target.form.shape == Shape::Table {
+        long_work::expect_bytes(entry.text.len()).await;
+    }
     if super::pod_summary::applies(context, target) {
         entry = super::pod_summary::of(&entry);
     }

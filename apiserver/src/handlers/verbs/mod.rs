@@ -32,6 +32,7 @@ use keelson_machinery::{Status, names};
 use crate::handlers::Api;
 use crate::handlers::encoding::{IncludeObject, View, beta};
 use crate::handlers::subresources;
+use crate::long_work;
 use crate::registry::Served;
 use crate::registry::crd;
 pub use crate::registry::transaction;
@@ -71,6 +72,13 @@ impl Target {
         }
         info.subresource(&self.subresource)
             .is_some_and(|subresource| subresource.verbs.iter().any(|one| *one == verb))
+    }
+
+    /// Announces the size of the stored object, on which the cost of a small patch or a delete depends.
+    async fn expect_stored(&self) {
+        let stored = self.served.hub.cache.get(&self.key());
+        let bytes = stored.map_or(0, |entry| entry.text.len());
+        long_work::expect_bytes(bytes).await;
     }
 
     pub fn not_found(&self) -> Status {

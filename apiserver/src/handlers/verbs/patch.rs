@@ -79,6 +79,7 @@ impl Patch {
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let patch = read(context, target).await?;
+    target.expect_stored().await;
     let dry_run = context.dry_run()?;
     let served = &target.served;
     let mut transaction = unchanged_spec::begin(api, target, patch.may_keep_spec(target));
