@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{self, Poll};
+use std::task::{self, Poll, ready};
 use std::time::Instant;
 
 use http_body::{Frame, SizeHint};
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::limits::LIST_SEATS_TIME;
+use crate::long_work::Pace;
 use crate::metrics::{Abort, Requests, Running};
 use crate::request::context::Context;
 use crate::server::connection::Asked;
@@ -31,6 +32,7 @@ pub struct Sending {
     _asked: Asked,
     _running: Option<Arc<Running>>,
     place: Option<Place>,
+    pace: Pace,
 }
 
 /// A list's place among the requests in flight: given back when this is dropped, or at the deadline.
@@ -82,6 +84,7 @@ impl Sending {
             _asked: asked,
             _running: running,
             place,
+            pace: Pace::default(),
         }
     }
 }
@@ -133,6 +136,9 @@ impl http_body::Body for Sending {
             return Poll::Ready(Some(Err(
                 "the response was not read within the allotted timeout".into()
             )));
+        }
+        if matches!(self.body, Body::Pieces(_)) {
+            ready!(self.pace.poll_step(cx));
         }
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         // The client's next request must not find its own list still in flight.

@@ -13,6 +13,7 @@ use http_body::Frame;
 
 use super::Rope;
 use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES};
+use crate::long_work::{self, Pace};
 
 /// An answer on its way out.
 pub type Response = http::Response<Body>;
@@ -83,6 +84,8 @@ impl http_body::Body for Body {
                 let (frame, more) = gather(pieces);
                 if !more {
                     *self = Self::Empty;
+                } else if frame.is_none() {
+                    return long_work::pause(cx);
                 }
                 frame
             }
@@ -113,10 +116,11 @@ impl http_body::Body for Body {
     }
 }
 
-/// One frame of pieces, and whether more may come.
+/// The pieces of one frame or one slice of time, and whether more may come.
 fn gather(pieces: &mut Pieces) -> (Option<Rope>, bool) {
     let (mut frame, mut more) = (Rope::default(), true);
-    while more && frame.len() < FRAME_BYTES && frame.copied() < FRAME_COPIED_BYTES {
+    let mut pace = Pace::default();
+    while more && frame.len() < FRAME_BYTES && frame.copied() < FRAME_COPIED_BYTES && !pace.is_due() {
         more = pieces(&mut frame);
     }
     ((!frame.is_empty()).then_some(frame), more)
@@ -176,6 +180,20 @@ mod tests {
             assert_eq!(made.load(Ordering::Relaxed) * PIECE, total, "nothing ahead");
         }
         assert_eq!(total, PIECES * PIECE);
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_pieces_produce_no_bytes() {
+        let other = tokio::spawn(async {});
+        let mut left = 100_000_000;
+        let body = Body::pieces(move |out: &mut Rope| {
+            left -= 1;
+            if other.is_finished() {
+                out.put(b"done");
+            }
+            !other.is_finished() && left > 0
+        });
+        assert_eq!(body.collect().await.unwrap().to_bytes(), "done");
     }
 
     #[tokio::test]

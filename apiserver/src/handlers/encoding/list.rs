@@ -14,7 +14,8 @@ use keelson_schema::yaml;
 use super::protobuf::{List, ListMeta, Raw};
 use super::{View, beta, metadata, object, table};
 use crate::cache::Entry;
-use crate::limits::{FRAME_COPIED_BYTES, GZIP_BYTES_MIN, LIST_TURN};
+use crate::limits::{FRAME_COPIED_BYTES, GZIP_BYTES_MIN};
+use crate::long_work::{Pace, aside_for_bytes};
 use crate::registry::Served;
 use crate::wire::Rope;
 use crate::wire::body::{self, Body, Pieces, Response};
@@ -61,7 +62,7 @@ pub(crate) async fn respond_as(
     variant: Variant,
 ) -> Result<Response, Status> {
     let json = |entries| in_json(served, entries, meta, form, view, variant);
-    let large = form.gzip && entries.iter().map(|entry| entry.text.len()).sum::<usize>() >= GZIP_BYTES_MIN;
+    let large = form.gzip && is_worth_compressing(&entries);
     let pieces: Pieces = match form.encoding {
         Encoding::Protobuf => Box::new(in_protobuf(served, entries, meta, form.shape, variant).await?),
         Encoding::Yaml => Box::new(in_yaml(served, entries, meta, form, view, variant)?),
@@ -76,6 +77,14 @@ pub(crate) async fn respond_as(
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     Ok(response)
+}
+
+fn is_worth_compressing(entries: &[Arc<Entry>]) -> bool {
+    let mut bytes = 0;
+    entries.iter().any(|entry| {
+        bytes += entry.text.len();
+        bytes >= GZIP_BYTES_MIN
+    })
 }
 
 /// `ListMeta` as JSON.
@@ -153,7 +162,7 @@ fn item_writer(
     let rows = (form.shape == Shape::Table).then(|| table::Rows::new(served, entries));
     let served = served.clone();
     let write = move |entry: &Entry, out: &mut Rope| match &rows {
-        Some(rows) => rows.write(&served, entry, view, out),
+        Some(rows) => aside_for_bytes(entry.text.len(), || rows.write(&served, entry, view, out)),
         None if form.shape == Shape::Metadata => metadata::write_item(entry, out),
         None => write_item(&served, entry, out),
     };
@@ -221,8 +230,10 @@ fn in_yaml(
     Ok(pieces(head.into(), entries, foot.into(), move |entry, _, out| {
         let mut json = Rope::default();
         write(entry, &mut json);
-        let item: Value = serde_json::from_slice(&json.join()).unwrap_or_default();
-        out.put(yaml::to_string(&Value::Array(vec![item])).as_bytes());
+        aside_for_bytes(json.len(), || {
+            let item: Value = serde_json::from_slice(&json.join()).unwrap_or_default();
+            out.put(yaml::to_string(&Value::Array(vec![item])).as_bytes());
+        });
     }))
 }
 
@@ -259,12 +270,11 @@ async fn in_protobuf(
         Shape::Metadata => List::new("meta.k8s.io/v1", "PartialObjectMetadataList", meta),
         _ => List::new(&served.api_version, &served.list_kind, meta),
     };
-    for some in entries.chunks(LIST_TURN) {
-        for entry in some {
-            list.expect(Raw::length_of(served, entry, shape)?);
-        }
-        // Many messages take long to make: others have their turn in between.
-        tokio::task::yield_now().await;
+    let mut pace = Pace::default();
+    for entry in entries.iter() {
+        let length = aside_for_bytes(entry.text.len(), || Raw::length_of(served, entry, shape))?;
+        list.expect(length);
+        pace.step().await;
     }
     let served = served.clone();
     Ok(pieces(
@@ -282,7 +292,7 @@ async fn in_protobuf(
     ))
 }
 
-/// Compresses piece by piece.
+/// Compresses one piece for each call. Most calls append nothing, because the output is collected into frames.
 fn gzip(
     mut pieces: impl FnMut(&mut Rope) -> bool + Send + 'static,
 ) -> impl FnMut(&mut Rope) -> bool + Send + 'static {
@@ -292,19 +302,21 @@ fn gzip(
             return false;
         };
         // Writing to a Vec cannot fail; the encoder's own errors are those of its writer.
-        while writer.get_ref().len() < FRAME_COPIED_BYTES {
-            let mut plain = Rope::default();
-            if !pieces(&mut plain) {
-                out.put(&writer.finish().unwrap_or_default());
-                return true;
-            }
+        let mut plain = Rope::default();
+        if !pieces(&mut plain) {
+            out.put(&writer.finish().unwrap_or_default());
+            return true;
+        }
+        aside_for_bytes(plain.len(), || {
             while plain.has_remaining() {
                 let _ = writer.write_all(plain.chunk());
                 plain.advance(plain.chunk().len());
             }
+        });
+        if writer.get_ref().len() >= FRAME_COPIED_BYTES {
+            out.put(writer.get_ref());
+            writer.get_mut().clear();
         }
-        out.put(writer.get_ref());
-        writer.get_mut().clear();
         encoder = Some(writer);
         true
     }

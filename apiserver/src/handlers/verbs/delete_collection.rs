@@ -11,6 +11,7 @@ use crate::cache::Entry;
 use crate::handlers::Api;
 use crate::handlers::encoding;
 use crate::limits::DELETE_COLLECTION_WORKERS;
+use crate::long_work::Pace;
 use crate::request::context::Context;
 use crate::wire::Response;
 
@@ -29,7 +30,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         .check(selected.selection.namespace.as_deref())?;
     let (meta, listing) = list::page(api, target, &selected).await?;
     let mut waiting = listing.entries.iter();
-    let mut running = FuturesUnordered::new();
+    let (mut running, mut pace) = (FuturesUnordered::new(), Pace::default());
     loop {
         while running.len() < DELETE_COLLECTION_WORKERS
             && let Some(entry) = waiting.next()
@@ -41,6 +42,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         };
         context.absorb(part);
         outcome?;
+        pace.step().await;
     }
     drop(running);
     let variant = encoding::list::Variant::of(target.form, &context.parts.headers);

@@ -19,7 +19,10 @@ use crate::handlers::Api;
 use crate::handlers::encoding::list;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::encoding::protobuf::ListMeta;
-use crate::limits::{CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, STORE_PAGE, UNREADABLE_NAMED_MAX};
+use crate::limits::{
+    CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, LONG_SCAN_OBJECTS, STORE_PAGE, UNREADABLE_NAMED_MAX,
+};
+use crate::long_work::{Pace, aside_if};
 use crate::registry::Hub;
 use crate::request::context::Context;
 use crate::storage::StoreError;
@@ -144,7 +147,8 @@ pub async fn converted(
 /// The objects as they are cached. Fails if one of them is unreadable.
 async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
     let listing = select(api, target, options).await?;
-    check_readable(api, target, &listing)?;
+    let is_long = listing.entries.len() > LONG_SCAN_OBJECTS;
+    aside_if(is_long, || check_readable(api, target, &listing))?;
     Ok(listing)
 }
 
@@ -230,7 +234,7 @@ async fn from_store(
     });
     let limit = if page.limit == 0 { usize::MAX } else { page.limit };
     let mut piece = i64::try_from(limit).unwrap_or(STORE_PAGE).min(STORE_PAGE);
-    let mut entries = Vec::new();
+    let (mut entries, mut pace) = (Vec::new(), Pace::default());
     loop {
         let request = pb::RangeRequest {
             key: start,
@@ -254,6 +258,7 @@ async fn from_store(
             unread = unread.saturating_sub(1);
             let entry = entry_at(hub, &prefix, kv).await;
             entries.extend(entry.filter(|entry| options.selection.matches(entry)));
+            pace.step().await;
         }
         match answer.kvs.last() {
             Some(last) if answer.more && entries.len() < limit => {

@@ -14,6 +14,7 @@ use crate::cache::Entry;
 use crate::cache::entry::Unreadable;
 use crate::cache::text::Interner;
 use crate::handlers::encoding::list::Entries;
+use crate::limits::LIST_TURN;
 use crate::request::context::Context;
 use crate::storage::codec;
 
@@ -32,8 +33,6 @@ const METADATA: &[&str] = &[
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 const CONTAINER: &[&str] = &["name", "image", "ports", "restartPolicy"];
 const STATUS: &[&str] = &["phase", "podIP", "podIPs", "hostIP", "hostIPs"];
-/// Pods that a list reduces before it lets other tasks run.
-const PODS_PER_TURN: usize = 64;
 
 /// Whether this request gets summaries.
 pub(super) fn applies(context: &Context, target: &Target) -> bool {
@@ -46,7 +45,7 @@ pub(super) fn applies(context: &Context, target: &Target) -> bool {
 
 pub(super) async fn of_all(entries: &Entries) -> Entries {
     let mut summaries = Vec::with_capacity(entries.len());
-    for some in entries.chunks(PODS_PER_TURN) {
+    for some in entries.chunks(LIST_TURN) {
         summaries.extend(some.iter().map(|entry| of(entry)));
         tokio::task::yield_now().await;
     }

@@ -20,7 +20,8 @@ use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
 use crate::handlers::encoding::watch::{Framer, content_type, unframe};
 use crate::handlers::streams;
-use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES};
+use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES, LONG_SCAN_OBJECTS};
+use crate::long_work::{Pace, aside_for_bytes, aside_if};
 use crate::metrics::WatchEvents;
 use crate::registry::{Backend, Hub, Served};
 use crate::request::context::Context;
@@ -70,7 +71,8 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     framer.is_beta = target.form.is_beta(&context.parts.headers, true);
     let stream = match subscription {
         Ok(mut subscription) => {
-            subscription.initial.iter().try_for_each(|entry| entry.check())?;
+            let check = || subscription.initial.iter().try_for_each(|entry| entry.check());
+            aside_if(subscription.initial.len() > LONG_SCAN_OBJECTS, check)?;
             if let Some(converting) = &converting {
                 converting
                     .begin(hub, &mut subscription, &options.selection)
@@ -190,6 +192,8 @@ struct Watch {
     subscription: Subscription,
     /// Objects of the initial state that were sent.
     shown: usize,
+    /// Divides the initial state and the backlog.
+    pace: Pace,
     framer: Framer,
     events: WatchEvents,
     bookmarks: bool,
@@ -229,6 +233,7 @@ impl Watch {
             sent_revision: subscription.revision,
             subscription,
             shown: 0,
+            pace: Pace::default(),
             is_table: framer.shape() == Shape::Table,
             framer,
             events,
@@ -292,11 +297,13 @@ impl Watch {
             let before = gathered.len();
             let summary = self.summarizes.then(|| pod_summary::of(entry));
             let entry = summary.as_ref().unwrap_or(entry);
-            if let Err(status) = self.framer.initial(&self.served, entry, &mut gathered) {
+            let write = || self.framer.initial(&self.served, entry, &mut gathered);
+            if let Err(status) = aside_for_bytes(entry.text.len(), write) {
                 return Some(self.framer.error(&status).into());
             }
             self.events.sent(gathered.len() - before);
             self.shown += 1;
+            self.pace.step().await;
         }
         if self.shown == self.subscription.initial.len() && has_room(&gathered) {
             // The last reader of a state lets it go.
@@ -317,6 +324,7 @@ impl Watch {
                 if let Some(frame) = self.frame(event).await {
                     gathered.share(frame);
                 }
+                self.pace.step().await;
             }
         }
         (!gathered.is_empty()).then_some(gathered)

@@ -21,11 +21,12 @@ use keelson_machinery::{Status, Value};
 use keelson_schema::{protobuf, yaml};
 use serde_json::json;
 
+use crate::long_work::aside_if;
 use crate::options::{AuditOptions, AuditWebhookMode};
 use crate::request;
 use crate::request::audit::metrics::Audits;
 use crate::request::context::Context;
-use crate::wire::Response;
+use crate::wire::{Body, Response};
 use backends::Backends;
 use body::Copy;
 use event::{About, Answer, ObjectRef};
@@ -177,7 +178,9 @@ pub async fn answered(
     if !is_unauthenticated {
         record.received(&context.user).await;
     }
-    record.take_answer(response, refusal);
+    let copies_list =
+        record.decision.level == Level::RequestResponse && matches!(response.body(), Body::Pieces(_));
+    aside_if(copies_list, || record.take_answer(response, refusal));
     match &context.running {
         _ if has_panicked => record.stage(Stage::Panic).await,
         // As upstream, this is the only event of an unauthenticated request.
