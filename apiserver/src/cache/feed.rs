@@ -25,7 +25,8 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::progress::Progress;
 use super::resource::{Change, ResourceCache};
-use crate::limits::HISTORY_REVISIONS;
+use crate::limits::{HISTORY_REVISIONS, LONG_LOAD_OBJECTS};
+use crate::long_work::{Pace, aside_if};
 use crate::storage::keys::range_end;
 use crate::storage::{Etcd, StoreError, compact};
 pub use decode::{Decode, read_entry};
@@ -150,7 +151,11 @@ impl Feed {
         loop {
             let (mut found, revision) = self.read(&start, 0, &routes).await?;
             let mut filled = added.iter().zip(found.take(prefix, added.len()));
-            if filled.all(|(route, entries)| route.cache.fill(entries, revision)) {
+            if filled.all(|(route, entries)| {
+                aside_if(entries.len() > LONG_LOAD_OBJECTS, || {
+                    route.cache.fill(entries, revision)
+                })
+            }) {
                 return Ok(());
             }
         }
@@ -198,7 +203,9 @@ impl Feed {
             for (route, entries) in targets.iter().zip(found.take(prefix, targets.len())) {
                 match route.cache.is_loading() {
                     true => route.cache.discard_held(),
-                    false => route.cache.replace(entries, revision),
+                    false => aside_if(entries.len() > LONG_LOAD_OBJECTS, || {
+                        route.cache.replace(entries, revision)
+                    }),
                 }
             }
         }
@@ -280,7 +287,7 @@ impl Feed {
     /// Hands events to their caches, in order, and returns the last one's revision.
     async fn apply(&self, events: Vec<keelson_proto::etcd::mvccpb::Event>) -> i64 {
         let routes = self.routes();
-        let mut last = 0;
+        let (mut last, mut pace) = (0, Pace::default());
         // Consecutive changes of one resource are applied as a batch.
         let mut target: &[Route] = &[];
         let mut pending: Vec<Vec<Change>> = Vec::new();
@@ -311,6 +318,7 @@ impl Feed {
                     entry,
                 });
             }
+            pace.step().await;
         }
         flush(target, &mut pending);
         last

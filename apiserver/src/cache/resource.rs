@@ -7,6 +7,7 @@
 mod label_index;
 mod listing;
 mod loading;
+mod lock;
 mod watchers;
 mod window;
 
@@ -16,7 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use keelson_machinery::Status;
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLockWriteGuard};
 use tokio::sync::{mpsc, watch};
 
 use super::entry::{Entry, Event, Relevance};
@@ -25,6 +26,7 @@ use super::selection::Selection;
 use crate::limits::{BACKLOG_COMPARISONS_MAX, HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
 use crate::wire::idle;
 use label_index::LabelIndex;
+use lock::Lock;
 use watchers::Watchers;
 use window::Window;
 
@@ -33,7 +35,7 @@ use window::Window;
 pub struct ResourceCache {
     namespaced: bool,
     progress: Progress,
-    state: RwLock<State>,
+    state: Lock<State>,
     /// The list of all objects as its readers have it, and the generation it is of. Taken after `state`.
     whole: Mutex<(u64, Weak<Vec<Arc<Entry>>>)>,
     page_counts: Mutex<listing::PageCounts>,
@@ -237,7 +239,7 @@ impl ResourceCache {
         Self {
             namespaced,
             progress,
-            state: RwLock::default(),
+            state: Lock::default(),
             whole: Mutex::default(),
             page_counts: Mutex::default(),
             loading: watch::Sender::new(false),
@@ -250,20 +252,6 @@ impl ResourceCache {
         let cache = Self::new(namespaced, progress);
         cache.state.write().held = Some(Held::default());
         cache
-    }
-
-    /// Everything, as one list for all its readers; `state` is locked for reading at least.
-    fn whole(&self, state: &State) -> Arc<Vec<Arc<Entry>>> {
-        let mut whole = self.whole.lock();
-        if whole.0 == state.generation
-            && let Some(entries) = whole.1.upgrade()
-        {
-            return entries;
-        }
-        let entries: Vec<Arc<Entry>> = state.objects.iter().map(|found| found.0.clone()).collect();
-        let entries = Arc::new(entries);
-        *whole = (state.generation, Arc::downgrade(&entries));
-        entries
     }
 
     /// A namespace's objects on one node.
@@ -399,11 +387,7 @@ impl ResourceCache {
             None => {
                 initial = match selection.is_everything() {
                     true => self.whole(&state),
-                    false => {
-                        let found = self.candidates(&state, selection, "");
-                        let selected = found.filter(|entry| selection.matches(entry));
-                        Arc::new(selected.cloned().collect())
-                    }
+                    false => self.selected(&state, selection),
                 };
                 self.progress.revision().max(state.last)
             }

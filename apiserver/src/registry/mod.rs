@@ -36,6 +36,7 @@ use crate::cache::entry::Entry;
 use crate::cache::feed::{Decode, Route, Routes, read_entry};
 use crate::cache::text::Interner;
 use crate::cache::{Progress, ResourceCache};
+use crate::long_work;
 use crate::registry::crd::{Converted, CustomResources};
 use crate::storage::keys::Keys;
 use crate::storage::{Etcd, codec};
@@ -127,7 +128,7 @@ impl Served {
 /// Runs expressions that users wrote: within what they may cost they can take a second. Meanwhile another thread takes this
 /// one's other tasks over.
 pub fn aside<T>(run: impl FnOnce() -> T) -> T {
-    tokio::task::block_in_place(run)
+    long_work::aside(run)
 }
 
 impl std::fmt::Debug for Served {
@@ -350,8 +351,12 @@ impl Decode for Hub {
 
     fn entry(&self, key: &str, value: &[u8], revision: i64) -> Option<Entry> {
         let reader = self.reader(value);
-        match reader.serve(value, revision) {
-            Ok(served) => Some(reader.entry_of(key, revision, served)),
+        let decode = || {
+            let served = reader.serve(value, revision);
+            served.map(|served| reader.entry_of(key, revision, served))
+        };
+        match long_work::aside_for_bytes(value.len(), decode) {
+            Ok(entry) => Some(entry),
             Err(error) => {
                 let resource = &self.storage_prefix;
                 tracing::error!(%resource, key, %error, "cannot decode a stored object");

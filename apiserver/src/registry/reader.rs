@@ -83,7 +83,8 @@ impl CacheReader {
 
 fn readable(entries: &[Arc<Entry>]) -> Vec<Arc<Value>> {
     let readable = entries.iter().filter(|entry| entry.unreadable().is_none());
-    readable.map(|entry| entry.value()).collect()
+    let is_long = entries.len() > crate::limits::LONG_LOAD_OBJECTS;
+    crate::long_work::aside_if(is_long, || readable.map(|entry| entry.value()).collect())
 }
 
 impl ObjectReader for CacheReader {

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::load::{Cursor, Found};
 use super::{Feed, Route, Routes};
+use crate::limits::LONG_LOAD_OBJECTS;
+use crate::long_work::aside_if;
 use crate::storage::StoreError;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +41,8 @@ impl Feed {
             self.progress.wait_caught_up(cursor.revision).await;
             let entries = found.take(resource, 1).pop().unwrap_or_default();
             let objects = entries.len();
-            if !route.cache.finish_loading(entries, first, cursor.revision) {
+            let finish = || route.cache.finish_loading(entries, first, cursor.revision);
+            if !aside_if(objects > LONG_LOAD_OBJECTS, finish) {
                 tracing::warn!(
                     resource,
                     "too many changes during the load of the watch cache; starting again"

@@ -1,11 +1,13 @@
 //! Lists and pages of a resource's objects. A page after the first costs its own size, not that of the rest of the list.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::{BeyondWindow, Listing, Page, ResourceCache, State};
 use crate::cache::{Entry, Selection};
+use crate::limits::LONG_SCAN_OBJECTS;
+use crate::long_work::{aside_if, scan};
 
 /// How many objects follow a page, by revision, namespace and the page's last key.
 pub type PageCounts = HashMap<(i64, Option<String>, String), usize>;
@@ -66,6 +68,29 @@ impl ResourceCache {
         Ok(self.take_page(merged, selection, page, revision))
     }
 
+    /// Everything, as one list for all its readers; `state` is locked for reading at least.
+    pub(super) fn whole(&self, state: &State) -> Arc<Vec<Arc<Entry>>> {
+        aside_if(state.objects.len() > LONG_SCAN_OBJECTS, || {
+            let mut whole = self.whole.lock();
+            if whole.0 == state.generation
+                && let Some(entries) = whole.1.upgrade()
+            {
+                return entries;
+            }
+            let entries: Vec<Arc<Entry>> = state.objects.iter().map(|found| found.0.clone()).collect();
+            let entries = Arc::new(entries);
+            *whole = (state.generation, Arc::downgrade(&entries));
+            entries
+        })
+    }
+
+    /// All selected objects.
+    pub(super) fn selected(&self, state: &State, selection: &Selection) -> Arc<Vec<Arc<Entry>>> {
+        let all = self.candidates(state, selection, "");
+        self.take_page(all, selection, &Page::default(), state.last)
+            .entries
+    }
+
     /// The objects after a key that may be selected, in key order, from the narrowest index.
     pub(super) fn candidates<'a>(
         &self,
@@ -117,15 +142,29 @@ impl ResourceCache {
         page: &Page,
         revision: i64,
     ) -> Listing {
-        let mut selected = objects.filter(|entry| selection.matches(entry)).peekable();
         let limit = if page.limit == 0 { usize::MAX } else { page.limit };
-        let entries: Vec<Arc<Entry>> = selected.by_ref().take(limit).cloned().collect();
-        let more = selected.peek().is_some();
-        let mut remaining = 0;
+        let position = |key: &str| (revision, selection.namespace.clone(), key.to_owned());
+        let known = match selection.is_plain() && !page.after.is_empty() {
+            true => self.page_counts.lock().get(&position(&page.after)).copied(),
+            false => None,
+        };
+        let counts_rest = selection.is_plain() && known.is_none();
+        let (mut entries, mut rest) = (Vec::<Arc<Entry>>::new(), 0_usize);
+        scan(objects, |entry| {
+            if selection.matches(entry) {
+                match entries.len() < limit {
+                    true => entries.push(Arc::clone(entry)),
+                    false => rest += 1,
+                }
+            }
+            match rest == 0 || counts_rest {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        let (more, mut remaining) = (rest > 0, 0);
         if let Some(last) = entries.last().filter(|_| more && selection.is_plain()) {
-            let position = |key: &str| (revision, selection.namespace.clone(), key.to_owned());
-            let known = self.page_counts.lock().get(&position(&page.after)).copied();
-            remaining = known.map_or_else(|| selected.count(), |count| count.saturating_sub(entries.len()));
+            remaining = known.map_or(rest, |count| count.saturating_sub(entries.len()));
             let mut counts = self.page_counts.lock();
             if counts.len() >= PAGE_COUNTS_MAX {
                 counts.clear();
