@@ -9,6 +9,7 @@ use super::advertised;
 use crate::cache::feed::Feed;
 use crate::controllers::{self, bootstrap};
 use crate::handlers::{Api, aggregator};
+use crate::long_work::always_aside;
 use crate::options::Options;
 use crate::storage::compact;
 use crate::tasks::keep;
@@ -45,7 +46,7 @@ pub fn start(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> Backgr
         start_store(&mut others, feed, options);
     }
     others.spawn(task("CRD controller", api.clone(), |api| {
-        controllers::crd::run(api.backend.clone())
+        always_aside(controllers::crd::run(api.backend.clone()))
     }));
     others.spawn(task("aggregator", api.clone(), aggregator::follow::run));
     others.spawn(task("shutdown delay", api.clone(), delay_shutdown));

@@ -5,6 +5,7 @@ use http_body_util::BodyExt;
 
 use crate::build_info;
 use crate::limits::{PROBE_BOOTSTRAP_WAIT, STORE_SIZE_WAIT};
+use crate::long_work::{aside, aside_if};
 use crate::request::context::Context;
 use crate::server::Server;
 use crate::wire::body::{self, Body, Response};
@@ -28,7 +29,7 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
     if path == "/metrics" {
         refresh_gauges(server).await;
         let registry = server.api.metrics.registry();
-        if let Some(response) = registry.respond_in_protobuf(&context.parts.headers, &[]) {
+        if let Some(response) = aside(|| registry.respond_in_protobuf(&context.parts.headers, &[])) {
             return Some(response.map(Body::wrap));
         }
     }
@@ -45,7 +46,9 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
         server.bootstrapped.wait_done(PROBE_BOOTSTRAP_WAIT).await;
     }
     let query = context.parts.uri.query();
-    let response = keelson_base::health::respond(path, query, &server.checks, server.api.metrics.registry())?;
+    let respond =
+        || keelson_base::health::respond(path, query, &server.checks, server.api.metrics.registry());
+    let response = aside_if(path == "/metrics", respond)?;
     let failed = response.status().is_server_error();
     let Some(refusal) = server.api.store.refusal().filter(|_| failed) else {
         return Some(response.map(Body::wrap));

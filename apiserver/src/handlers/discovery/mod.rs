@@ -26,6 +26,8 @@ use crate::handlers::Api;
 use crate::handlers::aggregator::remote::Remotes;
 use crate::handlers::aggregator::{self, AllTold};
 use crate::handlers::encoding::object::respond_value;
+use crate::limits::WORK_SLICE;
+use crate::long_work::{aside, aside_if};
 use crate::registry::Registry;
 use crate::registry::crd::CustomResources;
 use crate::request::context::Context;
@@ -116,7 +118,8 @@ impl Discovery {
         let custom_resources = api.registry.custom_resources();
         let remotes = api.aggregator.remotes(&*api.reader);
         let discovered = api.aggregator.told();
-        let mut made = self.made.lock();
+        let made = self.made.try_lock_for(WORK_SLICE);
+        let mut made = made.unwrap_or_else(|| aside(|| self.made.lock()));
         let minor = api.registry.minor.get();
         if let Some(made) = &*made
             && made.minor == minor
@@ -126,10 +129,13 @@ impl Discovery {
         {
             return made.documents.clone();
         }
-        let mut groups = groups(&api.registry);
-        add_custom_resources(&mut groups, &custom_resources);
-        aggregator::discovery::add(&mut groups, &remotes, &discovered);
-        let documents = Arc::new(Documents::new(groups, discovered.clone(), &self.address));
+        let documents = aside(|| {
+            *made = None;
+            let mut groups = groups(&api.registry);
+            add_custom_resources(&mut groups, &custom_resources);
+            aggregator::discovery::add(&mut groups, &remotes, &discovered);
+            Arc::new(Documents::new(groups, discovered.clone(), &self.address))
+        });
         *made = Some(Made {
             minor,
             custom_resources,
@@ -329,11 +335,12 @@ fn aggregated_document(
 ) -> Response {
     let core = path == "/api";
     let slot = &documents.aggregated[usize::from(core)];
-    let (bytes, etag) = slot.get_or_init(|| {
+    let build = || {
         let document = aggregated::document(&documents.groups, &documents.discovered, core).to_string();
         let etag = format!("\"{}\"", hex_upper(&Sha512::digest(&document)));
-        (document.into(), etag)
-    });
+        (Bytes::from(document), etag)
+    };
+    let (bytes, etag) = aside_if(slot.get().is_none(), || slot.get_or_init(build));
     let unchanged = context
         .parts
         .headers

@@ -13,6 +13,7 @@ use super::compressed::Compressed;
 use crate::handlers::Api;
 use crate::handlers::aggregator::remote::Remotes;
 use crate::handlers::aggregator::{AllTold, discovery};
+use crate::long_work::aside;
 use crate::registry::additions;
 use crate::registry::crd::CustomResources;
 use crate::request::context::Context;
@@ -114,7 +115,7 @@ fn plan(api: &Api, context: &Context, path: &str) -> Option<Plan> {
     let document = match path {
         "/openapi/v2" => Document::v2(headers, &sources),
         "/openapi/v3" => {
-            let own = sources.published(|all| all.v3_index(FULL));
+            let own = aside(|| sources.published(|all| all.v3_index(FULL)));
             let index = discovery::add_schemas(own, &sources.remotes, &sources.discovered);
             return Some(Plan::Respond(Ok(answer(JSON, index.into()))));
         }
