@@ -1,7 +1,7 @@
 //! Brings stored values to the form that is served: JSON of the cached version, with this release's defaults.
 //!
 //! Keelson's own JSON starts with its kind's head and has no trailing newline. It needs only defaulting, and not even that
-//! if it has this build's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and normalized too.
+//! if it has its kind's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and normalized too.
 
 mod retired;
 mod stamp;
@@ -18,10 +18,12 @@ use crate::storage::codec::{self, CodecError};
 
 /// The value to store for an encoded object that has all defaults.
 pub(super) fn stamped(value: Bytes, hub: &Hub) -> Bytes {
-    match is_current_form(&value, hub) {
-        true => stamp::append(&value).into(),
-        false => value,
+    if is_current_form(&value, hub)
+        && let Some(version) = stamp::version(&hub.def.name)
+    {
+        return stamp::append(&value, version).into();
     }
+    value
 }
 
 /// A large built-in object in protobuf, as upstream stores it. JSON's escapes could take it past the store's limit.
@@ -63,7 +65,7 @@ pub(super) fn serve(stored: &[u8], hub: &Hub, revision: i64) -> Result<codec::Se
     if !is_current_form(stored, hub) {
         return codec::serve(&normal(stored, hub)?, revision);
     }
-    match stamp::split(stored) {
+    match stamp::split(stored, stamp::version(&hub.def.name)) {
         (json, true) => codec::serve(json, revision),
         (json, false) => codec::serve(&defaulted(json, hub)?, revision),
     }

@@ -1,28 +1,49 @@
-//! Marks a stored object as having this build's defaults, so that its readers need not parse it.
+//! Marks a stored object as having its kind's current defaults, so that its readers need not parse it.
 //!
-//! The stamp is a checksum of the build's defaulting code and the object, written after the JSON as 32 spaces and tabs.
-//! Every JSON decoder skips it, and every other writer drops it. It stops matching when the code or the object changes.
+//! The stamp is a checksum of the kind's row in `defaults.tsv` and the object, written after the JSON as 32 spaces and tabs.
+//! Every JSON decoder skips it, and every other writer drops it. It stops matching when the row or the object changes.
+//! Releases up to 0.4.0 put a hash of their sources in place of the row, so neither trusts the other's stamps.
+
+#[cfg(test)]
+mod golden;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
 
 const BITS: usize = 32;
-const FINGERPRINT: &str = env!("KEELSON_DEFAULTS");
+const TABLE: &str = include_str!("defaults.tsv");
 
-fn stamp(fingerprint: &str, json: &[u8]) -> [u8; BITS] {
+/// The rows by their first column, the name of the kind's definition.
+static ROWS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let rows = TABLE
+        .lines()
+        .filter_map(|row| Some((row.split_once('\t')?.0, row)));
+    rows.collect()
+});
+
+/// The version of a kind's defaults. A kind without one is neither stamped nor trusted.
+pub(super) fn version(definition: &str) -> Option<&'static str> {
+    ROWS.get(definition).copied()
+}
+
+fn stamp(version: &str, json: &[u8]) -> [u8; BITS] {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(fingerprint.as_bytes());
+    hasher.update(version.as_bytes());
     hasher.update(json);
     let checksum = hasher.finalize();
     std::array::from_fn(|bit| b" \t"[(checksum >> bit & 1) as usize])
 }
 
-pub(super) fn append(json: &[u8]) -> Vec<u8> {
-    [json, &stamp(FINGERPRINT, json)].concat()
+pub(super) fn append(json: &[u8], version: &str) -> Vec<u8> {
+    [json, &stamp(version, json)].concat()
 }
 
-/// The JSON without any build's stamp, and whether it had this build's.
-pub(super) fn split(stored: &[u8]) -> (&[u8], bool) {
+/// The JSON without any stamp, and whether it had this version's.
+pub(super) fn split<'a>(stored: &'a [u8], version: Option<&str>) -> (&'a [u8], bool) {
     let json = stored.trim_ascii_end();
     let found = &stored[json.len()..];
-    (json, found.len() == BITS && found == stamp(FINGERPRINT, json))
+    let is_current = found.len() == BITS && version.is_some_and(|version| found == stamp(version, json));
+    (json, is_current)
 }
 
 #[cfg(test)]
@@ -32,16 +53,22 @@ mod tests {
     const JSON: &[u8] = br#"{"a":1}"#;
 
     #[test]
-    fn stamp_matches_only_the_same_object_and_build() {
-        let stamped = append(JSON);
-        assert_eq!(split(&stamped), (JSON, true));
-        assert_eq!(split(JSON), (JSON, false));
-        assert_eq!(split(&stamped[..stamped.len() - 1]), (JSON, false));
-        assert_eq!(
-            split(&[JSON, &stamp("another build", JSON)].concat()),
-            (JSON, false)
-        );
-        assert!(!split(&[br#"{"a":2}"#, &stamped[JSON.len()..]].concat()).1);
-        assert!(!split(b"").1);
+    fn stamp_matches_only_the_same_object_and_version() {
+        let (stamped, own) = (append(JSON, "1"), Some("1"));
+        assert_eq!(split(&stamped, own), (JSON, true));
+        assert_eq!(split(&stamped, Some("2")), (JSON, false));
+        assert_eq!(split(&stamped, None), (JSON, false));
+        assert_eq!(split(JSON, own), (JSON, false));
+        assert_eq!(split(&stamped[..stamped.len() - 1], own), (JSON, false));
+        assert!(!split(&[br#"{"a":2}"#, &stamped[JSON.len()..]].concat(), own).1);
+        assert!(!split(b"", own).1);
+    }
+
+    #[test]
+    fn stamps_by_source_hash_and_by_kind_do_not_match_each_other() {
+        let source_hash = "0123456789abcdef";
+        let pod = version("io.k8s.api.core.v1.Pod").unwrap();
+        assert_eq!(split(&append(JSON, source_hash), Some(pod)), (JSON, false));
+        assert_eq!(split(&append(JSON, pod), Some(source_hash)), (JSON, false));
     }
 }
