@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_base::Shutdown;
 use keelson_client::{Cache, Informer, Informers, Key, Object, Progress, Recorder};
 use keelson_controller::runtime::WorkError;
@@ -103,6 +103,15 @@ impl Context {
                 () = context.shutdown.wait() => {}
             }
         });
+    }
+
+    /// The shared cache of nodes, without their images. A node's status must therefore be patched, not replaced.
+    pub(crate) fn nodes(&self) -> Informer<Node> {
+        self.trimmed_informer(|node: &mut Node| {
+            if let Some(status) = &mut node.status {
+                status.images = None;
+            }
+        })
     }
 
     /// The cache of pods that the built-in controllers share.

@@ -25,7 +25,7 @@ pub fn start(context: &Context) {
         tracing::info!(controller = NAME, "not started: no --allocate-node-cidrs");
         return;
     }
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     let queue = Queue::default();
     triggers::on_self(&nodes, &queue);
     let (freed, all) = (queue.clone(), nodes.clone());

@@ -35,7 +35,7 @@ const SWEEP_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     let pods = context.cached_pods();
     pods.add_index(BY_NODE, pods::by_node);
     let queue: Queue<Key> = Queue::default();

@@ -24,7 +24,7 @@ const NAME: &str = "taint-eviction-controller";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     let pods = context.cached_pods();
     pods.add_index(BY_NODE, pods::by_node);
     let queue = Queue::default();

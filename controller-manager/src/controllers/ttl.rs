@@ -23,7 +23,7 @@ const TIERS: [(usize, usize, &str); 5] = [
 
 /// Starts the controller. After a change of tier each node is annotated at its next update, which spreads the writes.
 pub fn start(context: &Context) {
-    let (nodes, queue) = (context.informer::<Node>(), Queue::default());
+    let (nodes, queue) = (context.nodes(), Queue::default());
     let tier = Arc::new(AtomicUsize::new(0));
     let (all, current) = (nodes.clone(), tier.clone());
     triggers::on_change(&nodes, &queue, move |event| {

@@ -49,7 +49,7 @@ pub fn start(context: &Context) {
         volumes: context.informer(),
         claims: context.informer(),
         pods: context.cached_pods(),
-        nodes: context.informer(),
+        nodes: context.nodes(),
         attachments: context.informer(),
         drivers: context.informer(),
         forces: !context.config.disable_force_detach_on_timeout,

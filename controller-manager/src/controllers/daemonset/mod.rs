@@ -35,7 +35,7 @@ const BURST: usize = 250;
 pub fn start(context: &Context) {
     let sets = context.informer::<DaemonSet>();
     let pods = context.cached_pods();
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     let revisions = context.informer::<ControllerRevision>();
     pods.add_index(owner::INDEX, owner::index);
     revisions.add_index(owner::INDEX, owner::index);

@@ -48,7 +48,7 @@ pub fn start(context: &Context) {
     let services = context.informer::<Service>();
     let pods = context.cached_pods();
     let slices = context.informer::<EndpointSlice>();
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     slices.add_index(INDEX, by_service);
     let queue = Queue::default();
     triggers::on_self(&services, &queue);

@@ -16,11 +16,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use keelson_client::{Event, EventType, Informer, Key, Recorder};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
+use serde_json::json;
 
 use self::health::Timeouts;
 pub(in crate::controllers) use self::health::ready;
@@ -40,7 +41,7 @@ pub const BY_NODE: &str = "node";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let nodes = context.informer::<Node>();
+    let nodes = context.nodes();
     let pods = context.cached_pods();
     pods.add_index(BY_NODE, pods::by_node);
     let lease_api: Api<Lease> = Api::namespaced(context.watch_client(), LEASE_NAMESPACE);
@@ -229,7 +230,7 @@ fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
             if health::ready(node) == "True" {
                 plan.note(not_ready(node));
             }
-            plan.actions.push(Action::update_status(&updated));
+            plan.actions.push(write_conditions(&updated));
             return Decided {
                 plan,
                 taints_no_execute: false,
@@ -260,6 +261,14 @@ fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
         plan,
         taints_no_execute: added,
     }
+}
+
+/// A patch, because the cached node lacks its images. It fails if the node has changed.
+fn write_conditions(node: &Node) -> Action {
+    let conditions = node.status.as_ref().map(|status| &status.conditions);
+    let version = &node.metadata.resource_version;
+    let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": conditions}});
+    Action::patch(Verb::MergePatch, node, patch).to_subresource("status")
 }
 
 fn not_ready(node: &Node) -> Note {
@@ -423,6 +432,17 @@ mod tests {
             (&"Unknown".into(), &"NodeStatusUnknown".into())
         );
         assert_eq!(conditions.len(), 4);
+    }
+
+    #[test]
+    fn patches_only_the_conditions_of_the_observed_node() {
+        let mut silent = node("True", &[]);
+        silent.metadata.resource_version = Some("7".to_owned());
+        let plan = decide(&silent, 100, 150, Some(0));
+        let action = &plan.actions[0];
+        assert!(matches!(action.verb, Verb::MergePatch));
+        assert_eq!(action.body["metadata"]["resourceVersion"], "7");
+        assert_eq!(action.body["status"].as_object().unwrap().len(), 1);
     }
 
     #[test]
