@@ -1,7 +1,8 @@
 //! Brings stored values to the form that is served: JSON of the cached version, with this release's defaults.
 //!
-//! Keelson's own JSON starts with its kind's head and has no trailing newline. It needs only defaulting, and not even that
-//! if it has its kind's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and normalized too.
+//! Keelson's own JSON starts with its kind's head and has no trailing newline. It needs only defaulting, and not
+//! even that if it has its kind's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and
+//! normalized too.
 
 mod retired;
 mod stamp;

@@ -1,8 +1,8 @@
 //! Marks a stored object as having its kind's current defaults, so that its readers need not parse it.
 //!
-//! The stamp is a checksum of the kind's row in `defaults.tsv` and the object, written after the JSON as 32 spaces and tabs.
-//! Every JSON decoder skips it, and every other writer drops it. It stops matching when the row or the object changes.
-//! Releases up to 0.4.0 put a hash of their sources in place of the row, so neither trusts the other's stamps.
+//! The stamp is a checksum of the kind's row in `defaults.tsv` and the object, written after the JSON as 32 spaces and
+//! tabs. Every JSON decoder skips it, and every other writer drops it. It stops matching when the row or the object
+//! changes. Releases up to 0.4.0 use a hash of their sources instead, so neither trusts the other's stamps.
 
 #[cfg(test)]
 mod golden;

@@ -1,8 +1,8 @@
 //! Checks that `defaults.tsv` changes whenever a kind's defaults do.
 //!
-//! A kind's digest covers what defaulting changes in generated objects, so a new field without a default leaves it alone.
-//! The objects cannot meet every condition. The row `sources` therefore changes with the text of the defaulting code, to
-//! prompt a check by hand. No stamp depends on that row.
+//! A kind's digest covers what defaulting changes in generated objects, so a new field without a default leaves it
+//! alone. The objects cannot meet every condition. The row `sources` therefore changes with the text of the defaulting
+//! code, to prompt a check by hand. No stamp depends on that row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
