@@ -9,6 +9,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
+use crate::io::output::say;
 use crate::model::addons::{Addon, DNS, NETWORK};
 use crate::model::cluster::Cluster;
 use crate::model::owned;
@@ -121,7 +122,17 @@ async fn maintain_one(
     for _ in 0..CONFLICTS_MAX {
         let found = api.get_opt(name).await?.map(|found| json!(found));
         let outcome = match withdrawals::plan(wanted, found.as_ref(), never_restored) {
-            Write::Nothing => return Ok(()),
+            Write::Nothing => {
+                let state = match found {
+                    Some(_) => "it is bound to another role".to_owned(),
+                    None => format!("ConfigMap {} lists it", withdrawals::CONFIG_MAP),
+                };
+                say(
+                    "withdrawn",
+                    format!("Not writing {}: {state}", withdrawals::key(wanted)),
+                );
+                return Ok(());
+            }
             Write::Create(object) => return ensure(client, &object).await,
             Write::Patch(patch) => api.patch(name, &params, &Patch::Merge(patch)).await,
         };

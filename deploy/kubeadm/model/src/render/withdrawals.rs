@@ -28,7 +28,7 @@ const SWITCHES: [&str; 3] = [
 /// What to do about one object.
 #[derive(Debug, PartialEq)]
 pub enum Write {
-    /// The operator has deleted it.
+    /// The operator has deleted it, or has bound its name to another role.
     Nothing,
     Create(Value),
     /// A merge patch.
@@ -69,6 +69,9 @@ pub fn plan(wanted: &Value, found: Option<&Value>, never_restored: &BTreeSet<Str
             false => Write::Create(object),
         };
     };
+    if found["roleRef"]["name"] != wanted["roleRef"]["name"] {
+        return Write::Nothing;
+    }
     if let Some(field) = list {
         let granted = last_granted(wanted, found, field);
         object[field] = json!(merge(&granted, items(&found[field]), items(&wanted[field])));
@@ -78,19 +81,20 @@ pub fn plan(wanted: &Value, found: Option<&Value>, never_restored: &BTreeSet<Str
 }
 
 fn last_granted(wanted: &Value, found: &Value, field: &str) -> Vec<Value> {
+    // Earlier releases emptied only the bindings that follow a setting.
+    let is_emptied = items(&found[field]).is_empty() && name(wanted) != rbac::NETWORK_POLICY;
     // A rollback replaces the list, and leaves the annotation as it was.
     let is_replaced = items(&found["metadata"]["managedFields"]).iter().any(|entry| {
         entry["manager"] == REPLACING_MANAGER && entry["fieldsV1"][format!("f:{field}")].is_object()
     });
-    if is_replaced {
+    if is_replaced && !is_emptied {
         return items(&found[field]).to_vec();
     }
     let recorded = found["metadata"]["annotations"][GRANTED].as_str();
     if let Some(granted) = recorded.and_then(|text| serde_json::from_str(text).ok()) {
         return granted;
     }
-    // Earlier releases recorded nothing. They emptied only the bindings that follow a setting.
-    let is_emptied = items(&found[field]).is_empty() && name(wanted) != rbac::NETWORK_POLICY;
+    // Earlier releases recorded nothing.
     let is_edit = is_emptied || entry_rules().iter().any(|rule| key(rule) == key(wanted));
     items(if is_edit { &wanted[field] } else { &found[field] }).to_vec()
 }
@@ -168,6 +172,26 @@ mod tests {
                 "{manager}"
             );
         }
+    }
+
+    #[test]
+    fn leaves_a_binding_to_another_role_alone() {
+        let mut found = rbac::admins();
+        found["roleRef"]["name"] = "view".into();
+        assert_eq!(
+            plan(&rbac::admins(), Some(&found), &BTreeSet::new()),
+            Write::Nothing
+        );
+    }
+
+    #[test]
+    fn keeps_a_binding_empty_that_an_earlier_agent_has_restored() {
+        let mut found = binding("b", &[]);
+        found["metadata"]["managedFields"] = json!([{"manager": "kubeadm", "fieldsV1": {"f:subjects": {}}}]);
+        assert_eq!(
+            written(&binding("b", &["wanted"]), Some(&found))["subjects"],
+            json!([])
+        );
     }
 
     #[test]
