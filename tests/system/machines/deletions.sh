@@ -66,11 +66,14 @@ intended_deletions_last() {
     quietly k annotate clusterrole kubeadm:get-nodes keelson.io/restore=false
     k get clusterrole kubeadm:get-nodes -o yaml > "$work/role"
     quietly k delete clusterrole kubeadm:get-nodes
+    until_true 60 "the withdrawal is recorded" shows ClusterRole.kubeadm_get-nodes system get configmap keelson-never-restored -o yaml
+    quietly k delete storageclass local-path
+    shows 'Not writing ClusterRole.kubeadm_get-nodes' machine one kubeadm upgrade apply --yes
+    fails_with NotFound k get storageclass local-path
     quietly machine one kubeadm addon disable local-storage
     # The agent handles the deletions of one kind in order.
     quietly k delete --wait=false clusterrole keelson:network-policy
     until_true 60 "a later deletion is undone" k get clusterrole keelson:network-policy
-    until_true 60 "the withdrawal is recorded" shows ClusterRole.kubeadm_get-nodes system get configmap keelson-never-restored -o yaml
     quietly machine one kubeadm init phase bootstrap-token
     fails_with NotFound k get clusterrole kubeadm:get-nodes
     equals "" k get clusterroles -l keelson.io/addon -o name

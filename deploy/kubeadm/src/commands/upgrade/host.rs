@@ -160,7 +160,7 @@ impl UpgradeHost for Machine {
                 .await?
                 .unwrap_or_default()
             {
-                manifest::apply(&client, new, &addon).await?;
+                manifest::update(&client, new, &addon).await?;
             }
             let shared = legacy::rights_are_shared(&client).await?;
             for addon in addons::enabled(&new.cluster) {

@@ -20,7 +20,7 @@ pub(super) async fn complete_upgrade(
     versions::wait_for_all_nodes(client).await?;
     // The version comes last, so that an interruption repeats this.
     for addon in selection::fetch(client).await?.unwrap_or_default() {
-        manifest::apply_at(client, settings, &addon, MINOR).await?;
+        manifest::update_at(client, settings, &addon, MINOR).await?;
     }
     versions::raise(client).await
 }

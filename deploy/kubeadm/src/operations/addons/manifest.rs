@@ -17,6 +17,8 @@ use crate::operations::{api, versions};
 pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
 /// Operators may edit objects of these kinds, so existing ones only get [`EXPANSION`], if they lack it.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
+/// Only enabling an add-on creates objects of these kinds, so a deleted one stays deleted.
+const CLASSES: [&str; 2] = ["IngressClass", "StorageClass"];
 /// The field of a StorageClass that earlier releases did not set.
 const EXPANSION: &str = "allowVolumeExpansion";
 /// APIServices that add-ons serve only since a minor version. Discovery would fail while an older one still runs.
@@ -81,18 +83,38 @@ pub async fn check(client: &Client, addon: &Optional) -> anyhow::Result<()> {
 
 /// Creates or updates the add-on's objects.
 pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
-    apply_at(client, settings, addon, versions::fetch(client).await?).await
+    let objects = objects_at(addon, versions::fetch(client).await?)?;
+    write(client, settings, objects).await
 }
 
-/// As [`apply`], for a cluster whose oldest node has this minor version.
-pub(crate) async fn apply_at(
+/// As [`apply`] for an add-on that is already enabled. It creates no class.
+pub(crate) async fn update(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
+    update_at(client, settings, addon, versions::fetch(client).await?).await
+}
+
+/// As [`update`], for a cluster whose oldest node has this minor version.
+pub(crate) async fn update_at(
     client: &Client,
     settings: &Settings,
     addon: &Optional,
     minor: u32,
 ) -> anyhow::Result<()> {
+    let mut objects = Vec::new();
+    for object in objects_at(addon, minor)? {
+        if !is_class(&object) || read(client, &object).await?.is_some() {
+            objects.push(object);
+        }
+    }
+    write(client, settings, objects).await
+}
+
+fn is_class(object: &Value) -> bool {
+    CLASSES.iter().any(|kind| object["kind"] == *kind)
+}
+
+async fn write(client: &Client, settings: &Settings, objects: Vec<Value>) -> anyhow::Result<()> {
     let placement = super::placement::fetch(client).await?;
-    for mut object in objects_at(addon, minor)? {
+    for mut object in objects {
         placement.limit(&mut object);
         let settled = async || {
             let found = read(client, &object).await?;
@@ -151,7 +173,7 @@ fn server_of(object: &mut Value) -> Option<&mut Value> {
 
 /// Whether the object is a class, and the cluster already has a default class of that kind.
 async fn has_other_default(client: &Client, object: &Value) -> anyhow::Result<bool> {
-    if object["kind"] != "IngressClass" && object["kind"] != "StorageClass" {
+    if !is_class(object) {
         return Ok(false);
     }
     let classes = api::api_of(client, object)?.list(&ListParams::default()).await?;

@@ -304,7 +304,7 @@ async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let ca = files::read(&layout.pki_file("ca.crt"))?;
     api::maintain(client, &[objects::cluster_info(settings, &ca)]).await?;
     for addon in selection::fetch(client).await?.unwrap_or_default() {
-        manifest::apply(client, settings, &addon).await?;
+        manifest::update(client, settings, &addon).await?;
     }
     for name in [encryption::CONFIG_MAP, backup::target::CONFIG_MAP] {
         let Some(mut found) = config_maps.get_opt(name).await? else {
