@@ -86,6 +86,8 @@ pub struct Run {
     pub found: Option<Found>,
     /// The value of `--open-firewall`.
     pub(crate) firewall: Option<Permission>,
+    /// Whether a Node that is already a control node keeps the labels and taints that the operator has left it.
+    pub(crate) keeps_marks: bool,
     /// Units that are written but not started. They start together, which saves reloads of systemd.
     queued: Vec<&'static str>,
 }
@@ -158,6 +160,7 @@ impl Run {
             options,
             found: None,
             firewall: None,
+            keeps_marks: false,
             queued: Vec::new(),
         }
     }

@@ -150,7 +150,10 @@ impl Procedure<Machine> for Restore<'_> {
                 .files
                 .as_ref()
                 .map_or(Ok(()), |files| files.restore(&manifest.settings, &run.settings)),
-            Step::StartNode => run.execute(rest).await,
+            Step::StartNode => {
+                run.keeps_marks = true;
+                run.execute(rest).await
+            }
             Step::ForgetOtherControlNodes => forget_other_control_nodes(run).await,
             Step::Finish => {
                 reinstate_registries(run, manifest).await;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
+use kube::{Client, ResourceExt};
+use serde_json::{Value, json};
 
 use super::Run;
 use crate::certificates::pki;
@@ -94,34 +94,41 @@ pub async fn mark(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     let (client, node) = (admin(run).await?, &run.settings.node);
     say(phase, format!("Marking the node {} as control-plane", node.name));
     api::wait_registered(&client, &run.settings).await?;
-    let default = Taint {
-        key: CONTROL_PLANE_ROLE.to_owned(),
-        effect: "NoSchedule".to_owned(),
-        ..Taint::default()
-    };
-    let wanted = node.taints.clone().unwrap_or_else(|| vec![default]);
-    let labels = json!({CONTROL_PLANE_ROLE: "", NO_LOAD_BALANCERS: ""});
-    let nodes: Api<Node> = Api::all(client);
+    let (nodes, keeps_marks) = (Api::<Node>::all(client), run.keeps_marks);
     let update = async || {
         let current = nodes.get(&node.name).await?;
-        let mut taints = current.spec.and_then(|spec| spec.taints).unwrap_or_default();
-        taints.retain(|old| {
-            !wanted
-                .iter()
-                .any(|new| new.key == old.key && new.effect == old.effect)
-        });
-        taints.extend_from_slice(&wanted);
-        let version = current.metadata.resource_version;
-        let patch =
-            json!({"metadata": {"labels": labels, "resourceVersion": version}, "spec": {"taints": taints}});
-        Ok(nodes
-            .patch(&node.name, &PatchParams::default(), &Patch::Merge(patch))
-            .await?)
+        if let Some(patch) = marks_patch(current, node.taints.as_deref(), keeps_marks) {
+            nodes
+                .patch(&node.name, &PatchParams::default(), &Patch::Merge(patch))
+                .await?;
+        }
+        anyhow::Ok(())
     };
     api::retry(Duration::from_secs(60), update)
         .await
-        .map(drop)
         .context("update the Node")
+}
+
+fn marks_patch(current: Node, configured: Option<&[Taint]>, keeps_marks: bool) -> Option<Value> {
+    if keeps_marks && current.labels().contains_key(CONTROL_PLANE_ROLE) {
+        return None;
+    }
+    let default = [Taint {
+        key: CONTROL_PLANE_ROLE.to_owned(),
+        effect: "NoSchedule".to_owned(),
+        ..Taint::default()
+    }];
+    let wanted = configured.unwrap_or(&default);
+    let mut taints = current.spec.and_then(|spec| spec.taints).unwrap_or_default();
+    taints.retain(|old| {
+        !wanted
+            .iter()
+            .any(|new| new.key == old.key && new.effect == old.effect)
+    });
+    taints.extend_from_slice(wanted);
+    let labels = json!({CONTROL_PLANE_ROLE: "", NO_LOAD_BALANCERS: ""});
+    let version = current.metadata.resource_version;
+    Some(json!({"metadata": {"labels": labels, "resourceVersion": version}, "spec": {"taints": taints}}))
 }
 
 /// Creates the tokens, the rules for joining machines, and `cluster-info`.
@@ -207,4 +214,21 @@ pub fn join_command(endpoint: &str, token: &str, ca: &std::path::Path) -> anyhow
     Ok(format!(
         "kubeadm join {endpoint} --token {token} --discovery-token-ca-cert-hash {hash} "
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_does_not_taint_a_control_node_again() {
+        let node = |label: &str| -> Node {
+            serde_json::from_value(json!({"metadata": {"labels": {label: ""}}})).unwrap()
+        };
+        assert_eq!(marks_patch(node(CONTROL_PLANE_ROLE), None, true), None);
+        for (label, keeps_marks) in [("other", true), (CONTROL_PLANE_ROLE, false)] {
+            let patch = marks_patch(node(label), None, keeps_marks).unwrap();
+            assert_eq!(patch["spec"]["taints"][0]["key"], CONTROL_PLANE_ROLE);
+        }
+    }
 }
