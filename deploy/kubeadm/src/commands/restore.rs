@@ -199,6 +199,10 @@ fn finish(run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {
         "restore",
         format!("The cluster is restored and serves {endpoint}"),
     );
+    say(
+        "restore",
+        "Rights are as in the backup: repeat any later withdrawal, such as that of a leaked admin.conf",
+    );
     if endpoint != manifest.settings.endpoint() {
         say(
             "restore",

@@ -19,6 +19,8 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::render::rbac;
 
+/// The group of `admin.conf`, and its binding.
+const ADMINS: &str = "kubeadm:cluster-admins";
 /// How long an API server may take to honour a new binding.
 const BINDING_LIMIT: Duration = Duration::from_secs(10);
 
@@ -85,6 +87,26 @@ pub(crate) fn warn_if_external(settings: &Settings) {
             pki::AGENTS
         ));
     }
+}
+
+/// A new `admin.conf` has the usual group, whose rights the operator may have withdrawn.
+pub(crate) async fn warn_if_revoked(client: &Client, layout: &Layout) {
+    let found = Api::<ClusterRoleBinding>::all(client.clone())
+        .get_opt(ADMINS)
+        .await;
+    if found.is_ok_and(|binding| !binds_admins(binding)) {
+        warn(format!(
+            "the group {ADMINS} is revoked, so a new {} has no rights: see docs/tasks/revoke-admin.md",
+            layout.conf("admin").display()
+        ));
+    }
+}
+
+fn binds_admins(binding: Option<ClusterRoleBinding>) -> bool {
+    let subjects = binding.and_then(|binding| binding.subjects).unwrap_or_default();
+    subjects
+        .iter()
+        .any(|one| one.kind == "Group" && one.name == ADMINS)
 }
 
 /// A client that needs no binding. Most control nodes have no `super-admin.conf`, so its key exists only in memory.
@@ -155,6 +177,14 @@ mod tests {
             issue(&settings).unwrap();
             assert_eq!(api::own_conf(layout), path);
         }
+    }
+
+    #[test]
+    fn a_deleted_or_emptied_binding_revokes_the_administrators() {
+        let mut binding: ClusterRoleBinding = serde_json::from_value(rbac::admins()).unwrap();
+        assert!(binds_admins(Some(binding.clone())));
+        binding.subjects = None;
+        assert!(!binds_admins(Some(binding)) && !binds_admins(None));
     }
 
     #[test]

@@ -94,6 +94,7 @@ pub async fn mark(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     let (client, node) = (admin(run).await?, &run.settings.node);
     say(phase, format!("Marking the node {} as control-plane", node.name));
     api::wait_registered(&client, &run.settings).await?;
+    identity::warn_if_revoked(&client, &run.settings.layout).await;
     let (nodes, keeps_marks) = (Api::<Node>::all(client), run.keeps_marks);
     let update = async || {
         let current = nodes.get(&node.name).await?;
