@@ -20,12 +20,13 @@ pub const IMAGES: &str = "images";
 pub const IP_FORWARDING: &str = "ip-forwarding";
 pub const MANIFESTS: &str = "manifests";
 pub const NETWORK_SWITCH: &str = "network-switch";
+pub const OBJECTS: &str = "objects";
 pub const REGISTRIES: &str = "registries";
 pub const ROLLOUTS: &str = "rollouts";
 pub const VIRTUAL_IP: &str = "virtual-ip";
 
 /// Each automatism, and the consequence of holding it.
-pub const ALL: [(&str, &str); 14] = [
+pub const ALL: [(&str, &str); 15] = [
     (ADDONS, "add-ons are not installed, updated or removed"),
     (BACKUPS, "no backup is taken, uploaded or deleted"),
     (CERTIFICATES, "certificates are not renewed, and will expire"),
@@ -37,6 +38,7 @@ pub const ALL: [(&str, &str); 14] = [
     (IP_FORWARDING, "IP forwarding is not turned on"),
     (MANIFESTS, "the manifests directory is not applied"),
     (NETWORK_SWITCH, "the pod network is not turned on"),
+    (OBJECTS, "this node restores no deleted API object"),
     (REGISTRIES, "the registry setting is not applied"),
     (ROLLOUTS, "upgrades, reboots and rotations are not accepted"),
     (VIRTUAL_IP, "this node does not take the virtual IP"),

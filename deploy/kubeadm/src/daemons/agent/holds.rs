@@ -14,7 +14,7 @@ use crate::model::settings::Settings;
 static CHANGED: Notify = Notify::const_new();
 
 /// The tasks whose rows in the report have the name of their hold.
-const WITH_ROWS: [&str; 3] = [holds::IMAGES, holds::MANIFESTS, holds::REGISTRIES];
+const WITH_ROWS: [&str; 4] = [holds::IMAGES, holds::MANIFESTS, holds::OBJECTS, holds::REGISTRIES];
 
 pub(super) async fn watch(settings: &Settings, failures: &Failures, findings: &Findings) {
     let dir = holds::directory(&settings.layout);

@@ -17,11 +17,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::findings::Findings;
+use super::holds::unless_held;
 use super::{RETRY_DELAY, departures, on_change, repeat};
 use crate::certificates::pki;
 use crate::io::files;
 use crate::io::text::describe;
 use crate::model::cluster::CONTROL_NODES;
+use crate::model::holds;
 use crate::model::owned::{Copies, Marks};
 use crate::model::settings::Settings;
 use crate::operations::owned::{self, Collection};
@@ -43,8 +45,12 @@ pub(super) async fn run(settings: &Settings, findings: &Findings) {
             findings,
             failures: RefCell::default(),
         };
-        keeper.run(&owned::collections(settings)?).await;
-        Ok(())
+        let collections = owned::collections(settings)?;
+        unless_held(settings, holds::OBJECTS, async {
+            keeper.run(&collections).await;
+            Ok(())
+        })
+        .await
     })
     .await;
 }
@@ -203,7 +209,8 @@ impl Keeper<'_> {
             Ok(()) => failures.remove(key),
             Err(error) => failures.insert(key.to_owned(), describe(error)),
         };
-        self.findings.replace("objects", Vec::from_iter(failures.clone()));
+        self.findings
+            .replace(holds::OBJECTS, Vec::from_iter(failures.clone()));
         outcome
     }
 
