@@ -6,9 +6,10 @@ use k8s_openapi::api::admissionregistration::v1::{
 };
 use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt};
+use kubeadm_model::api::is_never_restored;
 use serde_json::Value;
 
-use super::{api, upgraded};
+use super::{api, repairs, upgraded};
 use crate::model::owned::name;
 use crate::model::settings::Settings;
 use crate::render::rbac;
@@ -32,7 +33,7 @@ pub(crate) async fn replace(client: &Client, settings: &Settings) -> anyhow::Res
     upgraded::wait_for_other_control_nodes(client, settings).await?;
     // The wait can be long, and other agents write the same objects.
     for step in fetch_steps(client).await? {
-        execute(client, step).await?;
+        execute(client, settings, step).await?;
     }
     Ok(())
 }
@@ -73,7 +74,7 @@ fn plan(policies: &[ValidatingAdmissionPolicy], bindings: &[ValidatingAdmissionP
     steps
 }
 
-async fn execute(client: &Client, step: Step) -> anyhow::Result<()> {
+async fn execute(client: &Client, settings: &Settings, step: Step) -> anyhow::Result<()> {
     match step {
         Step::Unbind(old) => {
             api::is_found(bindings(client).delete(old, &DeleteParams::default()).await)
@@ -87,7 +88,13 @@ async fn execute(client: &Client, step: Step) -> anyhow::Result<()> {
                 "removed an admission policy that the API server has replaced"
             );
         }
-        Step::Write(object) => api::ensure(client, &object).await?,
+        Step::Write(object) if is_never_restored(client, &object).await? => {}
+        Step::Write(object) => {
+            api::ensure(client, &object).await?;
+            let kind = object["kind"].as_str().unwrap_or_default();
+            let message = format!("Wrote the missing or outdated {kind} {}", name(&object));
+            repairs::record(client, settings, &object, "Restored", &message).await;
+        }
     }
     Ok(())
 }
