@@ -89,6 +89,7 @@ back_up() {
     echo "$file" >> "$work/$1.backups"
     cp "$work/objects" "$work/objects.saved"
     touch "$work/admins" && cp "$work/admins" "$work/admins.saved"
+    save_holds "$1" "$2"
     cp "$work/$1$file" "$programs/backup.tar"
     [ "$2" = whole ] || without_files "$work/$1$file" "$programs/backup.tar"
 }
@@ -98,6 +99,7 @@ restore() {
     cp "$work/objects.saved" "$work/objects"
     cp "$work/admins.saved" "$work/admins"
     run_to_end "$1" "$3" restore /usr/local/bin/backup.tar
+    expect_saved_holds "$1"
     # The backup also brings back the Nodes of machines that were lost earlier.
     until_true 120 "the API answers" api get nodes
     mapfile -t lost < <(api get nodes -o name | cut -d/ -f2 | grep -vxFf <(nodes))

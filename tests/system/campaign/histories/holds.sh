@@ -16,6 +16,14 @@ hold_unit() {
 
 forget_disabled_units() { rm -f "$work/$1.disabled"; }
 
+# save_holds NAME whole|without-files: a backup has both kinds as holds.
+save_holds() {
+    touch "$work/$1".{held,disabled}
+    if [ "$2" = whole ]; then cat "$work/$1".{held,disabled}; fi > "$work/holds.saved"
+}
+
+expect_saved_holds() { cat "$work/holds.saved" >> "$work/$1.held"; }
+
 check_holds() {
     local unit units=()
     [ ! -e "$work/$1.held" ] || mapfile -t units < "$work/$1.held"

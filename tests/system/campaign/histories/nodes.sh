@@ -32,7 +32,7 @@ api() {
 # blank_machine NAME ADDRESS
 blank_machine() {
     local index
-    if [ -e "$work/$1" ]; then umount "$work/$1" && rm -rf "$work/$1".{files,backups,journals}; fi
+    if [ -e "$work/$1" ]; then umount "$work/$1" && rm -rf "$work/$1".{files,backups,journals,held,disabled}; fi
     for index in "${!lost[@]}"; do [ "${lost[index]}" != "$1" ] || unset 'lost[index]'; done
     unset "off[$1]"
     if [ -n "${is_upstream:-}" ]; then upstream_machine "$1" "${2##*.}"; else new_machine "$1" "${2##*.}"; fi
