@@ -128,7 +128,7 @@ impl Proxy {
                 () = rules.changed() => if self.tables.iter().any(|(_, sentinel)| !sentinel.is_intact()) {
                     // Before the first sync there are no rules to lose.
                     if self.tables.iter().any(|(table, _)| table.is_known()) {
-                        tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+                        self.report_lost_rules(&recorder);
                     }
                     self.health.behind();
                     (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
@@ -239,6 +239,21 @@ impl Proxy {
         let families = self.tables.iter().map(|(table, _)| table.family());
         self.metrics.synced(families, began.elapsed(), Timestamp::now());
         Ok(())
+    }
+
+    fn report_lost_rules(&self, recorder: &Recorder) {
+        tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+        // As for the kubelet's events, the name stands in for the UID.
+        let name = Some(self.context.node.name.clone());
+        let node = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Node".to_owned()),
+            uid: name.clone(),
+            name,
+            ..ObjectReference::default()
+        };
+        let message = "Restoring the rules of Services, which another program removed";
+        recorder.event_on(node, EventType::Warning, "ServiceRulesRestored", message);
     }
 
     fn report_denied(&self, name: &ServiceName, ip: IpAddr, recorder: &Recorder) {

@@ -199,6 +199,9 @@ impl Netlink {
                 .map(|route| (routes::gateway(route), route_mtu(route)));
             // One bad Node must not cut off the others.
             let set = if found != Some((Some(via.gateway()), mtu)) {
+                if found.is_none() && applied.and_then(|applied| applied.routes.get(net)) == Some(via) {
+                    crate::repairs::note("RouteRestored", "Adding missing routes to other nodes' pods");
+                }
                 self.set_route(*net, via, mtu, device, found.is_some()).await
             } else if applied.and_then(|applied| applied.routes.get(net)) != Some(via) {
                 self.set_peer(via, device).await

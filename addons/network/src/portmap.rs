@@ -76,6 +76,10 @@ async fn reconcile(conf_dir: &Path, state_dir: &Path, restored: &mut Calls) -> R
             sandbox,
             "the rules for a pod's host ports are missing; restoring them"
         );
+        crate::repairs::note(
+            "HostPortsRestored",
+            "Restoring the missing rules of pods' host ports",
+        );
         restored.insert(sandbox.clone(), call.clone());
         // The nftables backend would duplicate the rules that are left. It fails if none is.
         _ = call.run("DEL").await;

@@ -228,6 +228,11 @@ impl<'a> Router<'a> {
             if self.applied.as_ref() != Some(&desired) {
                 let routes = desired.routes.len();
                 tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes, "the pod network is set up");
+            } else if host.configured.is_empty() {
+                crate::repairs::note(
+                    "CNIConfigRestored",
+                    "Wrote the missing or damaged CNI configuration again",
+                );
             }
         }
         for (reason, message) in self

@@ -43,6 +43,9 @@ impl Netlink {
             return Ok(());
         };
         if self.link(BRIDGE).await?.is_none() {
+            if seen.mac.is_some() {
+                crate::repairs::note("BridgeRestored", &format!("Creating the deleted {BRIDGE} again"));
+            }
             // Running pods have the old address in their neighbour caches.
             let mac = seen
                 .mac
@@ -101,6 +104,7 @@ impl Netlink {
                     && (seen.ports.contains(name) || is_recorded()) =>
                 {
                     tracing::warn!(port = name, "reconnecting a pod to {BRIDGE}");
+                    crate::repairs::note("BridgeRestored", &format!("Reconnecting pods to {BRIDGE}"));
                     let port = LinkUnspec::new_with_index(index).controller(bridge);
                     self.0.link().set(port.build()).execute().await?;
                     let hairpin = LinkBridgePort::new(index).hairpin(true);
