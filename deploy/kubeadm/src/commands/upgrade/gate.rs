@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use keelson_base::fatal::{Cause, Code};
+use kube::api::{Patch, PatchParams};
 
 use crate::host::health::{self, Endpoint};
 use crate::host::probe::Owner;
@@ -30,6 +31,8 @@ const HANDOVER: Duration = Duration::from_secs(1);
 const FRESH: Duration = Duration::from_secs(2);
 /// How long a unit may keep failing for a cause that could pass, such as a port in use.
 const CRASH_LIMIT: Duration = Duration::from_secs(10);
+/// How long a ready API server may refuse a kubelet. After 50 s, every node and its pods would count as not ready.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
 
 pub struct Gate<'a> {
     settings: &'a Settings,
@@ -39,6 +42,8 @@ pub struct Gate<'a> {
     /// The results of the checks before the change.
     before: Checks,
     baseline: Option<Baseline>,
+    /// Whether this node's API server took its kubelet's writes before the change.
+    served_kubelet: bool,
 }
 
 impl<'a> Gate<'a> {
@@ -50,6 +55,7 @@ impl<'a> Gate<'a> {
             passed: Vec::new(),
             before: Checks::new(),
             baseline: None,
+            served_kubelet: false,
         }
     }
 
@@ -72,9 +78,12 @@ impl<'a> Gate<'a> {
             Baseline::measure(&client, old, &old.node.name, old.node.control_plane).await
         };
         let (before, baseline) = tokio::join!(Box::pin(checker.round()), Box::pin(baseline));
+        let write = tokio::time::timeout(REFUSAL_LIMIT, Box::pin(write_as_kubelet(old)));
+        let served_kubelet = old.node.control_plane && matches!(write.await, Ok(Ok(())));
         Self {
             before,
             baseline,
+            served_kubelet,
             ..self
         }
     }
@@ -167,6 +176,9 @@ impl<'a> Gate<'a> {
         let pid = api::retry(self.limit, healthy)
             .await
             .with_context(|| self.not_healthy(unit))??;
+        if unit == "kube-apiserver" && self.served_kubelet {
+            Box::pin(require_kubelet_admitted(self.settings)).await?;
+        }
         self.passed.push((unit, pid));
         Ok(())
     }
@@ -263,6 +275,28 @@ async fn connect(settings: &Settings) -> anyhow::Result<kube::Client> {
     }
 }
 
+/// A dry run of the kubelet's heartbeat, on this node's API server. The kubelet itself may be using another.
+async fn write_as_kubelet(settings: &Settings) -> anyhow::Result<()> {
+    let client = api::connect(&settings.layout.conf("kubelet"), Some(&settings.local_server())).await?;
+    let patch = Patch::Merge(serde_json::json!({"spec": {"leaseTransitions": 1}}));
+    kube::Api::<Lease>::namespaced(client, "kube-node-lease")
+        .patch(&settings.node.name, &PatchParams::default().dry_run(), &patch)
+        .await?;
+    Ok(())
+}
+
+/// Other errors are left to the rest of the gate, which waits longer.
+async fn require_kubelet_admitted(settings: &Settings) -> anyhow::Result<()> {
+    match api::retry(REFUSAL_LIMIT, async || write_as_kubelet(settings).await).await {
+        Err(error) if is_forbidden(&error) => Err(error.context("kube-apiserver now refuses the kubelet")),
+        _ => Ok(()),
+    }
+}
+
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.code == 403)
+}
+
 /// Whether further restarts will not help a unit that has been failing for this long.
 fn is_hopeless(cause: &Cause, failing_for: Duration) -> bool {
     matches!(cause.code, Code::InvalidSettings | Code::PermissionDenied) || failing_for >= CRASH_LIMIT
@@ -277,5 +311,15 @@ mod tests {
         let gives_up = |code, failing_for| is_hopeless(&Cause::new(code, ""), failing_for);
         assert!(gives_up(Code::InvalidSettings, Duration::ZERO));
         assert!(!gives_up(Code::AddressInUse, Duration::ZERO) && gives_up(Code::Other, CRASH_LIMIT));
+    }
+
+    #[test]
+    fn recognizes_a_refusal_behind_a_timeout() {
+        let answer = |code: u16| {
+            let status = serde_json::json!({"status": "Failure", "code": code});
+            let error = kube::Error::Api(serde_json::from_value(status).unwrap());
+            anyhow::Error::new(error).context("timed out")
+        };
+        assert!(is_forbidden(&answer(403)) && !is_forbidden(&answer(503)));
     }
 }
