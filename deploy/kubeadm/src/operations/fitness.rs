@@ -31,6 +31,8 @@ const RECHECK: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A container that has restarted more recently may be crashing. This is twice the longest back-off.
 const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(10);
+/// So may one that has only just started for the first time, as after a drain.
+const STARTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
 const MESSAGE_BYTES_MAX: usize = 300;
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -221,10 +223,15 @@ async fn read(client: &Client, name: &str) -> anyhow::Result<(Node, Vec<Pod>)> {
 /// Whether a pod is meant to keep running, and does. Mirror pods also stand for the units that a change restarts.
 fn is_steady(pod: &Pod, now: Timestamp) -> bool {
     let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-    let has_just_restarted = |container: &ContainerStatus| {
+    let has_just_started = |container: &ContainerStatus| {
         let running = container.state.as_ref().and_then(|state| state.running.as_ref());
         let since = running.and_then(|running| running.started_at.as_ref());
-        container.restart_count > 0 && since.is_some_and(|time| now.duration_since(time.0) < STABLE_AFTER)
+        let age_min = if container.restart_count > 0 {
+            STABLE_AFTER
+        } else {
+            STARTED_AFTER
+        };
+        since.is_some_and(|time| now.duration_since(time.0) < age_min)
     };
     let mut containers = pod.status.iter().flat_map(|status| {
         let init = status.init_container_statuses.iter().flatten();
@@ -233,7 +240,7 @@ fn is_steady(pod: &Pod, now: Timestamp) -> bool {
     is_ready(pod)
         && policy.is_none_or(|policy| policy == "Always")
         && !pod.annotations().contains_key("kubernetes.io/config.mirror")
-        && !containers.any(has_just_restarted)
+        && !containers.any(has_just_started)
 }
 
 fn is_ready(pod: &Pod) -> bool {
@@ -296,7 +303,7 @@ mod tests {
 
     #[test]
     fn steady_pod_must_stay_ready_unless_it_is_deleted() {
-        let before = Baseline::of(&node("False"), &[ready(0)], Timestamp::UNIX_EPOCH);
+        let before = Baseline::of(&node("False"), &[ready(0)], Timestamp::UNIX_EPOCH + STARTED_AFTER);
         let compare = |pods: &[Pod]| {
             before
                 .compare(&node("False"), pods)
@@ -318,7 +325,7 @@ mod tests {
     #[test]
     fn crashing_pod_does_not_count_even_if_it_was_briefly_ready() {
         let down = [pod(&json!({"phase": "Running"}))];
-        for before in [ready(3), down[0].clone()] {
+        for before in [ready(3), ready(0), down[0].clone()] {
             let baseline = Baseline::of(&node("False"), &[before], Timestamp::UNIX_EPOCH);
             assert_eq!(baseline.compare(&node("False"), &down), Ok(()));
         }
