@@ -25,6 +25,8 @@ pub(crate) const PAUSE_IMAGE: &str = "keelson.local/pause:1";
 const NAMESPACE: &str = "kube-node-lease";
 const REMOVAL_LIMIT: Duration = Duration::from_secs(10);
 const LIFETIME_S: u32 = 300;
+/// How long a failed Job stays, so that the gate can read why its pod failed.
+const RETENTION_S: u32 = 60;
 
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
@@ -182,7 +184,7 @@ fn job(node: &str, image: &str) -> Value {
         "apiVersion": "batch/v1", "kind": "Job",
         "metadata": {"generateName": "keelson-gate-", "namespace": NAMESPACE},
         "spec": {
-            "backoffLimit": 0, "activeDeadlineSeconds": LIFETIME_S, "ttlSecondsAfterFinished": 0,
+            "backoffLimit": 0, "activeDeadlineSeconds": LIFETIME_S, "ttlSecondsAfterFinished": RETENTION_S,
             "template": {"spec": pod},
         },
     })
