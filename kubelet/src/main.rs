@@ -24,6 +24,7 @@ fn main() -> ExitCode {
         }
     };
     if keelson_base::settings::is_check_only() {
+        run::warn_about_crossed_thresholds(&config);
         return ExitCode::SUCCESS;
     }
     keelson_base::runtime::main("kubelet", keelson_base::runtime::WORKERS_FEW, |shutdown| {

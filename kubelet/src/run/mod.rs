@@ -1,7 +1,10 @@
 //! Starts the kubelet's components and runs until shutdown.
 
+mod crossed_thresholds;
 mod startup_times;
 mod wiring;
+
+pub use crossed_thresholds::warn_about_crossed_thresholds;
 
 use crate::loops::eviction::{self, usage};
 use crate::loops::{

@@ -1,5 +1,6 @@
 //! Has the components judge new settings before anything is stopped.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,15 +39,47 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
         ..settings.clone()
     });
     for unit in changed_units(&old, &new)? {
-        if let Some(cause) = failure(&new, &unit)? {
+        let outcome = try_unit(&new, &unit)?;
+        if let Some(cause) = outcome.failure {
             return Err(WouldNotStart {
                 unit: unit.name,
                 cause,
             }
             .into());
         }
+        refuse_evictions(&old, crossed_signals(&outcome.log))?;
     }
     Ok(())
+}
+
+/// A rollback would bring back neither the evicted pods nor the images that the kubelet has removed.
+fn refuse_evictions(old: &Settings, mut crossed: BTreeSet<String>) -> anyhow::Result<()> {
+    if crossed.is_empty() {
+        return Ok(());
+    }
+    // Under pressure, or with a kubelet that does not start, the change may be the repair.
+    let before = try_unit(old, &units::node::kubelet(old)).ok();
+    let Some(before) = before.filter(|before| before.failure.is_none()) else {
+        return Ok(());
+    };
+    let known = crossed_signals(&before.log);
+    crossed.retain(|signal| !known.contains(signal));
+    ensure!(
+        crossed.is_empty(),
+        "the kubelet would evict this node's pods, because {} is already below the new threshold, which is the \
+         amount that must stay free",
+        Vec::from_iter(crossed).join(", ")
+    );
+    Ok(())
+}
+
+/// The eviction signals that the kubelet's check has logged as being below their thresholds.
+fn crossed_signals(log: &str) -> BTreeSet<String> {
+    let signal = |line: &str| {
+        let record: serde_json::Value = serde_json::from_str(line).ok()?;
+        record["fields"]["crossed_signal"].as_str().map(str::to_owned)
+    };
+    log.lines().filter_map(signal).collect()
 }
 
 /// Checks the names and forms of a file's flags, which needs no node. A program that is not installed is left out.
@@ -108,14 +141,18 @@ fn changed_units(old: &Settings, new: &Settings) -> anyhow::Result<Vec<Unit>> {
 }
 
 /// Only the six components can check their files. The add-ons check their flags.
-fn failure(settings: &Settings, unit: &Unit) -> anyhow::Result<Option<String>> {
+fn try_unit(settings: &Settings, unit: &Unit) -> anyhow::Result<trial::Outcome> {
+    let without_log = |failure| trial::Outcome {
+        failure,
+        log: String::new(),
+    };
     if !unit.name.starts_with("kube") {
-        return Ok(refusal_of_flags(&unit.command));
+        return Ok(without_log(refusal_of_flags(&unit.command)));
     }
     if !orders::are_supported(settings) {
         let scratch = tempfile::tempdir().context("create a temporary directory")?;
         let checker = checker(settings, unit, &[], scratch.path())?;
-        return Ok(refusal(&checker.command, &checker.environment));
+        return Ok(without_log(refusal(&checker.command, &checker.environment)));
     }
     let mut unit = unit.clone();
     if let Some(sandbox) = &mut unit.sandbox {
@@ -128,7 +165,7 @@ fn failure(settings: &Settings, unit: &Unit) -> anyhow::Result<Option<String>> {
         &flags_from_environment(settings, &unit),
         scratch.path(),
     )?;
-    Ok(trial::run(&unit, Some(&checker))?.failure)
+    trial::run(&unit, Some(&checker))
 }
 
 fn is_yet_to_be_created(volume: &Volume) -> bool {
@@ -237,6 +274,19 @@ mod tests {
         assert_eq!(
             Vec::from_iter(changed.iter().map(|unit| unit.name)),
             ["kube-apiserver"]
+        );
+    }
+
+    #[test]
+    fn reads_crossed_signals_from_the_kubelets_log() {
+        let log = [
+            "not a record",
+            r#"{"level": "WARN", "fields": {"message": "a flag has no effect"}}"#,
+            r#"{"level": "WARN", "fields": {"crossed_signal": "nodefs.available"}}"#,
+        ];
+        assert_eq!(
+            Vec::from_iter(crossed_signals(&log.join("\n"))),
+            ["nodefs.available"]
         );
     }
 

@@ -21,14 +21,23 @@ const MOUNTED_FILES: &str = "/";
 
 /// Reads the node's available resources.
 pub fn left(settings: &Settings) -> Left {
+    left_of(
+        settings.limits.memory_bytes,
+        &settings.root_dir,
+        &settings.image_root,
+    )
+}
+
+/// As [`left`], before the kubelet has started.
+pub(crate) fn left_of(memory_bytes: i64, root_dir: &Path, image_root: &Path) -> Left {
     let (threads, threads_max) = machine::threads();
     Left {
         memory_bytes: (
             machine::meminfo("MemAvailable").max(0) as u64,
-            settings.limits.memory_bytes.max(0) as u64,
+            memory_bytes.max(0) as u64,
         ),
-        nodefs: machine::filesystem(&settings.root_dir),
-        imagefs: machine::filesystem(&settings.image_root),
+        nodefs: machine::filesystem(root_dir),
+        imagefs: machine::filesystem(image_root),
         threads: ((threads_max - threads).max(0) as u64, threads_max.max(0) as u64),
     }
 }
