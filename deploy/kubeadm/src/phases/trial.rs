@@ -13,7 +13,7 @@ use crate::io::text::describe;
 use crate::io::{files, process};
 use crate::model::configuration::{Arg, Configuration, Volume, parse_flags, with_extra_args};
 use crate::model::settings::Settings;
-use crate::model::{addons, encryption, layout};
+use crate::model::{addons, encryption, hardening, layout};
 use crate::render::objects;
 use crate::render::units::{self, Unit};
 
@@ -226,13 +226,21 @@ pub(crate) fn checker(
     flags.retain(|arg| {
         arg.name != "log-outputs" && !(is_unwritten && arg.name.starts_with("encryption-provider-config"))
     });
-    let own_files = files_of(settings, unit)?;
+    let mut own_files = files_of(settings, unit)?;
+    if hardening::is_enabled(settings) {
+        // The installation writes those that are missing.
+        let missing = hardening::files(&settings.layout)
+            .into_iter()
+            .filter(|(_, path, _)| !path.exists());
+        own_files.extend(missing.map(|(_, path, content)| (path, content.to_owned())));
+    }
     for arg in &mut flags {
         if arg.name == "audit-log-path" {
             arg.value = text(&scratch.join("audit.log"));
         } else if let Some((_, content)) = own_files.iter().find(|(file, _)| file == Path::new(&arg.value)) {
-            files::write_secret(&scratch.join(unit.name), content)?;
-            arg.value = text(&scratch.join(unit.name));
+            let copy = scratch.join(&arg.name);
+            files::write_secret(&copy, content)?;
+            arg.value = text(&copy);
         }
     }
     flags.extend_from_slice(extra);
@@ -288,6 +296,23 @@ mod tests {
             Vec::from_iter(crossed_signals(&log.join("\n"))),
             ["nodefs.available"]
         );
+    }
+
+    #[test]
+    fn tries_the_hardened_profile_before_its_files_exist() {
+        let (_dir, mut settings) = crate::testing::control_node();
+        hardening::enable(&mut settings).unwrap();
+        let (scratch, all) = (tempfile::tempdir().unwrap(), units::of(&settings).unwrap());
+        let server = all.iter().find(|unit| unit.name == "kube-apiserver").unwrap();
+        let command = checker(&settings, server, &[], scratch.path()).unwrap().command;
+        for (flag, _, content) in hardening::files(&settings.layout) {
+            let prefix = format!("--{flag}=");
+            let path = command
+                .iter()
+                .find_map(|word| word.strip_prefix(&prefix))
+                .unwrap();
+            assert_eq!(files::read(Path::new(path)).unwrap(), content);
+        }
     }
 
     #[test]
