@@ -23,6 +23,8 @@ pub(crate) struct Member {
     pub is_cordoned: bool,
     /// The text of the order annotation, not verified.
     pub order: Option<String>,
+    /// The names of the settings that only this node has.
+    pub local_settings: String,
     is_ready: bool,
     unhealthy: BTreeSet<String>,
     checks: Checks,
@@ -40,6 +42,7 @@ impl Member {
             is_down: api::is_silent(node),
             is_cordoned: api::is_cordoned(node),
             order: node.annotations().get(ANNOTATION).cloned(),
+            local_settings: facts.local_settings,
             is_ready: api::is_ready(node),
             unhealthy: report.components.into_keys().collect(),
             // A drained node may have run the pods of a replaced add-on.

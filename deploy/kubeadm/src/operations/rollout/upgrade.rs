@@ -97,6 +97,14 @@ async fn print_changes(rollout: &Rollout, request: &Request) -> anyhow::Result<(
         old.cluster = stored;
     }
     say("rollout", changes::describe(&old, &new));
+    for member in rollout.members("").await? {
+        if !member.local_settings.is_empty() && !request.skip.contains(&member.name) {
+            warn(format!(
+                "{} keeps its own values of {}, so the health gate tries no other values of these there",
+                member.name, member.local_settings
+            ));
+        }
+    }
     Ok(())
 }
 
