@@ -104,7 +104,12 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
         match voters.and_then(|()| host.back_up(old)) {
             Ok(path) => host.say(Self::NAME, format!("Saved a backup to {}", path.display())),
             Err(error) if self.force => host.warn(format!("{error:#}")),
-            Err(error) => return Err(error.context("nothing was changed; pass --force to upgrade anyway")),
+            Err(error) => {
+                return Err(error.context(
+                    "nothing was changed; repair that, or run 'kubeadm upgrade apply' or 'kubeadm upgrade node' on \
+                     this node with --force",
+                ));
+            }
         }
         Ok(())
     }
