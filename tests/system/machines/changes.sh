@@ -23,7 +23,18 @@ make_cluster() {
         # Its flag would override the eviction thresholds.
         : > "$work/$name/etc/default/kubelet"
     done
-    quietly machine c1 kubeadm init --token $token
+    # The machines see this machine's disk, which others fill.
+    cat > "$programs/init.yaml" << END
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+bootstrapTokens: [{token: "$token"}]
+---
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+evictionHard: {nodefs.available: "0%"}
+imageGCHighThresholdPercent: 100
+END
+    quietly machine c1 kubeadm init --config $shared/init.yaml
     for name in w1 w2; do quietly join $name 10.98.7.1; done
     use_admin_of c1
     quietly k taint nodes c1 node-role.kubernetes.io/control-plane-
