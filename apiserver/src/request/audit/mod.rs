@@ -58,17 +58,22 @@ impl Audit {
     pub fn new(options: &AuditOptions, metrics: &Audits) -> anyhow::Result<Option<Self>> {
         let (log, webhook) = (&options.audit_log_path, &options.audit_webhook_config_file);
         let has_backend = log.is_some() || webhook.is_some();
-        let Some(policy) = options.audit_policy_file.as_ref().filter(|_| has_backend) else {
-            if options.audit_policy_file.is_some() || has_backend {
-                tracing::warn!(
-                    "auditing is off: it requires --audit-policy-file, and --audit-log-path or \
-                     --audit-webhook-config-file"
-                );
-            }
+        if options.audit_policy_file.is_some() != has_backend {
+            tracing::warn!(
+                "auditing is off: it requires --audit-policy-file, and --audit-log-path or \
+                 --audit-webhook-config-file"
+            );
+        }
+        let Some(policy) = &options.audit_policy_file else {
             return Ok(None);
         };
         let refuse = |why: String| anyhow::anyhow!("--audit-policy-file {}: {why}", policy.display());
         let file = std::fs::read(policy).map_err(|error| refuse(error.to_string()))?;
+        // As upstream, a policy must be valid even if no events are written.
+        let parsed = Policy::parse(&file).map_err(refuse)?;
+        if !has_backend {
+            return Ok(None);
+        }
         let rotation = Rotation {
             bytes_max: match options.audit_log_maxsize {
                 0 => 100 * MIB,
@@ -84,7 +89,6 @@ impl Audit {
             let refuse = |why| anyhow::anyhow!("--audit-webhook-config-file {}: {why}", config.display());
             Webhook::new(config, options, metrics).map_err(refuse)
         });
-        let parsed = Policy::parse(&file).map_err(refuse)?;
         for warning in parsed.warnings() {
             tracing::warn!("--audit-policy-file {}: {warning}", policy.display());
         }
