@@ -204,7 +204,11 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     }
     let layout = args.paths.layout();
     let _lock = layout.lock()?;
-    upgrade::roll_back(&layout).await?;
+    if !cluster_wide && (args.config.is_some() || args.patches.is_some()) {
+        upgrade::roll_back_for_local_change(&args.paths.node()?).await?;
+    } else {
+        upgrade::roll_back(&layout).await?;
+    }
     let node = args.paths.node()?;
     let limit = args
         .health_timeout

@@ -147,12 +147,22 @@ impl Plan {
 
 /// Undoes an upgrade that was interrupted. Returns whether there was one.
 pub async fn roll_back(layout: &Layout) -> anyhow::Result<bool> {
+    undo(layout, true).await
+}
+
+/// As [`roll_back`], before a change of this node alone. A node without its API may need that change to start.
+pub(crate) async fn roll_back_for_local_change(settings: &Settings) -> anyhow::Result<bool> {
+    let waits = !settings.layout.rollback().exists() || local::is_api_ready(settings).await;
+    undo(&settings.layout, waits).await
+}
+
+async fn undo(layout: &Layout, waits: bool) -> anyhow::Result<bool> {
     let _turn = match Settings::load(layout) {
         Ok(Some(settings)) if layout.rollback().exists() => turn::take(&settings).await?,
         _ => None,
     };
     Engine::without_lock(&Machine, layout, false)
-        .roll_back(&mut Upgrade::unfinished(layout, true))
+        .roll_back(&mut Upgrade::unfinished(layout, waits))
         .await
 }
 

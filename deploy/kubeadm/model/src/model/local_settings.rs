@@ -69,7 +69,8 @@ impl LocalSettings {
     pub fn parse(text: &str, settings: &Settings) -> anyhow::Result<Self> {
         let mut local: Self = serde_json::from_str(text).with_context(|| {
             format!(
-                "{} is damaged: run 'kubeadm upgrade node --discard-local-settings', and repeat the change",
+                "{} is damaged: run 'kubeadm upgrade node --discard-local-settings', or delete it if the API is \
+                 down, and repeat the change",
                 path(&settings.layout).display()
             )
         })?;
