@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ipnet::IpNet;
 
 use crate::host::probe::guard::Guard;
 use crate::host::probe::pod::Pod;
@@ -23,6 +24,10 @@ pub(super) struct Targets {
     api: IpAddr,
     /// The server that the kubelet gives to pods.
     dns: Option<IpAddr>,
+    /// The same, unless the settings name a server outside the cluster, which only an unguarded probe can reach.
+    guarded_dns: Option<IpAddr>,
+    /// Whether the operator has turned cluster-dns off.
+    is_dns_replaced: bool,
     name: String,
     /// The address of this node's cluster-dns, if pods use it.
     own_dns: Option<IpAddr>,
@@ -33,13 +38,20 @@ pub(super) struct Targets {
 impl Targets {
     pub(super) fn of(settings: &Settings) -> anyhow::Result<Self> {
         let (kubelet, cluster) = (objects::node_kubelet_configuration(settings)?, &settings.cluster);
-        let dns = kubelet["clusterDNS"][0]
+        let dns: Option<IpAddr> = kubelet["clusterDNS"][0]
             .as_str()
             .and_then(|text| text.parse().ok());
-        let is_own = !cluster.config.dns.disabled && dns == Some(settings.service_address(10)?);
+        let is_dns_replaced = cluster.config.dns.disabled;
+        let is_own = !is_dns_replaced && dns == Some(settings.service_address(10)?);
+        let is_service = |address: &IpAddr| {
+            let mut ranges = cluster.service_cidr().split(',').flat_map(str::parse::<IpNet>);
+            ranges.any(|range| range.contains(address))
+        };
         Ok(Self {
             api: settings.service_address(1)?,
             dns,
+            guarded_dns: dns.filter(|address| is_own || is_dns_replaced || is_service(address)),
+            is_dns_replaced,
             name: format!(
                 "kubernetes.default.svc.{}.",
                 cluster.dns_domain().trim_end_matches('.')
@@ -52,7 +64,7 @@ impl Targets {
 
     pub(super) fn guarded(&self) -> Vec<(&'static str, IpAddr)> {
         Some(DNS)
-            .zip(self.dns)
+            .zip(self.guarded_dns)
             .into_iter()
             .chain([(SERVICE, self.api)])
             .collect()
@@ -106,13 +118,19 @@ impl Path {
             )),
         };
         Ok(Check {
-            external: self.targets.own_dns.is_none() || !self.targets.has_own_proxy,
+            external: self.targets.is_dns_replaced || !self.targets.has_own_proxy,
             ..check
         })
     }
 
     /// Finds the broken hop by leaving out first the Service and then the pod network.
     fn dns_cause(&self, error: &io::Error) -> String {
+        if self.targets.own_dns.is_none() && !self.targets.is_dns_replaced {
+            return format!(
+                "{error}; that is not the address of cluster-dns, so correct the kubelet's clusterDNS or check that \
+                 server"
+            );
+        }
         if self.guard.has_dropped(DNS) {
             return untranslated("kube-system", "kube-dns");
         }
@@ -176,4 +194,22 @@ fn untranslated(namespace: &str, name: &str) -> String {
         'kubectl -n {namespace} describe service {name}', then {}",
         advice::log(addons::PROXY.unit)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_dns_address_is_really_tried_unless_cluster_dns_is_off() {
+        let mut settings = crate::testing::sample();
+        let is_guarded = |targets: &Targets| targets.guarded().iter().any(|(check, _)| *check == DNS);
+        assert!(is_guarded(&Targets::of(&settings).unwrap()));
+        settings.cluster.kubelet = Some(serde_json::json!({"clusterDNS": ["192.0.2.53"]}));
+        for is_off in [false, true] {
+            settings.cluster.config.dns.disabled = is_off;
+            let targets = Targets::of(&settings).unwrap();
+            assert_eq!((is_guarded(&targets), targets.is_dns_replaced), (is_off, is_off));
+        }
+    }
 }
