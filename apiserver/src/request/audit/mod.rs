@@ -382,3 +382,22 @@ impl Record {
         Some(event::line(&self.about, stage, &self.answer, Timestamp::now()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        audit: AuditOptions,
+    }
+
+    #[test]
+    fn refuses_a_missing_policy_without_a_backend() {
+        let flags = Flags::parse_from(["test", "--audit-policy-file=/nonexistent/policy.yaml"]);
+        assert!(Audit::new(&flags.audit, &Audits::default()).is_err());
+    }
+}
