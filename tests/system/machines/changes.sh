@@ -119,4 +119,23 @@ a_misspelt_flag_stops_nothing() {
     equals "$before" machine c1 pidof kube-apiserver
 }
 
-run_steps make_cluster a_misspelt_flag_stops_nothing every_change_is_judged
+a_setting_is_repaired_without_the_api() {
+    local policy=/etc/kubernetes/policy.yaml unit=$work/c1/etc/systemd/system/kube-apiserver.service
+    echo '{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}' > "$work/c1$policy"
+    quietly roll_out ClusterConfiguration "apiServer: {extraArgs: [{name: audit-policy-file, value: $policy}]}"
+    echo '{apiVersion: audit.k8s.io/v1beta1, kind: Policy, rules: [{level: None}]}' > "$work/c1$policy"
+    machine c1 systemctl stop kube-apiserver
+    machine c1 systemctl start --no-block kube-apiserver
+    fails_with 'kubeadm upgrade node --config' machine c1 kubeadm upgrade node
+    echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration,
+        apiServer: {extraArgs: [{name: audit-policy-file, \$patch: delete}]}}" > "$programs/fix.yaml"
+    quietly machine c1 kubeadm upgrade node --config $shared/fix.yaml
+    until_true 180 "the status names the local setting" shows 'local settings' machine c1 kubeadm status
+    quietly machine c1 kubeadm upgrade node
+    absent grep audit-policy-file "$unit"
+    quietly machine c1 kubeadm upgrade cluster --yes --config $shared/fix.yaml
+    test ! -e "$work/c1/etc/kubernetes/keelson-local-settings.json"
+    healthy c1
+}
+
+run_steps make_cluster a_misspelt_flag_stops_nothing a_setting_is_repaired_without_the_api every_change_is_judged
