@@ -2,6 +2,7 @@
 
 mod limit;
 mod streams;
+mod wakeups;
 
 use std::convert::Infallible;
 use std::sync::Arc;

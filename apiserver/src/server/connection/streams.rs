@@ -5,14 +5,16 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 
+use super::wakeups::Wakeups;
 use crate::wire::idle;
 
 type Stream = BoxFuture<'static, ()>;
@@ -47,8 +49,12 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 
 impl IdleStreams {
     /// Runs the connection, and before each of its turns the streams that have something to send.
+    ///
+    /// A stream that sends wakes itself and the connection. Both run later in the same turn, so the task is not woken.
     pub(super) async fn run_with<F: Future>(mut self, connection: F) -> F::Output {
         let polls = &AtomicUsize::new(0);
+        let wakeups = &Arc::new(Wakeups::default());
+        let waker = &Waker::from(Arc::clone(wakeups));
         let mut streams = FuturesUnordered::new();
         let forward = std::future::poll_fn(|cx| {
             while let Poll::Ready(Some(stream)) = self.0.poll_recv(cx) {
@@ -60,9 +66,11 @@ impl IdleStreams {
                 }));
             }
             // A stream that sends wakes itself, and `FuturesUnordered` yields after two of those. Each gets a turn anyway.
-            let mut turns_left = 2 * streams.len();
+            // The last pass finds that none is ready.
+            let mut turns_left = 2 * streams.len() + 1;
             loop {
-                while let Poll::Ready(Some(_)) = streams.poll_next_unpin(cx) {}
+                wakeups.clear();
+                while let Poll::Ready(Some(_)) = streams.poll_next_unpin(&mut Context::from_waker(waker)) {}
                 match polls.swap(0, Ordering::Relaxed) {
                     turns @ 1.. if turns < turns_left => turns_left -= turns,
                     _ => break,
@@ -76,7 +84,9 @@ impl IdleStreams {
         let mut connection = pin!(connection);
         std::future::poll_fn(|cx| {
             let _ = forward.as_mut().poll(cx);
-            connection.as_mut().poll(cx)
+            let outcome = connection.as_mut().poll(&mut Context::from_waker(waker));
+            wakeups.end_turn(cx.waker());
+            outcome
         })
         .await
     }
@@ -89,10 +99,72 @@ mod tests {
 
     use super::*;
 
+    #[derive(Default)]
+    struct Task(AtomicUsize);
+
+    impl std::task::Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Polls once, and returns the number of wake-ups since the previous call.
+    fn turn(task: &Arc<Task>, running: std::pin::Pin<&mut impl Future>) -> usize {
+        let waker = Waker::from(Arc::clone(task));
+        assert!(running.poll(&mut Context::from_waker(&waker)).is_pending());
+        task.0.swap(0, Ordering::Relaxed)
+    }
+
+    #[test]
+    fn an_event_costs_its_connection_one_turn() {
+        let (executor, streams) = new();
+        let (change, mut changes) = mpsc::unbounded_channel::<()>();
+        let (frame, mut frames) = mpsc::unbounded_channel::<()>();
+        let watch = std::future::poll_fn(move |cx| {
+            while changes.poll_recv(cx) == Poll::Ready(Some(())) {
+                frame.send(()).unwrap();
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        });
+        executor.idle.send(watch.boxed()).unwrap();
+        let (task, written) = (Arc::new(Task::default()), AtomicUsize::new(0));
+        let mut running = pin!(streams.run_with(async {
+            while frames.recv().await.is_some() {
+                written.fetch_add(1, Ordering::Relaxed);
+            }
+        }));
+        assert_eq!(turn(&task, running.as_mut()), 0);
+        for count in 1..=3 {
+            change.send(()).unwrap();
+            assert_eq!(task.0.swap(0, Ordering::Relaxed), 1);
+            assert_eq!(turn(&task, running.as_mut()), 0);
+            assert_eq!(written.load(Ordering::Relaxed), count);
+        }
+    }
+
+    #[test]
+    fn unfinished_work_gets_another_turn() {
+        let endless = || {
+            std::future::poll_fn(|cx| {
+                cx.waker().wake_by_ref();
+                Poll::<()>::Pending
+            })
+        };
+        let task = Arc::new(Task::default());
+        let (_executor, streams) = new();
+        let mut busy_connection = pin!(streams.run_with(endless()));
+        assert_eq!(turn(&task, busy_connection.as_mut()), 1);
+        let (executor, streams) = new();
+        executor.idle.send(endless().boxed()).unwrap();
+        let mut busy_stream = pin!(streams.run_with(std::future::pending::<()>()));
+        assert_eq!(turn(&task, busy_stream.as_mut()), 1);
+    }
+
     #[tokio::test]
     async fn every_ready_stream_runs_before_the_connection() {
         let (executor, streams) = new();
-        let sent = std::sync::Arc::new(AtomicUsize::new(0));
+        let sent = Arc::new(AtomicUsize::new(0));
         for _ in 0..10 {
             let sent = sent.clone();
             let endless = std::future::poll_fn(move |cx| {
