@@ -312,12 +312,29 @@ pub(crate) fn depth(text: &[u8]) -> usize {
 fn string_end(text: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     loop {
+        while let Some(word) = text.get(at..)?.first_chunk::<8>() {
+            let plain = plain_bytes(*word);
+            at += plain;
+            if plain < word.len() {
+                break;
+            }
+        }
         match text.get(at)? {
             b'"' => return Some(at + 1),
             b'\\' => at += 2,
             _ => at += 1,
         }
     }
+}
+
+/// The number of bytes before the first quote or backslash. Most strings are too short for `memchr` to pay off.
+fn plain_bytes(word: [u8; 8]) -> usize {
+    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+    // The lowest set bit is in the first zero byte.
+    let zeros = |bytes: u64| bytes.wrapping_sub(each(1)) & !bytes & each(0x80);
+    let word = u64::from_le_bytes(word);
+    let found = zeros(word ^ each(b'"')) | zeros(word ^ each(b'\\'));
+    found.trailing_zeros() as usize / 8
 }
 
 fn value_end(text: &[u8], start: usize) -> Option<usize> {
@@ -472,5 +489,21 @@ mod tests {
         ] {
             assert!(with_revision(text.as_bytes(), 1).is_none(), "{text}");
         }
+    }
+
+    #[test]
+    fn strings_end_at_their_first_unescaped_quote() {
+        for before in 0..20 {
+            for middle in ["", r#"\""#, r"\\", r#"\\\""#, "é#]!"] {
+                for after in 0..10 {
+                    let string = format!("\"{}{middle}{}\"", "a".repeat(before), "b".repeat(after));
+                    let followed = format!("{string},\"another\"");
+                    assert_eq!(string_end(string.as_bytes(), 0), Some(string.len()));
+                    assert_eq!(string_end(followed.as_bytes(), 0), Some(string.len()));
+                    assert_eq!(string_end(&string.as_bytes()[..string.len() - 1], 0), None);
+                }
+            }
+        }
+        assert_eq!(string_end(br#""abcdefg\"#, 0), None);
     }
 }
