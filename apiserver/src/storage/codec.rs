@@ -127,7 +127,10 @@ pub fn parts(served: &Served, paths: &[impl AsRef<str>]) -> Value {
         at: served.metadata.end as usize,
     };
     let is_selected = |key: &[u8]| paths.iter().any(|path| path.as_ref().as_bytes().ends_with(key));
-    while let Some(key) = members.key() {
+    let is_found = |found: &Map<String, Value>, part: &str| part == "metadata" || found.contains_key(part);
+    while !wanted.iter().all(|part| is_found(&found, part))
+        && let Some(key) = members.key()
+    {
         let part = wanted.iter().find(|wanted| wanted.as_bytes() == key);
         let pruned = part.and_then(|_| without_lists(&mut members, is_selected));
         let value = pruned.or_else(|| members.value().filter(|_| part.is_some()).map(parse));
