@@ -16,6 +16,10 @@ pub const WARN_ONLY_EXPIRATION_S: i64 = 3607;
 /// How long those live.
 pub const EXTENDED_EXPIRATION_S: i64 = 365 * 24 * 3600;
 
+const UID: (&str, &str) = ("metadata", "uid");
+/// What is read of a pod that a token is bound to.
+const POD_MEMBERS: &[(&str, &str)] = &[UID, ("spec", "serviceAccountName"), ("spec", "nodeName")];
+
 /// The server's side of a token.
 pub struct TokenConfig<'a> {
     pub issuer: &'a Issuer,
@@ -223,7 +227,8 @@ fn binding(
             )));
         }
     };
-    let object = reader.get(&resource, scope, &name);
+    let members: &[(&str, &str)] = if kind == "Pod" { POD_MEMBERS } else { &[UID] };
+    let object = reader.get_members(&resource, scope, &name, members);
     let object = object.ok_or_else(|| Status::not_found(&resource, &name))?;
     let uid = object["metadata"]["uid"].as_str().unwrap_or("").to_owned();
     let mut binding = Binding::default();
@@ -259,7 +264,7 @@ fn binding(
 /// The node of a scheduled pod; without uid where it does not exist (any more).
 fn node_of(pod: &Value, reader: &dyn ObjectReader) -> Option<Reference> {
     let name = pod["spec"]["nodeName"].as_str().filter(|name| !name.is_empty())?;
-    let node = reader.get(&GroupResource::new("", "nodes"), None, name);
+    let node = reader.get_members(&GroupResource::new("", "nodes"), None, name, &[UID]);
     let uid = node.and_then(|node| node["metadata"]["uid"].as_str().map(str::to_owned));
     Some(Reference {
         name: name.to_owned(),

@@ -233,6 +233,15 @@ impl Entry {
         value
     }
 
+    /// An object with at least these members. No others are parsed, unless the whole is kept parsed.
+    pub(crate) fn members(&self, paths: &[(&str, &str)]) -> Arc<Value> {
+        let is_kept = matches!(*self.parsed.read(), Parsed::Wanted | Parsed::Kept(_));
+        match is_kept {
+            true => self.value(),
+            false => Arc::new(codec::picked(&self.json(), paths)),
+        }
+    }
+
     /// Frees the parsed form of a version that only the history still needs.
     pub(super) fn retire(&self) {
         *self.parsed.write() = Parsed::NotKept;

@@ -57,6 +57,20 @@ impl CacheReader {
             .collect()
     }
 
+    /// One readable object, not parsed.
+    fn entry(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Entry>> {
+        let key = keys::local(namespace.unwrap_or_default(), name);
+        let cache = self.cache(resource)?;
+        let entry = match cache.is_loading() {
+            false => cache.get(&key),
+            true => self.get_stored(resource, &key).unwrap_or_else(|| {
+                incomplete::mark();
+                None
+            }),
+        };
+        entry.filter(|entry| entry.unreadable().is_none())
+    }
+
     /// The outer `None`: the store gave no answer.
     fn get_stored(&self, resource: &GroupResource, key: &str) -> Option<Option<Arc<Entry>>> {
         let hub = &self.registry.cached(resource)?.hub;
@@ -89,18 +103,17 @@ fn readable(entries: &[Arc<Entry>]) -> Vec<Arc<Value>> {
 
 impl ObjectReader for CacheReader {
     fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
-        let key = keys::local(namespace.unwrap_or_default(), name);
-        let cache = self.cache(resource)?;
-        let entry = match cache.is_loading() {
-            false => cache.get(&key),
-            true => self.get_stored(resource, &key).unwrap_or_else(|| {
-                incomplete::mark();
-                None
-            }),
-        };
-        entry
-            .filter(|entry| entry.unreadable().is_none())
-            .map(|entry| entry.value())
+        Some(self.entry(resource, namespace, name)?.value())
+    }
+
+    fn get_members(
+        &self,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+        name: &str,
+        paths: &[(&str, &str)],
+    ) -> Option<Arc<Value>> {
+        Some(self.entry(resource, namespace, name)?.members(paths))
     }
 
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {

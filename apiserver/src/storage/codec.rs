@@ -139,6 +139,17 @@ pub fn parts(served: &Served, paths: &[impl AsRef<str>]) -> Value {
     Value::Object(found)
 }
 
+/// An object with only these members of its top-level parts.
+pub(crate) fn picked(text: &[u8], paths: &[(&str, &str)]) -> Value {
+    let mut found = Value::Object(Map::new());
+    for &(part, key) in paths {
+        if let Some(range) = member_start(text, 0, part).and_then(|at| member(text, at, key)) {
+            found[part][key] = serde_json::from_slice(&text[range]).unwrap_or(Value::Null);
+        }
+    }
+    found
+}
+
 /// Takes the next value of `parent` if it is an object, skipping its lists unless `keep` accepts their key.
 fn without_lists(parent: &mut Members, keep: impl Fn(&[u8]) -> bool) -> Option<Value> {
     let text = parent.text;
@@ -508,5 +519,19 @@ mod tests {
             }
         }
         assert_eq!(string_end(br#""abcdefg\"#, 0), None);
+    }
+
+    #[test]
+    fn picks_only_direct_members_of_the_named_parts() {
+        let text = br#"{"metadata":{"labels":{"uid":"no","x":"no"},"uid":"u"},"spec":{"a":[1],"b":2},"z":1}"#;
+        let paths = [
+            ("metadata", "uid"),
+            ("metadata", "x"),
+            ("spec", "a"),
+            ("none", "a"),
+            ("z", "a"),
+        ];
+        let want = json!({"metadata": {"uid": "u"}, "spec": {"a": [1]}});
+        assert_eq!(picked(text, &paths), want);
     }
 }

@@ -14,6 +14,18 @@ pub trait ObjectReader: Send + Sync {
     /// The object, or `None` where the cache has none; `namespace` is `None` for cluster-scoped kinds.
     fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>>;
 
+    /// As [`Self::get`], but only these members, such as `("spec", "nodeName")`, are sure to be present.
+    fn get_members(
+        &self,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+        name: &str,
+        paths: &[(&str, &str)],
+    ) -> Option<Arc<Value>> {
+        let _ = paths;
+        self.get(resource, namespace, name)
+    }
+
     /// All objects of a resource, of one namespace or of all.
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>>;
 

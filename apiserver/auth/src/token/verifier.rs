@@ -154,9 +154,10 @@ impl Verifier {
         now: Timestamp,
     ) -> Result<(), String> {
         let name = &reference.name;
+        let members = [("metadata", "uid"), ("metadata", "deletionTimestamp")];
         let object = self
             .reader
-            .get(&GroupResource::new("", resource), namespace, name);
+            .get_members(&GroupResource::new("", resource), namespace, name, &members);
         let object = object.ok_or_else(|| format!("{resource} {name:?} not found"))?;
         let metadata = &object["metadata"];
         let deleted = metadata["deletionTimestamp"].as_str();

@@ -14,6 +14,13 @@ const PODS: GroupResource = GroupResource::new("", "pods");
 const CLAIMS: GroupResource = GroupResource::new("", "persistentvolumeclaims");
 const VOLUMES: GroupResource = GroupResource::new("", "persistentvolumes");
 const DRIVERS: GroupResource = GroupResource::new("storage.k8s.io", "csidrivers");
+/// What this module reads of a pod.
+const POD_MEMBERS: &[(&str, &str)] = &[
+    ("metadata", "name"),
+    ("metadata", "uid"),
+    ("spec", "nodeName"),
+    ("spec", "volumes"),
+];
 
 pub(super) fn check(request: &Request<'_>) -> Verdict {
     if request.a.operation != Operation::Create || request.a.subresource != "token" {
@@ -27,7 +34,9 @@ pub(super) fn check(request: &Request<'_>) -> Verdict {
     ensure(!uid.is_empty(), || {
         "node requested token with a pod binding without a uid".to_owned()
     })?;
-    let pod = request.reader.get(&PODS, Some(request.a.namespace), name);
+    let pod = request
+        .reader
+        .get_members(&PODS, Some(request.a.namespace), name, POD_MEMBERS);
     let pod = pod.ok_or_else(|| Refusal::Missing(Status::not_found(&PODS, name)))?;
     ensure(meta::uid(&pod) == uid, || {
         format!(
