@@ -8,7 +8,21 @@ const CONTEXT: &str = "io.k8s.api.core.v1.SecurityContext";
 
 /// Refuses every privileged container within the object.
 pub fn refuse(errors: &mut FieldErrors, object: &Value, definition: &TypeDef) {
-    walk(errors, &Cursor::root(object), definition);
+    if mentions_privileged(object) {
+        walk(errors, &Cursor::root(object), definition);
+    }
+}
+
+/// Cheaper than [`walk`], which looks up every field of the schema and keeps its path.
+fn mentions_privileged(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter().any(|(key, value)| match value {
+            Value::Bool(is_set) => *is_set && key == "privileged",
+            _ => mentions_privileged(value),
+        }),
+        Value::Array(items) => items.iter().any(mentions_privileged),
+        _ => false,
+    }
 }
 
 fn walk(errors: &mut FieldErrors, at: &Cursor, definition: &TypeDef) {
