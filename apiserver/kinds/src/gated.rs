@@ -117,10 +117,13 @@ pub fn drop_disabled(new: &mut Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn has(value: &Value, path: &str) -> bool {
-    match (value, path.split_once('.')) {
-        (Value::Array(items), _) => items.iter().any(|item| has(item, path)),
-        (Value::Object(_), Some((step, rest))) => step.split('|').any(|name| has(&value[name], rest)),
-        _ => !value[path].is_null(),
+    match value {
+        Value::Array(items) => items.iter().any(|item| has(item, path)),
+        Value::Object(_) => match path.split_once('.') {
+            Some((step, rest)) => step.split('|').any(|name| has(&value[name], rest)),
+            None => !value[path].is_null(),
+        },
+        _ => false,
     }
 }
 
