@@ -62,8 +62,12 @@ impl Path {
     }
 
     fn step(&self, step: Step) -> Self {
+        let shared = match self.last {
+            None => self.shared.clone(),
+            Some(_) => Some(Rc::new(self.clone())),
+        };
         Self {
-            shared: self.clone().into_shared().shared,
+            shared,
             last: Some(step),
         }
     }
