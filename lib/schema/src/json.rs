@@ -152,6 +152,15 @@ pub fn write_string(out: &mut Vec<u8>, text: &str) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     out.push(b'"');
     let bytes = text.as_bytes();
+    // Few strings need an escape, and this loop has no branch for each byte.
+    if !bytes
+        .iter()
+        .fold(false, |any, &byte| any | MAY_NEED_ESCAPE[usize::from(byte)])
+    {
+        out.extend_from_slice(bytes);
+        out.push(b'"');
+        return;
+    }
     let mut plain_from = 0;
     for (index, &byte) in bytes.iter().enumerate() {
         let is_line_separator = || matches!(bytes.get(index + 1..index + 3), Some([0x80, 0xa8 | 0xa9]));
