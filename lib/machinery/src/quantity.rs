@@ -379,20 +379,21 @@ impl<'a> Literal<'a> {
     /// The magnitude in nano-units, rounded up; `None` on overflow.
     fn nanos(&self) -> Option<i128> {
         let (factor, shift) = if self.base == 2 {
-            (1i128 << self.exponent, 9)
+            (1u64 << self.exponent, 9)
         } else {
             (1, 9 + self.exponent)
         };
         let mut power = shift - self.fraction.len() as i64;
-        let (mut total, mut carry, mut inexact) = (0i128, 0, false);
+        // The factor is at most 2^60, and the carry stays below ten times that.
+        let (mut total, mut carry, mut inexact) = (0i128, 0u64, false);
         // Long multiplication from the last digit, so that any number of digits stays exact.
         let mut digits = self.whole.bytes().chain(self.fraction.bytes()).rev();
         while let Some(digit) = digits.next().or((carry > 0).then_some(b'0')) {
-            carry += i128::from(digit - b'0') * factor;
+            carry += u64::from(digit - b'0') * factor;
             match (carry % 10, u32::try_from(power)) {
                 (0, _) => {}
                 (digit, Ok(power)) => {
-                    total = total.checked_add(10i128.checked_pow(power)?.checked_mul(digit)?)?
+                    total = total.checked_add(10i128.checked_pow(power)?.checked_mul(i128::from(digit))?)?
                 }
                 (_, Err(_)) => inexact = true,
             }
