@@ -54,6 +54,22 @@ impl ObjectReader for Objects {
         found.map(|(_, object)| object.clone())
     }
 
+    /// Leaves out all other members, so that a test fails if its subject reads one.
+    fn get_members(
+        &self,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+        name: &str,
+        paths: &[(&str, &str)],
+    ) -> Option<Arc<Value>> {
+        let whole = self.get(resource, namespace, name)?;
+        let mut picked = Value::Null;
+        for &(part, key) in paths {
+            picked[part][key] = whole[part][key].clone();
+        }
+        Some(Arc::new(picked))
+    }
+
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
         let objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = objects
