@@ -127,7 +127,7 @@ fn pieces(
 /// The JSON before a list's items.
 fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes {
     // Upstream's lists of custom resources always have this key, and untyped clients index it.
-    let has_empty_token = served.def.custom.is_some() && form.shape == Shape::Whole && meta.next.is_empty();
+    let has_empty_token = served.is_custom() && form.shape == Shape::Whole && meta.next.is_empty();
     let mut meta = meta_json(meta);
     if has_empty_token {
         meta.insert_str(1, r#""continue":"","#);
