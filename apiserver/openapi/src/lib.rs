@@ -12,7 +12,7 @@ mod paths;
 mod protobuf;
 mod schema;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 
@@ -70,8 +70,16 @@ impl<'a> Published<'a> {
     }
 
     pub fn v3_index(self, version: &str) -> Vec<u8> {
+        // Each hash would otherwise search all custom resources.
+        let mut by_document: HashMap<String, Vec<Custom<'a>>> = HashMap::new();
+        for custom in self.customs {
+            let own = by_document.entry(document_of(custom.info)).or_default();
+            own.push(custom.clone());
+        }
         let entry = |path: &String| {
-            let url = format!("/openapi/v3/{path}?hash={}", self.hash(path, version, &[]));
+            let customs = by_document.get(path).map(Vec::as_slice).unwrap_or_default();
+            let hash = Published::new(customs, self.omitted).hash(path, version, &[]);
+            let url = format!("/openapi/v3/{path}?hash={hash}");
             (path.clone(), json!({"serverRelativeURL": url}))
         };
         let paths: serde_json::Map<String, Value> = self.documents().iter().map(entry).collect();

@@ -272,3 +272,27 @@ fn loaded_schemas_give_the_same_documents_as_held_ones() {
     let loaded = crate::Published::new(&bare, &[]).with_schemas(&load);
     assert_eq!(loaded.v3(path, "v1").unwrap(), expected);
 }
+
+#[test]
+fn index_has_the_hash_of_each_document() {
+    let built_in = keelson_schema::resources::find("apps", "v1", "controllerrevisions").unwrap();
+    let infos = ["a.example.com", "b.example.com", "a.example.com"].map(|group| {
+        let mut info = built_in.clone();
+        info.group = group.into();
+        info
+    });
+    let null = serde_json::Value::Null;
+    let customs = Vec::from_iter(infos.iter().enumerate().map(|(number, info)| crate::Custom {
+        info,
+        list_kind: "Revisions",
+        schema: &null,
+        stamp: number.to_string(),
+    }));
+    let omitted = [built_in];
+    let all = crate::Published::new(&customs, &omitted);
+    let index: serde_json::Value = serde_json::from_slice(&all.v3_index("v1")).unwrap();
+    for path in all.documents() {
+        let url = format!("/openapi/v3/{path}?hash={}", all.hash(&path, "v1", &[]));
+        assert_eq!(index["paths"][path.as_str()]["serverRelativeURL"], url);
+    }
+}

@@ -5,6 +5,7 @@
 mod aggregated;
 mod built;
 mod compressed;
+mod index;
 mod legacy;
 pub mod oidc;
 pub mod openapi;
@@ -92,6 +93,7 @@ pub struct Discovery {
     pub oidc: Option<oidc::Documents>,
     made: Mutex<Option<Made>>,
     openapi: Arc<built::Built>,
+    openapi_index: index::Index,
 }
 
 /// Documents, and the resources they tell of that come and go.
@@ -110,6 +112,7 @@ impl Discovery {
             oidc,
             made: Mutex::default(),
             openapi: Arc::new(built::Built::new()),
+            openapi_index: index::Index::default(),
         }
     }
 

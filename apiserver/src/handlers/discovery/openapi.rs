@@ -115,7 +115,9 @@ fn plan(api: &Api, context: &Context, path: &str) -> Option<Plan> {
     let document = match path {
         "/openapi/v2" => Document::v2(headers, &sources),
         "/openapi/v3" => {
-            let own = aside(|| sources.published(|all| all.v3_index(FULL)));
+            let build = || aside(|| sources.published(|all| all.v3_index(FULL)));
+            let kept = &api.discovery.openapi_index;
+            let own = kept.get(sources.minor, &sources.custom_resources, build);
             let index = discovery::add_schemas(own, &sources.remotes, &sources.discovered);
             return Some(Plan::Respond(Ok(answer(JSON, index.into()))));
         }
