@@ -8,6 +8,7 @@ mod custom;
 mod descriptions;
 mod enums;
 mod others;
+mod output;
 mod paths;
 mod protobuf;
 mod schema;
@@ -25,6 +26,8 @@ use custom::{Definitions, Schemas};
 use descriptions::Descriptions;
 use others::Added;
 pub use others::Other;
+use output::Output;
+pub use output::Sink;
 use protobuf::Protobuf;
 use schema::Form;
 
@@ -59,6 +62,18 @@ impl<'a> Published<'a> {
 
     pub fn v2_protobuf(self, version: &str, others: &[&Other]) -> Vec<u8> {
         swagger(Protobuf::v2(), version, self, others)
+    }
+
+    /// As [`Self::v2`], without holding the whole document.
+    pub fn v2_in_parts(self, version: &str, others: &[&Other], sink: Sink<'_>) {
+        let out = Output::in_parts(sink);
+        swagger(Document { out }, version, self, others);
+    }
+
+    /// As [`Self::v2_protobuf`], without holding the whole document.
+    pub fn v2_protobuf_in_parts(self, version: &str, others: &[&Other], sink: Sink<'_>) {
+        let out = Output::in_parts(sink);
+        swagger(Protobuf::v2().with_output(out), version, self, others);
     }
 
     pub fn v3(self, path: &str, version: &str) -> Option<Vec<u8>> {
@@ -297,42 +312,44 @@ trait Writer {
 
 /// A document as JSON text.
 #[derive(Default)]
-struct Document {
-    text: Vec<u8>,
+struct Document<'a> {
+    out: Output<'a>,
 }
 
-impl Document {
+impl Document<'_> {
     fn key(&mut self, key: &str) {
-        match self.text.last() {
-            None => self.text.push(b'{'),
+        let last = self.out.last();
+        let text = &mut self.out.open;
+        match last {
+            None => text.push(b'{'),
             // The first of its section.
             Some(b'{') => {}
-            Some(_) => self.text.push(b','),
+            Some(_) => text.push(b','),
         }
-        self.text
-            .extend_from_slice(Value::from(key).to_string().as_bytes());
-        self.text.push(b':');
+        text.extend_from_slice(Value::from(key).to_string().as_bytes());
+        text.push(b':');
     }
 }
 
-impl Writer for Document {
+impl Writer for Document<'_> {
     fn entry(&mut self, key: &str, value: &Value) {
         self.key(key);
-        serde_json::to_writer(&mut self.text, value).expect("writing to memory cannot fail");
+        serde_json::to_writer(&mut self.out.open, value).expect("writing to memory cannot fail");
+        self.out.end_entry();
     }
 
     fn section(&mut self, key: &str) {
         self.key(key);
-        self.text.push(b'{');
+        self.out.open.push(b'{');
     }
 
     fn close(&mut self) {
-        self.text.push(b'}');
+        self.out.open.push(b'}');
     }
 
     fn finish(mut self) -> Vec<u8> {
-        self.text.push(b'}');
-        self.text
+        self.close();
+        self.out.finish()
     }
 }
 

@@ -9,6 +9,7 @@ mod messages_v3;
 use keelson_schema::yaml;
 use serde_json::{Map, Value};
 
+use crate::output::{Mark, Output};
 use messages::{Kind, Message};
 
 /// Wire types of protobuf.
@@ -17,14 +18,14 @@ const FIXED64: u32 = 1;
 const LENGTH_DELIMITED: u32 = 2;
 
 /// A document written field by field, its sections entry by entry.
-pub(crate) struct Protobuf {
+pub(crate) struct Protobuf<'a> {
     document: &'static Message,
-    out: Vec<u8>,
+    out: Output<'a>,
     /// The sections being written, innermost last: each one's kind, and where its length goes.
-    sections: Vec<(&'static Kind, usize)>,
+    sections: Vec<(&'static Kind, Mark)>,
 }
 
-impl Protobuf {
+impl<'a> Protobuf<'a> {
     /// A document of OpenAPI v2.
     pub(crate) fn v2() -> Self {
         Self::of(&messages::DOCUMENT)
@@ -35,43 +36,50 @@ impl Protobuf {
         Self::of(&messages_v3::DOCUMENT)
     }
 
+    pub(crate) fn with_output(self, out: Output<'a>) -> Self {
+        Self { out, ..self }
+    }
+
     fn of(document: &'static Message) -> Self {
         Self {
             document,
-            out: Vec::new(),
+            out: Output::default(),
             sections: Vec::new(),
         }
     }
 }
 
-impl super::Writer for Protobuf {
+impl super::Writer for Protobuf<'_> {
     fn section(&mut self, key: &str) {
         let around = match self.sections.last() {
             Some((Kind::Message(message), _)) => message,
             _ => self.document,
         };
         if let Some((number, kind)) = around.field(key) {
-            put_tag(&mut self.out, number, LENGTH_DELIMITED);
-            self.sections.push((kind, self.out.len()));
+            put_tag(&mut self.out.open, number, LENGTH_DELIMITED);
+            self.sections.push((kind, self.out.mark()));
         }
     }
 
     fn entry(&mut self, key: &str, value: &Value) {
         match self.sections.last() {
-            Some((Kind::Message(message), _)) => message.put(&mut self.out, key, value),
-            Some((kind, _)) => named(&mut self.out, key, value, kind),
-            None => self.document.put(&mut self.out, key, value),
+            Some((Kind::Message(message), _)) => message.put(&mut self.out.open, key, value),
+            Some((kind, _)) => named(&mut self.out.open, key, value, kind),
+            None => self.document.put(&mut self.out.open, key, value),
         }
+        self.out.end_entry();
     }
 
     fn close(&mut self) {
         if let Some((_, start)) = self.sections.pop() {
-            put_length(&mut self.out, start);
+            let mut length = Vec::with_capacity(5);
+            put_varint(&mut length, self.out.bytes_after(start) as u64);
+            self.out.insert(start, &length);
         }
     }
 
     fn finish(self) -> Vec<u8> {
-        self.out
+        self.out.finish()
     }
 }
 

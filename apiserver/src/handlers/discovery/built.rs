@@ -38,7 +38,7 @@ impl Built {
         self: &Arc<Self>,
         name: String,
         hash: &str,
-        build: impl FnOnce() -> Vec<u8> + Send + 'static,
+        build: impl FnOnce() -> Compressed + Send + 'static,
     ) -> Result<Compressed, Status> {
         let mut document = self.subscribe(name, hash, build);
         let built = document
@@ -53,7 +53,7 @@ impl Built {
         self: &Arc<Self>,
         name: String,
         hash: &str,
-        build: impl FnOnce() -> Vec<u8> + Send + 'static,
+        build: impl FnOnce() -> Compressed + Send + 'static,
     ) -> watch::Receiver<Option<Compressed>> {
         let mut slots = self.slots.lock();
         // A build that failed has closed its channel.
@@ -79,14 +79,14 @@ impl Built {
     async fn keep(
         self: Arc<Self>,
         sender: watch::Sender<Option<Compressed>>,
-        build: impl FnOnce() -> Vec<u8> + Send + 'static,
+        build: impl FnOnce() -> Compressed + Send + 'static,
     ) {
         let turn = tokio::select! {
             biased;
             () = sender.closed() => return,
             turn = self.turns.acquire() => turn,
         };
-        let Ok(document) = tokio::task::spawn_blocking(move || Compressed::new(&build())).await else {
+        let Ok(document) = tokio::task::spawn_blocking(build).await else {
             return;
         };
         drop(turn);
@@ -112,7 +112,7 @@ mod tests {
 
     async fn get(built: &Arc<Built>, hash: &str, byte: u8) -> u8 {
         built
-            .get("v2".to_owned(), hash, move || vec![byte])
+            .get("v2".to_owned(), hash, move || Compressed::new(&[byte]))
             .await
             .unwrap()
             .block(0)
@@ -137,7 +137,7 @@ mod tests {
         let (started, has_started) = tokio::sync::oneshot::channel();
         let building = built.get("v2".to_owned(), "a", move || {
             started.send(()).unwrap();
-            vec![receiver.recv().unwrap()]
+            Compressed::new(&[receiver.recv().unwrap()])
         });
         let other = async {
             has_started.await.unwrap();

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use keelson_openapi::Sink;
 use lz4_flex::block;
 
 use crate::limits::FRAME_BYTES;
@@ -23,15 +24,30 @@ struct Block {
     length: usize,
 }
 
+impl Block {
+    fn new(text: &[u8]) -> Self {
+        Self {
+            // Copied, because the allocator may not shrink a block in place.
+            packed: block::compress(text).as_slice().into(),
+            length: text.len(),
+        }
+    }
+}
+
 impl Compressed {
     pub(super) fn new(text: &[u8]) -> Self {
-        let compress = |part: &[u8]| Block {
-            // Copied, because the allocator may not shrink a block in place.
-            packed: block::compress(part).as_slice().into(),
-            length: part.len(),
-        };
         Self {
-            blocks: text.chunks(FRAME_BYTES).map(compress).collect(),
+            blocks: text.chunks(FRAME_BYTES).map(Block::new).collect(),
+        }
+    }
+
+    /// Compresses each part as it is written.
+    pub(super) fn from_parts(write: impl FnOnce(Sink<'_>)) -> Self {
+        let mut blocks = Vec::new();
+        let mut keep = |index: usize, part: &[u8]| blocks.insert(index, Block::new(part));
+        write(&mut keep);
+        Self {
+            blocks: blocks.into(),
         }
     }
 
@@ -42,7 +58,7 @@ impl Compressed {
 
     pub(super) fn block(&self, index: usize) -> Option<Vec<u8>> {
         let one = self.blocks.get(index)?;
-        Some(block::decompress(&one.packed, one.length).expect("the block was compressed by `new`"))
+        Some(block::decompress(&one.packed, one.length).expect("the block was compressed by `Block::new`"))
     }
 
     pub(super) fn into_body(self) -> Body {

@@ -48,7 +48,7 @@ pub(crate) async fn serve_shared(api: &Api, context: &Context) -> Option<Result<
             format!("{} {}", document.name, document.media_type),
             document.clone(),
         );
-        let build = move || wanted.build(&sources);
+        let build = move || wanted.compressed(&sources);
         let built = api.discovery.openapi.get(name, &document.hash, build).await;
         match built {
             Ok(text) => last = Some((document, text)),
@@ -179,6 +179,20 @@ impl Document {
             (V2, _) => all.v2_protobuf(FULL, &sources.others()),
             (name, JSON) => all.v3(name, FULL).unwrap_or_default(),
             (name, _) => all.v3_protobuf(name, FULL).unwrap_or_default(),
+        })
+    }
+
+    /// The v2 document has the schemas of all CRDs, so it is never held uncompressed.
+    fn compressed(&self, sources: &Sources) -> Compressed {
+        if self.name != V2 {
+            return Compressed::new(&self.build(sources));
+        }
+        let others = sources.others();
+        sources.published(|all| {
+            Compressed::from_parts(|sink| match self.media_type {
+                JSON => all.v2_in_parts(FULL, &others, sink),
+                _ => all.v2_protobuf_in_parts(FULL, &others, sink),
+            })
         })
     }
 
