@@ -85,6 +85,8 @@ pub(crate) const LONG_TURNS: std::ops::RangeInclusive<usize> = 2..=16;
 
 /// Objects asked of the store at once: by the initial read, and by lists as of long ago.
 pub const STORE_PAGE: i64 = 1_000;
+/// CRDs asked of the store at once by the initial read. One can have a megabyte, which the cache keeps compressed.
+pub(crate) const STORE_CRD_PAGE: i64 = 16;
 /// Pages of an initial read that are decoded at once.
 pub const STORE_PAGES_DECODING: usize = 8;
 /// How long a read waits for the cache to reach a revision, as upstream's `blockTimeout`.

@@ -51,7 +51,7 @@ pub fn is_kept_parsed(info: &ResourceInfo) -> bool {
 
 /// Whether the cache keeps an [outline](super::outline) of each object, and the rest compressed.
 pub(crate) fn is_outlined(info: &ResourceInfo) -> bool {
-    info.storage_prefix == "apiextensions.k8s.io/customresourcedefinitions"
+    info.storage_prefix == crate::storage::keys::CRD_PREFIX
 }
 
 /// Whether DELETE returns the object instead of a `Status`.

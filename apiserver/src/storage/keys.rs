@@ -54,6 +54,9 @@ pub fn local(namespace: &str, name: &str) -> String {
     }
 }
 
+/// The storage prefix of CRDs.
+pub(crate) const CRD_PREFIX: &str = "apiextensions.k8s.io/customresourcedefinitions";
+
 #[cfg(test)]
 mod tests {
     use super::*;

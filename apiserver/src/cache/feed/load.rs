@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 
 use super::{Feed, Routes, read_entry, route};
 use crate::cache::entry::Entry;
-use crate::limits::{STORE_PAGE, STORE_PAGES_DECODING};
-use crate::storage::keys::range_end;
+use crate::limits::{STORE_CRD_PAGE, STORE_PAGE, STORE_PAGES_DECODING};
+use crate::storage::keys::{CRD_PREFIX, range_end};
 use crate::storage::{Etcd, StoreError};
 
 /// Entries by storage prefix, one unordered list for each of its routes.
@@ -56,6 +56,27 @@ impl Cursor {
             end: range_end(prefix.as_bytes()).into(),
             revision,
         }
+    }
+
+    /// The end and the limit of the page that starts at `key`. CRDs are read apart from other keys, in small pages.
+    fn page_bounds(&self, root: &str, key: &[u8]) -> (Bytes, i64) {
+        let first = format!("{root}{CRD_PREFIX}/").into_bytes();
+        let (end, limit) = if key.starts_with(&first) {
+            (Bytes::from(range_end(&first)), STORE_CRD_PAGE)
+        } else if key < first.as_slice() {
+            (Bytes::from(first), STORE_PAGE)
+        } else {
+            (self.end.clone(), STORE_PAGE)
+        };
+        (std::cmp::min(end, self.end.clone()), limit)
+    }
+
+    /// Moves past a page that was asked up to `end`. `last` is its last key, if the limit cut it short.
+    fn advance(&mut self, end: Bytes, last: Option<&[u8]>) {
+        self.next = match last {
+            Some(last) => Some([last, &[0]].concat().into()),
+            None => (end != self.end).then_some(end),
+        };
     }
 }
 
@@ -132,10 +153,11 @@ impl Feed {
         let Some(key) = cursor.next.clone() else {
             return Ok(None);
         };
+        let (end, limit) = cursor.page_bounds(&self.root, &key);
         let request = RangeRequest {
             key,
-            range_end: cursor.end.clone(),
-            limit: STORE_PAGE,
+            range_end: end.clone(),
+            limit,
             revision: cursor.revision,
             ..Default::default()
         };
@@ -144,7 +166,7 @@ impl Feed {
             cursor.revision = page.header.as_ref().map_or(0, |header| header.revision);
         }
         let last = page.kvs.last().filter(|_| page.more);
-        cursor.next = last.map(|last| [&last.key[..], &[0]].concat().into());
+        cursor.advance(end, last.map(|last| &last.key[..]));
         Ok(Some(page.kvs))
     }
 }
@@ -175,4 +197,36 @@ async fn decode(store: Etcd, root: String, routes: Arc<Routes>, page: Vec<KeyVal
         tokio::task::yield_now().await;
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The sizes of the pages of a range.
+    fn pages(keys: &[String], prefix: &str) -> Vec<usize> {
+        let (mut cursor, mut sizes) = (Cursor::below(prefix, 1), Vec::new());
+        while let Some(first) = cursor.next.clone() {
+            let (end, limit) = cursor.page_bounds("/r/", &first);
+            let limit = usize::try_from(limit).unwrap();
+            let mut found: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
+            found.retain(|key| &first[..] <= *key && *key < &end[..]);
+            sizes.push(found.len().min(limit));
+            cursor.advance(end, (found.len() > limit).then(|| found[limit - 1]));
+        }
+        sizes
+    }
+
+    #[test]
+    fn only_crds_are_read_in_small_pages() {
+        let small = usize::try_from(STORE_CRD_PAGE).unwrap();
+        let mut keys = Vec::new();
+        for prefix in ["a.io/things", CRD_PREFIX, "pods"] {
+            keys.extend((0..=small).map(|number| format!("/r/{prefix}/{number:04}")));
+        }
+        assert_eq!(pages(&keys, "/r/"), [small + 1, small, 1, small + 1]);
+        assert_eq!(pages(&keys, "/r/a.io/things/"), [small + 1]);
+        assert_eq!(pages(&keys, &format!("/r/{CRD_PREFIX}/")), [small, 1]);
+        assert_eq!(pages(&keys, "/r/pods/"), [small + 1]);
+    }
 }
