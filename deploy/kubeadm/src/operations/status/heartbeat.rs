@@ -119,7 +119,50 @@ fn is_kept_and_read(own: &Lease, control_nodes: &[Option<Lease>]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    use http::{Method, Request, Response};
+    use kube::client::Body;
+
     use super::*;
+
+    /// Renews on a server that has the Leases `new`, with a heartbeat, and `old`. Also returns the number of writes.
+    async fn renew_on_mock(node: &str, control_node: &str) -> (Option<bool>, usize) {
+        let writes = Arc::new(Mutex::new(0_usize));
+        let counter = writes.clone();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            if request.method() != Method::GET {
+                assert_eq!(request.method(), Method::PATCH);
+                assert!(request.uri().query().unwrap().contains(MANAGER));
+                *counter.lock().unwrap() += 1;
+            }
+            let (code, answer) = match request.uri().path().rsplit('/').next() {
+                Some("new") => (200_u16, json!({"metadata": {"annotations": {ANNOTATION: ""}}})),
+                Some("old") => (200, json!({"metadata": {}})),
+                _ => (
+                    404,
+                    json!({"status": "Failure", "reason": "NotFound", "code": 404}),
+                ),
+            };
+            let body = Body::from(answer.to_string().into_bytes());
+            let response = Response::builder().status(code).body(body).unwrap();
+            async move { Ok::<_, Infallible>(response) }
+        });
+        let api = leases(&Client::new(service, "default"));
+        let outcome = renew(&api, node, &[control_node.to_owned()]).await;
+        let count = *writes.lock().unwrap();
+        (outcome.ok(), count)
+    }
+
+    #[tokio::test]
+    async fn renewal_patches_only_an_existing_lease() {
+        assert_eq!(renew_on_mock("new", "new").await, (Some(true), 1));
+        assert_eq!(renew_on_mock("old", "new").await, (Some(false), 1));
+        assert_eq!(renew_on_mock("new", "old").await, (Some(false), 1));
+        assert_eq!(renew_on_mock("new", "missing").await, (Some(false), 1));
+        assert_eq!(renew_on_mock("missing", "new").await, (None, 0));
+    }
 
     #[test]
     fn heartbeat_does_not_suffice_beside_an_earlier_release() {
