@@ -82,6 +82,8 @@ pub(crate) const LONG_SCAN_OBJECTS: usize = 8_192;
 pub(crate) const LONG_LOAD_OBJECTS: usize = 256;
 /// Requests about large objects that compute at once: one per core, within this range.
 pub(crate) const LONG_TURNS: std::ops::RangeInclusive<usize> = 2..=16;
+/// Queues among which the tenants that wait for such a turn are divided.
+pub(crate) const LONG_LANES: usize = 256;
 
 /// Objects asked of the store at once: by the initial read, and by lists as of long ago.
 pub const STORE_PAGE: i64 = 1_000;

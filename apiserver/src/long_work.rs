@@ -3,10 +3,12 @@
 //! - A loop over many objects is divided: it yields after each `WORK_SLICE` ([`Pace`]).
 //! - One long step runs [`aside`]: another thread takes over the worker's tasks meanwhile.
 //! - A request about a large object runs aside from then on ([`expect_bytes`]). Such requests take turns, one per core.
+//!   Each tenant queues in a lane first, so that its backlog delays others by only one round.
 //!
 //! Small work takes none of these paths.
 
 use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
 use std::num::NonZero;
 use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
@@ -15,22 +17,46 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use keelson_identity::user::split_service_account;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
-use crate::limits::{LONG_SCAN_OBJECTS, LONG_TURNS, LONG_WORK_BYTES, WORK_SLICE};
+use crate::limits::{LONG_LANES, LONG_SCAN_OBJECTS, LONG_TURNS, LONG_WORK_BYTES, WORK_SLICE};
 
 /// Steps of a loop between two readings of the clock.
 const STEPS_PER_CHECK: u8 = 4;
 
-static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+static TURNS: LazyLock<Turns> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-    Semaphore::new(cores.clamp(*LONG_TURNS.start(), *LONG_TURNS.end()))
+    Turns::new(cores.clamp(*LONG_TURNS.start(), *LONG_TURNS.end()))
 });
 static TURN_MICROS: AtomicU64 = AtomicU64::new(0);
 
 tokio::task_local! {
     static IS_LONG: Cell<bool>;
+}
+
+struct Turns {
+    all: Semaphore,
+    /// Each admits as many requests to `all` as there are turns. Tenants whose hashes collide share one.
+    lanes: Vec<Semaphore>,
+    hasher: RandomState,
+}
+
+impl Turns {
+    fn new(count: usize) -> Self {
+        Self {
+            all: Semaphore::new(count),
+            lanes: (0..LONG_LANES).map(|_| Semaphore::new(count)).collect(),
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// The service accounts of a namespace are one tenant, because its owner can create any number of them.
+    fn lane_of(&self, user: &str) -> &Semaphore {
+        let tenant = split_service_account(user).map_or(user, |(namespace, _)| namespace);
+        &self.lanes[self.hasher.hash_one(tenant) as usize % LONG_LANES]
+    }
 }
 
 /// Runs `work` on this thread, while another thread takes over the worker's tasks.
@@ -68,7 +94,7 @@ pub(crate) fn scan<T>(items: impl Iterator<Item = T>, mut visit: impl FnMut(T) -
 }
 
 /// Runs a request: on the worker until it calls [`expect_bytes`] with a large size, and from then on in turns.
-pub(crate) async fn run<F: Future + Unpin>(mut request: F) -> F::Output {
+pub(crate) async fn run<F: Future + Unpin>(user: &str, mut request: F) -> F::Output {
     let running = async move {
         let on_worker = std::future::poll_fn(|cx| match Pin::new(&mut request).poll(cx) {
             Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
@@ -78,7 +104,7 @@ pub(crate) async fn run<F: Future + Unpin>(mut request: F) -> F::Output {
         if let Some(outcome) = on_worker.await {
             return outcome;
         }
-        Box::pin(in_turns(&TURNS, request)).await
+        Box::pin(in_turns(&TURNS.all, TURNS.lane_of(user), request)).await
     };
     IS_LONG.scope(Cell::new(false), running).await
 }
@@ -96,8 +122,9 @@ pub(crate) fn busy_duration() -> Duration {
 }
 
 /// A turn lasts for one poll, so a request that awaits the store or a webhook holds none.
-async fn in_turns<F: Future + Unpin>(turns: &Semaphore, mut request: F) -> F::Output {
+async fn in_turns<F: Future + Unpin>(turns: &Semaphore, lane: &Semaphore, mut request: F) -> F::Output {
     loop {
+        let place = lane.acquire().await;
         let turn = turns.acquire().await;
         let poll_once = std::future::poll_fn(|cx| {
             let start = Instant::now();
@@ -108,7 +135,7 @@ async fn in_turns<F: Future + Unpin>(turns: &Semaphore, mut request: F) -> F::Ou
         if let Poll::Ready(outcome) = poll_once.await {
             return outcome;
         }
-        drop(turn);
+        drop((turn, place));
         // The request has registered the task's waker.
         futures::pending!();
     }
@@ -184,27 +211,50 @@ mod tests {
             tokio::task::yield_now().await;
             wait_for_another_task();
         });
-        tokio::spawn(run(request)).await.unwrap();
+        tokio::spawn(run("alice", request)).await.unwrap();
     }
 
     #[tokio::test]
     async fn small_request_does_not_yield() {
         let request = Box::pin(expect_bytes(LONG_WORK_BYTES - 1));
-        assert!(run(request).now_or_never().is_some());
+        assert!(run("alice", request).now_or_never().is_some());
     }
 
     #[tokio::test]
     async fn request_needs_a_turn_to_compute_but_not_to_wait() {
-        let turns = Semaphore::new(1);
+        let (turns, lane) = (Semaphore::new(1), Semaphore::new(1));
         let (sender, receiver) = oneshot::channel();
-        let mut request = pin!(in_turns(&turns, receiver));
+        let mut request = pin!(in_turns(&turns, &lane, receiver));
         assert!(request.as_mut().now_or_never().is_none());
         let other = turns.try_acquire().unwrap();
         sender.send(7).unwrap();
         assert!(request.as_mut().now_or_never().is_none());
         drop(other);
         assert_eq!(request.await, Ok(7));
-        assert_eq!(turns.available_permits(), 1);
+        assert_eq!((turns.available_permits(), lane.available_permits()), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn backlog_of_one_tenant_delays_another_by_one_round() {
+        let turns = Turns::new(1);
+        let running = turns.all.try_acquire().unwrap();
+        let mut requests = [0, 0, 0, 1]
+            .map(|lane: usize| Box::pin(in_turns(&turns.all, &turns.lanes[lane], std::future::ready(()))));
+        for request in &mut requests {
+            assert!(request.as_mut().now_or_never().is_none());
+        }
+        drop(running);
+        let finished = requests
+            .each_mut()
+            .map(|request| request.as_mut().now_or_never().is_some());
+        assert_eq!(finished, [true, false, false, true]);
+    }
+
+    #[test]
+    fn service_accounts_of_a_namespace_share_a_lane() {
+        let turns = Turns::new(1);
+        let lane = |number: u8| turns.lane_of(&format!("system:serviceaccount:dev:a{number}"));
+        assert!((1..10).all(|number| std::ptr::eq(lane(0), lane(number))));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -131,9 +131,9 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
         return Err(Status::internal("failed to store audit event"));
     }
     let outcome = {
-        let deadline = context.deadline;
+        let (deadline, user) = (context.deadline, Arc::clone(&context.user));
         let routed = pin!(route(server, context));
-        let routed = pin!(long_work::run(routed));
+        let routed = pin!(long_work::run(&user.name, routed));
         match deadline {
             Some(deadline) => filters::until(deadline, routed).await,
             None => Some(routed.await),
