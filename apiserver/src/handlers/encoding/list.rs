@@ -14,8 +14,8 @@ use keelson_schema::yaml;
 use super::protobuf::{List, ListMeta, Raw};
 use super::{View, beta, metadata, object, table};
 use crate::cache::Entry;
-use crate::limits::{FRAME_COPIED_BYTES, GZIP_BYTES_MIN};
-use crate::long_work::{Pace, aside_for_bytes};
+use crate::limits::{FRAME_COPIED_BYTES, GZIP_BYTES_MIN, LONG_WORK_BYTES};
+use crate::long_work::{Pace, aside_for_bytes, aside_if};
 use crate::registry::Served;
 use crate::wire::Rope;
 use crate::wire::body::{self, Body, Pieces, Response};
@@ -282,7 +282,10 @@ async fn in_protobuf(
         entries,
         List::foot(),
         move |entry, _, out| {
-            let raw = Raw::of(&served, entry, shape).expect("its length was told, so it can be made");
+            let is_long = entry.text.len() >= LONG_WORK_BYTES
+                && (entry.kept_message().is_none() || served.conversion.is_some());
+            let raw = aside_if(is_long, || Raw::of(&served, entry, shape));
+            let raw = raw.expect("its length was told, so it can be made");
             if variant.is_beta {
                 List::beta_item(&raw, out);
             } else {

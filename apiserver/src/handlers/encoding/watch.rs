@@ -7,6 +7,8 @@ use keelson_schema::{protobuf as schema_protobuf, yaml};
 use super::protobuf::{Frame, Raw};
 use super::{View, beta, metadata, object, protobuf, table};
 use crate::cache::entry::{Entry, Event, EventType, FrameKind};
+use crate::limits::LONG_WORK_BYTES;
+use crate::long_work::aside_if;
 use crate::registry::Served;
 use crate::wire::Rope;
 use crate::wire::negotiate::{Encoding, Form, Shape};
@@ -67,9 +69,11 @@ impl Framer {
         } else {
             event
         };
+        // A JSON frame of the cached version is only a copy.
+        let is_long = entry.text.len() >= LONG_WORK_BYTES && frame_kind != Some(FrameKind::Json);
         let mut make = || {
             let mut out = Rope::default();
-            self.write(served, kind.as_str(), entry, &mut out)?;
+            aside_if(is_long, || self.write(served, kind.as_str(), entry, &mut out))?;
             Ok(out.join())
         };
         match frame_kind {
