@@ -21,7 +21,7 @@ use keelson_machinery::{Status, Value};
 use keelson_schema::{protobuf, yaml};
 use serde_json::json;
 
-use crate::long_work::aside_if;
+use crate::long_work::{aside_for_bytes, aside_if};
 use crate::options::{AuditOptions, AuditWebhookMode};
 use crate::request;
 use crate::request::audit::metrics::Audits;
@@ -144,6 +144,7 @@ impl Audit {
             },
             decision,
             answer: Answer::default(),
+            logged_bytes: 0,
             backends: self.backends.clone(),
             metrics: metrics.clone(),
             is_received: false,
@@ -230,6 +231,8 @@ pub struct Record {
     about: About,
     decision: Decision,
     answer: Answer,
+    /// The size of the bodies that its events contain.
+    logged_bytes: usize,
     backends: Backends,
     metrics: Audits,
     /// Whether its first event was made.
@@ -274,6 +277,7 @@ impl Record {
             about,
             decision: self.decision.clone(),
             answer: Answer::default(),
+            logged_bytes: 0,
             backends: self.backends.clone(),
             metrics: self.metrics.clone(),
             is_received: true,
@@ -312,6 +316,9 @@ impl Record {
             reference.complete(&object);
         }
         self.about.request = is_logged.then_some(object);
+        if is_logged {
+            self.logged_bytes += body.len();
+        }
     }
 
     /// An object in any encoding.
@@ -348,7 +355,10 @@ impl Record {
         let mut shown = refusal.map(Status::to_value);
         if shown.is_none() && self.decision.level == Level::RequestResponse {
             match body::copy(response) {
-                Copy::Whole(bytes) => shown = self.object(&bytes),
+                Copy::Whole(bytes) => {
+                    self.logged_bytes += bytes.len();
+                    shown = aside_for_bytes(bytes.len(), || self.object(&bytes));
+                }
                 Copy::TooLarge => _ = self.about.annotations.insert(TRUNCATED.into(), "true".to_owned()),
                 Copy::None => {}
             }
@@ -379,7 +389,8 @@ impl Record {
             return None;
         }
         self.metrics.logged();
-        Some(event::line(&self.about, stage, &self.answer, Timestamp::now()))
+        let encode = || event::line(&self.about, stage, &self.answer, Timestamp::now());
+        Some(aside_for_bytes(self.logged_bytes, encode))
     }
 }
 
