@@ -6,6 +6,8 @@
 machines_netns=keelson-${work##*/} machines_bridge=machines0
 # shellcheck source=tests/system/machines/profile.sh
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/profile.sh"
+# shellcheck source=deploy/lib/cgroups.sh
+. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../../deploy/lib/cgroups.sh"
 
 # outside COMMAND...: runs a command in the machines' network, on no machine.
 outside() { nsenter --net="/run/netns/$machines_netns" "$@"; }
@@ -13,6 +15,8 @@ outside() { nsenter --net="/run/netns/$machines_netns" "$@"; }
 machines_up() {
     profile_layers "${base:-}" > /dev/null
     machines_down
+    # Machines cannot load kernel modules.
+    modprobe -qa overlay br_netfilter nf_conntrack 2> /dev/null || true
     mkdir -p "$work"
     if [ -n "${on_disk:-}" ]; then
         mount --bind "$work" "$work"
@@ -57,9 +61,11 @@ machine_create() {
     profile_files "$root" "$name" "$number"
 }
 
-# The directories of a machine's cgroups: one below this shell's own in every hierarchy.
+# The directories of a machine's cgroups: one below this shell's own in every hierarchy. With cgroup v2 it is at the
+# top, because a group with processes, such as this shell's, gives its children no controllers.
 machine_cgroups() {
     local controllers path tree
+    if is_cgroup_v2; then echo "/sys/fs/cgroup/$machines_netns-$1"; return 0; fi
     while IFS=: read -r _ controllers path; do
         tree=/sys/fs/cgroup/${controllers#name=}
         if [ -z "$controllers" ] && [ -d /sys/fs/cgroup/unified ]; then tree=/sys/fs/cgroup/unified; fi
@@ -67,8 +73,15 @@ machine_cgroups() {
     done < /proc/self/cgroup
 }
 
-enter_cgroups() {
+enter_machine_cgroups() {
     local dir file
+    if is_cgroup_v2; then
+        # Otherwise systemd-nspawn guesses from the machine's files, and may give it cgroup v1 without controllers.
+        export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
+        # With --keep-unit it moves on to a child group and enables the controllers, so it must be alone here.
+        enter_cgroups "$machines_netns-$1"
+        return
+    fi
     for dir in $(machine_cgroups "$1"); do
         mkdir -p "$dir"
         # A cpuset of cgroup v1 takes no process before it has CPUs.
@@ -87,7 +100,7 @@ machine_boot() {
     # After a power cut, the kernel may not have removed the old link yet.
     outside ip link delete "vb-$name" 2> /dev/null || true
     (
-        enter_cgroups "$name"
+        enter_machine_cgroups "$name"
         exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \
             --machine="$name" --directory="$work/$name" --network-bridge=$machines_bridge --capability=all \
             --system-call-filter='@mount @keyring bpf' --console=read-only --bind-ro="$programs:/usr/local/bin" \
