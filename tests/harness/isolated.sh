@@ -57,6 +57,8 @@ case ${1:?usage: isolated.sh COMMAND...} in
         "${@:2}" || exit
         ;;
     *)
+        # Nothing loads this module on demand.
+        modprobe -q br_netfilter 2> /dev/null || true
         group=keelson-test-$$
         trap 'remove_cgroups "$group" || true' EXIT
         unshare --net --mount --pid --kill-child --mount-proc "$0" --enter "$group" "$@"
