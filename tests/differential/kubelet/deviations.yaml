@@ -90,7 +90,7 @@
 - reason: upstream-bug
   shownBy: resize-while-waiting
   why: "Upstream never updates the pod's cgroup for a container that is resized while it does not run."
-  at: '^host/cgroup/cpu\.shares$'
+  at: '^host/cgroup/cpu\.(shares|weight)$'
   case: 'cannot-start app.*"cpu":"7m".*"do":"exit"'
   upstream: '^burstable \d+$'
   keelson: '^burstable \d+$'
@@ -106,8 +106,8 @@
   shownBy: limited-sidecar
   endsLife: true
   why: "Upstream takes an init container without limits for limited if a limited sidecar precedes it, and so limits the pod."
-  at: '^(host/cgroup/|calls/UpdatePodSandboxResources .*/)(cpu.cfs_quota_us|memory.limit_in_bytes|cpu_quota)$'
-  keelson: '(-1|9223372036854771712)$'
+  at: '^(host/cgroup/|calls/UpdatePodSandboxResources .*/)(cpu.cfs_quota_us|memory.limit_in_bytes|cpu.max|memory.max|cpu_quota)$'
+  keelson: '(-1|9223372036854771712| max( \d+)?)$'
   case: 'sidecar, (proxy|setup).*resources (sidecar|proxy)'
 - reason: upstream-bug
   shownBy: rejected-pod
