@@ -72,7 +72,7 @@ sources_of() {
         */endurance | */simulated-worker) own='tests/system tests/bench' ;;
         # These run commands or read tables of the manual.
         */upgrade | */upgrade-older) own='tests/system tests/bench docs' ;;
-        */ansible | */examples | */hosts | */first-steps-vm | */guestbook | */revocation) own='tests/system docs README.md' ;;
+        */ansible | */cgroup-v2 | */examples | */hosts | */first-steps-vm | */guestbook | */revocation) own='tests/system docs README.md' ;;
         *) own=tests/system ;;
     esac
     echo ':!tests :!docs :!*.md :!.github :!.ci'

@@ -117,7 +117,7 @@ run_suite() {
         wireguard) test_wireguard ;;
         wireguard-throughput) measure_wireguard ;;
         selinux | apparmor) tests/system/vm/hosts.sh "$1" "$bin" ;;
-        nat) tests/system/vm/nat.sh "$optimized" ;;
+        nat | cgroup-v2) "tests/system/vm/$1.sh" "$optimized" ;;
         adopt-ipvs | numa | memory-qos) "tests/system/vm/$1.sh" "$bin" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
