@@ -1,10 +1,12 @@
 //! A real pod on one node: a controller creates it, the scheduler binds it, and the API server fetches its log.
 //!
-//! It belongs to a Job, so the cluster removes it even if kubeadm is interrupted.
+//! It belongs to a Job, so the cluster removes it even if kubeadm is interrupted. The Job also owns a Deployment,
+//! whose pod must be created but is never scheduled, so that the trial needs room for only one.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{DeleteParams, ListParams, PostParams};
@@ -23,6 +25,8 @@ use crate::operations::status::conditions;
 pub(crate) const PAUSE_IMAGE: &str = "keelson.local/pause:1";
 /// It always exists. A node can get a token for its pods' service accounts, and this one's has no rights.
 const NAMESPACE: &str = "kube-node-lease";
+/// The label and scheduling gate of the Deployment's pod.
+const UNSCHEDULED: &str = "keelson.io/trial-deployment";
 const REMOVAL_LIMIT: Duration = Duration::from_secs(10);
 const LIFETIME_S: u32 = 300;
 /// How long a failed Job stays, so that the gate can read why its pod failed.
@@ -32,6 +36,8 @@ const RETENTION_S: u32 = 60;
 enum Obstacle {
     #[error("no controller has created the pod of a Job; see kube-controller-manager")]
     NotCreated,
+    #[error("no controller has created the pod of a Deployment; see kube-controller-manager")]
+    NotDeployed,
     #[error("the pod is not scheduled: {0}")]
     NotScheduled(String),
     #[error("the pod does not start: {0}")]
@@ -45,6 +51,8 @@ pub(super) struct TrialPod {
     wanted: Value,
     /// The name of the Job, once it exists.
     job: Option<String>,
+    /// The Job's Deployment, until it has been created.
+    deployment: Option<Value>,
 }
 
 /// The runtime's sandbox image, which needs no registry. A Node lists only its largest images.
@@ -95,6 +103,7 @@ impl TrialPod {
             client: client.clone(),
             wanted: job(node, image),
             job: None,
+            deployment: None,
         }
     }
 
@@ -118,15 +127,27 @@ impl TrialPod {
             None => {
                 let wanted: Job = serde_json::from_value(self.wanted.clone())?;
                 let created = self.jobs().create(&PostParams::default(), &wanted).await;
-                self.job
-                    .insert(created.context("create a Job")?.name_any())
-                    .clone()
+                let created = created.context("create a Job")?;
+                let (name, uid) = (created.name_any(), created.uid().unwrap_or_default());
+                self.deployment = Some(deployment(&self.wanted, &name, &uid));
+                self.job.insert(name).clone()
             }
         };
+        if let Some(wanted) = self.deployment.clone() {
+            let wanted: Deployment = serde_json::from_value(wanted)?;
+            match self.deployments().create(&PostParams::default(), &wanted).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                created => drop(created.context("create a Deployment")?),
+            }
+            self.deployment = None;
+        }
         let listed = self.pods().list(&pods_of(&job)).await?;
         let pod = listed.items.first().ok_or(Obstacle::NotCreated)?;
         if let Some(obstacle) = obstacle(pod) {
             bail!(obstacle);
+        }
+        if self.pods().list(&deployed_for(&job)).await?.items.is_empty() {
+            bail!(Obstacle::NotDeployed);
         }
         let path = format!(
             "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?limitBytes=1",
@@ -138,12 +159,18 @@ impl TrialPod {
     /// Waits briefly until the pod is gone. What remains is left to the cluster.
     pub(super) async fn remove(&mut self) {
         let Some(job) = self.job.take() else { return };
-        let (jobs, pods) = (self.jobs(), self.pods());
+        let (jobs, deployments, pods) = (self.jobs(), self.deployments(), self.pods());
+        let sets = Api::<ReplicaSet>::namespaced(self.client.clone(), NAMESPACE);
         let remove = async {
             api::is_found(jobs.delete(&job, &DeleteParams::background()).await)?;
             // The garbage collector may be what the change has broken.
-            pods.delete_collection(&DeleteParams::default(), &pods_of(&job))
-                .await?;
+            let at_once = DeleteParams::background();
+            api::is_found(deployments.delete(&job, &at_once).await)?;
+            sets.delete_collection(&at_once, &deployed_for(&job)).await?;
+            for selected in [pods_of(&job), deployed_for(&job)] {
+                pods.delete_collection(&DeleteParams::default(), &selected)
+                    .await?;
+            }
             while !pods.list(&pods_of(&job)).await?.items.is_empty() {
                 tokio::time::sleep(super::RECHECK).await;
             }
@@ -156,6 +183,10 @@ impl TrialPod {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }
 
+    fn deployments(&self) -> Api<Deployment> {
+        Api::namespaced(self.client.clone(), NAMESPACE)
+    }
+
     fn pods(&self) -> Api<Pod> {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }
@@ -163,6 +194,26 @@ impl TrialPod {
 
 fn pods_of(job: &str) -> ListParams {
     ListParams::default().labels(&format!("batch.kubernetes.io/job-name={job}"))
+}
+
+fn deployed_for(job: &str) -> ListParams {
+    ListParams::default().labels(&format!("{UNSCHEDULED}={job}"))
+}
+
+fn deployment(job: &Value, name: &str, uid: &str) -> Value {
+    let mut pod = job["spec"]["template"]["spec"].clone();
+    pod["restartPolicy"] = json!("Always");
+    pod["schedulingGates"] = json!([{"name": UNSCHEDULED}]);
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid});
+    let labels = json!({UNSCHEDULED: name});
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": name, "namespace": NAMESPACE, "ownerReferences": [owner]},
+        "spec": {
+            "replicas": 1, "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    })
 }
 
 /// It meets the restricted Pod Security Standard, and also runs on a cordoned or tainted node.
@@ -231,6 +282,16 @@ mod tests {
             json!(typed)["spec"]["template"]["spec"],
             wanted["spec"]["template"]["spec"]
         );
+    }
+
+    #[test]
+    fn deployment_ends_with_the_job_and_takes_no_room() {
+        let wanted = deployment(&job("one", PAUSE_IMAGE), "trial", "1");
+        let typed = json!(serde_json::from_value::<Deployment>(wanted).unwrap());
+        assert_eq!(typed["metadata"]["ownerReferences"][0]["uid"], "1");
+        let pod = &typed["spec"]["template"]["spec"];
+        assert_eq!(pod["schedulingGates"][0]["name"], UNSCHEDULED);
+        assert_eq!(pod["restartPolicy"], "Always");
     }
 
     #[test]
