@@ -294,6 +294,10 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
             std::future::pending().await
         })
         .boxed_local(),
+        repeat("run the workers' trial pods", RETRY_DELAY, async || {
+            Box::pin(crate::operations::fitness::delegated::serve(client, settings)).await
+        })
+        .boxed_local(),
         repeat("choose the ingress nodes", RETRY_DELAY, async || {
             placement::follow(client).await
         })

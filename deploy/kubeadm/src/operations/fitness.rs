@@ -2,6 +2,7 @@
 //!
 //! Only what worked before counts, since the change may be the cure for the rest.
 
+pub(crate) mod delegated;
 mod trial_pod;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 pub(crate) use self::trial_pod::PAUSE_IMAGE;
@@ -58,25 +60,27 @@ impl Regression {
     }
 }
 
+/// How a trial pod has started and was reached.
+#[derive(Deserialize, Serialize)]
+enum Trial {
+    Own { image: String },
+    Delegated,
+}
+
 /// What worked on a node before a change.
+#[derive(Deserialize, Serialize)]
 pub(crate) struct Baseline {
     name: String,
     was_ready: bool,
     problems: Problems,
     /// The UIDs of the pods that served steadily.
     steady: BTreeSet<String>,
-    /// The image with which a trial pod has started and was reached.
-    image: Option<String>,
+    trial: Option<Trial>,
 }
 
 impl Baseline {
-    /// None if the API does not answer. `tries_pod` needs an administrator's client.
-    pub(crate) async fn measure(
-        client: &Client,
-        own: &Settings,
-        name: &str,
-        tries_pod: bool,
-    ) -> Option<Self> {
+    /// None if the API does not answer. Unless `is_admin`, the client is the node's kubelet's.
+    pub(crate) async fn measure(client: &Client, own: &Settings, name: &str, is_admin: bool) -> Option<Self> {
         let (node, pods) = match read(client, name).await {
             Ok(seen) => seen,
             Err(error) => {
@@ -88,10 +92,17 @@ impl Baseline {
             }
         };
         let mut baseline = Self::of(&node, &pods, Timestamp::now());
-        if tries_pod && baseline.was_ready {
-            let image = trial_pod::image_for(&node, own).await;
-            match trial_pod::try_once(client, name, &image, FIRST_POD_LIMIT).await {
-                Ok(()) => baseline.image = Some(image),
+        if baseline.was_ready {
+            let tried = if is_admin {
+                let image = trial_pod::image_for(&node, own).await;
+                let tried = trial_pod::try_once(client, name, &image, FIRST_POD_LIMIT).await;
+                tried.map(|()| Trial::Own { image })
+            } else {
+                let tried = Box::pin(delegated::try_once(client, name)).await;
+                tried.map(|()| Trial::Delegated)
+            };
+            match tried {
+                Ok(trial) => baseline.trial = Some(trial),
                 Err(error) => warn(format!(
                     "the health gate does without a trial pod on {name}, where it fails already: {}",
                     describe(&error)
@@ -108,7 +119,7 @@ impl Baseline {
             was_ready: api::is_ready(node),
             problems: conditions::problems(node),
             steady: steady.filter_map(ResourceExt::uid).collect(),
-            image: None,
+            trial: None,
         }
     }
 
@@ -119,11 +130,14 @@ impl Baseline {
         limit: Duration,
         tries_pod: bool,
     ) -> anyhow::Result<()> {
-        let image = self.image.as_deref().filter(|_| tries_pod);
-        let mut pod = image.map(|image| TrialPod::new(client, &self.name, image));
+        let (mut pod, mut request) = match self.trial.as_ref().filter(|_| tries_pod) {
+            Some(Trial::Own { image }) => (Some(TrialPod::new(client, &self.name, image)), None),
+            Some(Trial::Delegated) => (None, Some(delegated::Request::default())),
+            None => (None, None),
+        };
         let (began, mut has_told) = (Instant::now(), false);
         let outcome = loop {
-            let Err(error) = self.round(client, pod.as_mut()).await else {
+            let Err(error) = self.round(client, pod.as_mut(), request.as_mut()).await else {
                 break Ok(());
             };
             if error
@@ -143,19 +157,26 @@ impl Baseline {
         if let Some(pod) = &mut pod {
             pod.remove().await;
         }
+        if request.is_some() {
+            delegated::Request::withdraw(client, &self.name).await;
+        }
         outcome
     }
 
-    async fn round(&self, client: &Client, pod: Option<&mut TrialPod>) -> anyhow::Result<()> {
+    async fn round(
+        &self,
+        client: &Client,
+        pod: Option<&mut TrialPod>,
+        request: Option<&mut delegated::Request>,
+    ) -> anyhow::Result<()> {
         let (node, pods) = read(client, &self.name).await?;
         self.compare(&node, &pods)?;
-        match pod {
-            Some(pod) => pod
-                .advance()
-                .await
-                .context("a new pod worked before, but not now"),
-            None => Ok(()),
-        }
+        let tried = match (pod, request) {
+            (Some(pod), _) => pod.advance().await,
+            (None, Some(request)) => request.advance(client, &node).await,
+            (None, None) => Ok(()),
+        };
+        tried.context("a new pod worked before, but not now")
     }
 
     async fn with_pending_request(&self, client: &Client, error: anyhow::Error) -> anyhow::Error {

@@ -286,9 +286,9 @@ impl Rollout {
         confirmed.context("the node keeps the change, which has left it less able to run pods")
     }
 
-    /// What works on a node whose own gate cannot start a pod: a worker lacks the rights, and a reboot ends the gate.
+    /// What works on a node before its maintenance. The other actions pass the node's own gate, which can undo them.
     async fn baseline(&self, member: &Member, action: &Action) -> anyhow::Result<Option<Baseline>> {
-        if member.is_down || (member.is_control && !matches!(action, Action::Maintain(_))) {
+        if member.is_down || !matches!(action, Action::Maintain(_)) {
             return Ok(None);
         }
         let client = self.client().await?;

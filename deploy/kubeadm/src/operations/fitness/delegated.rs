@@ -1,0 +1,191 @@
+//! A worker's trial pod, which a control node's agent runs, because a worker may not create pods.
+//!
+//! The worker labels its own Node. The agent that removes the label runs the trial, and answers in an annotation.
+//! So a worker gains only a short-lived pause pod on itself, which has no credentials or volumes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use futures::{StreamExt, TryStreamExt};
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::runtime::watcher;
+use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{FIRST_POD_LIMIT, MESSAGE_BYTES_MAX, RECHECK, ROUND_LIMIT, trial_pod};
+use crate::io::text::{describe, printable};
+use crate::model::settings::Settings;
+
+/// The label that asks, and the annotation that answers.
+const KEY: &str = "keelson.io/trial";
+/// How long a request may lie untaken. The agents of earlier releases take none.
+const TAKE_LIMIT: Duration = Duration::from_secs(15);
+/// How long the answer may take. Its agent may have stopped.
+const ANSWER_LIMIT: Duration = Duration::from_secs(50);
+/// An agent runs at most this many trials at once, and one for each node. It is the largest `--batch-size`.
+const TRIALS_MAX: usize = 100;
+/// It limits the rate at which a node can have pods created.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize, Serialize)]
+struct Answer {
+    id: String,
+    failure: Option<String>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Progress {
+    Waiting,
+    Passed,
+    Failed(String),
+}
+
+/// The worker's side.
+#[derive(Default)]
+pub(super) struct Request {
+    /// The ID and time of the open request.
+    open: Option<(String, Instant)>,
+    last_failure: Option<String>,
+}
+
+impl Request {
+    /// Asks if no request is open. Succeeds once `node` shows that a trial has passed.
+    pub(super) async fn advance(&mut self, client: &Client, node: &Node) -> anyhow::Result<()> {
+        match self.open.clone() {
+            Some((id, since)) => match progress(node, &id, since.elapsed()) {
+                Progress::Passed => return Ok(()),
+                Progress::Failed(cause) => (self.open, self.last_failure) = (None, Some(cause)),
+                Progress::Waiting => {}
+            },
+            None => {
+                let id = format!("{:016x}", rand::random::<u64>());
+                patch(client, &node.name_any(), json!({"labels": {KEY: id}})).await?;
+                self.open = Some((id, Instant::now()));
+            }
+        }
+        let cause = self.last_failure.as_deref();
+        bail!("{}", cause.unwrap_or("a control node has yet to try it"))
+    }
+
+    pub(super) async fn withdraw(client: &Client, name: &str) {
+        _ = patch(
+            client,
+            name,
+            json!({"labels": {KEY: null}, "annotations": {KEY: null}}),
+        )
+        .await;
+    }
+}
+
+/// Asks for one trial, and waits for its outcome.
+pub(super) async fn try_once(client: &Client, name: &str) -> anyhow::Result<()> {
+    let (nodes, mut request) = (Api::<Node>::all(client.clone()), Request::default());
+    let work = async {
+        loop {
+            let node = nodes.get(name).await?;
+            let outcome = request.advance(client, &node).await;
+            if outcome.is_ok() || request.open.is_none() {
+                return outcome;
+            }
+            tokio::time::sleep(RECHECK).await;
+        }
+    };
+    let outcome = timeout(ANSWER_LIMIT + ROUND_LIMIT, work).await;
+    Request::withdraw(client, name).await;
+    outcome.context("the API does not respond")?
+}
+
+fn progress(node: &Node, id: &str, waited: Duration) -> Progress {
+    let text = node.annotations().get(KEY);
+    let answer = text.and_then(|text| serde_json::from_str::<Answer>(text).ok());
+    if let Some(answer) = answer.filter(|answer| answer.id == id) {
+        return answer.failure.map_or(Progress::Passed, Progress::Failed);
+    }
+    let is_untaken = node.labels().contains_key(KEY);
+    if waited < if is_untaken { TAKE_LIMIT } else { ANSWER_LIMIT } {
+        return Progress::Waiting;
+    }
+    Progress::Failed("no control node's keelson-agent has answered the request for a trial pod".to_owned())
+}
+
+/// The control node's side. It returns only if the API fails.
+pub(crate) async fn serve(client: &Client, own: &Settings) -> anyhow::Result<()> {
+    let nodes = Api::<Node>::all(client.clone());
+    let mut events = watcher::watcher(nodes.clone(), watcher::Config::default().labels(KEY)).boxed_local();
+    while let Some(event) = events.try_next().await? {
+        if !matches!(event, watcher::Event::Apply(_) | watcher::Event::InitDone) {
+            continue;
+        }
+        // Events grow stale during a trial.
+        let asking = nodes.list(&ListParams::default().labels(KEY)).await?.items;
+        let trials = asking
+            .iter()
+            .take(TRIALS_MAX)
+            .map(|node| answer(client, own, node));
+        // A conflict means that another agent has taken the request, or that a further event follows.
+        let outcomes = futures::future::join_all(trials).await;
+        if !outcomes.is_empty() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<()> {
+    let (name, id) = (
+        node.name_any(),
+        node.labels().get(KEY).cloned().unwrap_or_default(),
+    );
+    let take = json!({"resourceVersion": node.resource_version(), "labels": {KEY: null}});
+    patch(client, &name, take).await?;
+    let image = trial_pod::image_for(node, own).await;
+    let outcome = Box::pin(trial_pod::try_once(client, &name, &image, FIRST_POD_LIMIT)).await;
+    let failure = outcome
+        .err()
+        .map(|error| printable(&describe(&error), 2 * MESSAGE_BYTES_MAX));
+    let text = serde_json::to_string(&Answer { id, failure })?;
+    patch(client, &name, json!({"annotations": {KEY: text}})).await
+}
+
+async fn patch(client: &Client, name: &str, metadata: Value) -> anyhow::Result<()> {
+    let (nodes, params) = (Api::<Node>::all(client.clone()), PatchParams::default());
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    let written = timeout(ROUND_LIMIT, nodes.patch(name, &params, &patch)).await;
+    written
+        .context("the API does not respond")?
+        .context("update the Node")?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(metadata: &Value) -> Node {
+        serde_json::from_value(json!({"metadata": metadata})).unwrap()
+    }
+
+    #[test]
+    fn takes_only_the_answer_to_its_own_request() {
+        let answered =
+            |text: &str| progress(&node(&json!({"annotations": {KEY: text}})), "b", Duration::ZERO);
+        assert_eq!(answered(r#"{"id": "b"}"#), Progress::Passed);
+        assert_eq!(answered(r#"{"id": "a"}"#), Progress::Waiting);
+        assert_eq!(answered("damaged"), Progress::Waiting);
+        assert_eq!(
+            answered(r#"{"id": "b", "failure": "full"}"#),
+            Progress::Failed("full".to_owned())
+        );
+    }
+
+    #[test]
+    fn waits_longer_for_a_request_that_was_taken() {
+        let (untaken, taken) = (node(&json!({"labels": {KEY: "a"}})), node(&json!({})));
+        assert_ne!(progress(&untaken, "a", TAKE_LIMIT), Progress::Waiting);
+        assert_eq!(progress(&taken, "a", TAKE_LIMIT), Progress::Waiting);
+        assert_ne!(progress(&taken, "a", ANSWER_LIMIT), Progress::Waiting);
+    }
+}
