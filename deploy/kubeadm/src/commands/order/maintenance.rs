@@ -13,6 +13,7 @@ use crate::io::{files, process};
 use crate::model::checks::State;
 use crate::model::orders::Maintenance;
 use crate::model::settings::Settings;
+use crate::operations::fitness::Baseline;
 use crate::operations::rollout::turn;
 use crate::operations::status::checks::Checker;
 use crate::operations::status::{Health, local};
@@ -20,10 +21,15 @@ use crate::operations::{api, drain};
 
 /// How long a shutdown, or the start of the components after it, may take.
 const REBOOT_LIMIT: Duration = Duration::from_secs(600);
+/// How long pods may take to work again once the components do.
+const PODS_LIMIT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(settings: &Settings, work: &Maintenance, job: &Job) -> anyhow::Result<()> {
     // A reboot leaves the turn held, until this node is back or the Lease expires.
     let turn = turn::take(settings).await?;
+    if work.uncordon && job.attempts == 1 && job.reboot_from.is_none() {
+        Box::pin(save_baseline(settings)).await?;
+    }
     if let Some(hook) = work.hook.as_ref().filter(|_| job.reboot_from.is_none()) {
         ensure!(job.attempts == 1, "the hook was interrupted and is not run again");
         run_hook(settings, hook, work.hook_timeout.0)?;
@@ -51,11 +57,36 @@ pub(super) async fn run(settings: &Settings, work: &Maintenance, job: &Job) -> a
     }
     drop(turn);
     if work.uncordon {
-        api::retry(REBOOT_LIMIT, async || uncordon_if_healthy(settings).await)
+        Box::pin(uncordon_if_fit(settings))
             .await
             .context("the node stays cordoned")?;
     }
     Ok(())
+}
+
+fn baseline_file(settings: &Settings) -> std::path::PathBuf {
+    settings.layout.kubelet().join("keelson-baseline.json")
+}
+
+/// The command that judges the other nodes ends with this node's reboot.
+async fn save_baseline(settings: &Settings) -> anyhow::Result<()> {
+    let client = api::admin(settings).await?;
+    let baseline = Baseline::measure(&client, settings, &settings.node.name, true).await;
+    files::write_secret(&baseline_file(settings), &serde_json::to_string(&baseline)?)
+}
+
+async fn uncordon_if_fit(settings: &Settings) -> anyhow::Result<()> {
+    api::retry(REBOOT_LIMIT, async || require_healthy(settings).await).await?;
+    let (client, file) = (api::admin(settings).await?, baseline_file(settings));
+    let saved: Option<Option<Baseline>> = files::read_json(&file)?;
+    if let Some(baseline) = saved.flatten() {
+        baseline.confirm(&client, PODS_LIMIT, true).await?;
+    }
+    files::remove_file(&file)?;
+    api::retry(PODS_LIMIT, async || {
+        drain::set_cordon(&client, &settings.node.name, false).await
+    })
+    .await
 }
 
 /// The output goes only to the unit's journal, since everyone who can read Nodes sees the outcome.
@@ -78,7 +109,7 @@ fn run_hook(settings: &Settings, script: &str, limit: Duration) -> anyhow::Resul
     Ok(())
 }
 
-async fn uncordon_if_healthy(settings: &Settings) -> anyhow::Result<()> {
+async fn require_healthy(settings: &Settings) -> anyhow::Result<()> {
     for (unit, health) in local::measure(settings).await?.report.components {
         ensure!(health == Health::Healthy, "{unit} is not healthy");
     }
@@ -91,7 +122,7 @@ async fn uncordon_if_healthy(settings: &Settings) -> anyhow::Result<()> {
             check.detail
         );
     }
-    drain::set_cordon(&api::admin(settings).await?, &settings.node.name, false).await
+    Ok(())
 }
 
 #[cfg(test)]
