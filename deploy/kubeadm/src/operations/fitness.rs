@@ -123,6 +123,10 @@ impl Baseline {
         }
     }
 
+    pub(crate) fn has_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
     /// Waits until the node, its pods and, if `tries_pod`, a new pod work as before.
     pub(crate) async fn confirm(
         &self,

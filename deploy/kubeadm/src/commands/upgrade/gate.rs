@@ -1,6 +1,8 @@
 //! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. The status checks that
 //! passed before must pass again, and the node must be as able to take and run pods as it was.
 
+mod lead;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -13,7 +15,7 @@ use crate::host::health::{self, Endpoint};
 use crate::host::probe::Owner;
 use crate::host::services;
 use crate::host::store_client::Store;
-use crate::io::output::say;
+use crate::io::output::{say, warn};
 use crate::model::addons;
 use crate::model::checks::{self, Checks, State};
 use crate::model::settings::{Settings, require_address};
@@ -33,6 +35,8 @@ const FRESH: Duration = Duration::from_secs(2);
 const CRASH_LIMIT: Duration = Duration::from_secs(10);
 /// How long a ready API server may refuse a kubelet. After 50 s, every node and its pods would count as not ready.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
+/// A standby on another node may be quicker to take a free Lease.
+const ELECTIONS_MAX: usize = 3;
 
 pub struct Gate<'a> {
     settings: &'a Settings,
@@ -44,6 +48,8 @@ pub struct Gate<'a> {
     baseline: Option<Baseline>,
     /// Whether this node's API server took its kubelet's writes before the change.
     served_kubelet: bool,
+    /// The units that must lead during the trial.
+    leaders: Vec<&'static str>,
 }
 
 impl<'a> Gate<'a> {
@@ -56,6 +62,7 @@ impl<'a> Gate<'a> {
             before: Checks::new(),
             baseline: None,
             served_kubelet: false,
+            leaders: Vec::new(),
         }
     }
 
@@ -86,6 +93,16 @@ impl<'a> Gate<'a> {
             served_kubelet,
             ..self
         }
+    }
+
+    /// On the first node that gets new settings, a standby would pass without having used them.
+    pub(crate) fn leading_after(self, old: &Settings) -> Self {
+        let has_trial = self.baseline.as_ref().is_some_and(Baseline::has_trial);
+        if !has_trial || !old.node.control_plane {
+            return self;
+        }
+        let leaders = lead::changed(old, self.settings);
+        Self { leaders, ..self }
     }
 
     async fn confirm_pods(&self, tries_pod: bool) -> anyhow::Result<()> {
@@ -141,6 +158,41 @@ impl<'a> Gate<'a> {
             // This only loads the new file, and says why the unit is not started.
             return services::start(self.settings.manager, &self.settings.layout, &[unit]);
         }
+        self.restart_once(unit).await?;
+        if self.leaders.contains(&unit) {
+            Box::pin(self.take_lead(unit)).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_lead(&mut self, unit: &'a str) -> anyhow::Result<()> {
+        let client = connect(self.settings).await?;
+        let mut elections = 0;
+        while let Some(lease) = lead::held_elsewhere(&client, unit).await {
+            if elections == ELECTIONS_MAX {
+                warn(format!(
+                    "{unit} leads on another node, so the health gate cannot try its new settings"
+                ));
+                break;
+            }
+            elections += 1;
+            say(
+                self.phase,
+                format!("Moving the lead of {unit} here, to try its new settings"),
+            );
+            if let Err(error) = lead::vacate(&client, unit, &lease).await {
+                warn(format!(
+                    "the health gate cannot try the new settings of {unit}: {error:#}"
+                ));
+                break;
+            }
+            self.passed.retain(|(name, _)| *name != unit);
+            self.restart_once(unit).await?;
+        }
+        Ok(())
+    }
+
+    async fn restart_once(&mut self, unit: &'a str) -> anyhow::Result<()> {
         say(self.phase, format!("Restarting {unit}"));
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;

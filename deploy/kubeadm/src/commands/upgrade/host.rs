@@ -70,7 +70,12 @@ impl UpgradeHost for Machine {
     type Gate<'a> = Gate<'a>;
 
     async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a> {
-        Gate::new(&target.new, limit).with_checks_under(&target.old).await
+        let gate = Gate::new(&target.new, limit).with_checks_under(&target.old).await;
+        if matches!(target.scope, Scope::Cluster | Scope::Local) {
+            gate.leading_after(&target.old)
+        } else {
+            gate
+        }
     }
 
     async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {
