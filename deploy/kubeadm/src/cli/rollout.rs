@@ -97,6 +97,7 @@ pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
         skip: args.skip_nodes.clone(),
         overwrite_config: args.overwrite_config,
         health_timeout: args.health_timeout.map(Period),
+        is_dry_run: args.rollout.dry_run,
     };
     let outcome = upgrade::run(&rollout, &request, || args.rollout.proceed()).await;
     if outcome.is_err() && !local::is_api_ready(&own).await {

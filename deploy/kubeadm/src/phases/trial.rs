@@ -34,12 +34,16 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
     }
     refuse_other_runtime(old, new)?;
     refuse_lost_controllers(old, new)?;
-    let bin_dir = layout::bin_dir()?;
+    let (bin_dir, is_new_release) = (layout::bin_dir()?, old.bin_dir != new.bin_dir);
     let [old, new] = [old, new].map(|settings| Settings {
         bin_dir: bin_dir.clone(),
         ..settings.clone()
     });
-    for unit in changed_units(&old, &new)? {
+    let changed = changed_units(&old, &new)?;
+    if is_new_release {
+        require_kept_settings(&new, &changed)?;
+    }
+    for unit in changed {
         let outcome = try_unit(&new, &unit)?;
         if let Some(cause) = outcome.failure {
             return Err(WouldNotStart {
@@ -51,6 +55,40 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
         refuse_evictions(&old, crossed_signals(&outcome.log))?;
     }
     Ok(())
+}
+
+/// New programs may refuse settings that do not change. The upgrade has yet to grant access and to write new
+/// files, so they run outside their sandboxes, and check only their flags if a file is missing.
+fn require_kept_settings(settings: &Settings, changed: &[Unit]) -> anyhow::Result<()> {
+    for unit in units::of(settings)? {
+        if !unit.name.starts_with("kube") || changed.iter().any(|other| other.name == unit.name) {
+            continue;
+        }
+        let scratch = tempfile::tempdir().context("create a temporary directory")?;
+        let checker = checker(settings, &unit, &[], scratch.path())?;
+        let refused = if names_missing_file(&checker.command, scratch.path()) {
+            refusal_of_flags(&checker.command)
+        } else {
+            refusal(&checker.command, &checker.environment)
+        };
+        if let Some(cause) = refused {
+            return Err(WouldNotStart {
+                unit: unit.name,
+                cause,
+            }
+            .into());
+        }
+    }
+    Ok(())
+}
+
+fn names_missing_file(command: &[String], scratch: &Path) -> bool {
+    let values = command
+        .iter()
+        .filter_map(|word| Some(Path::new(word.split_once('=')?.1)));
+    values
+        .filter(|path| path.is_absolute() && !path.starts_with(scratch))
+        .any(|path| !path.exists())
 }
 
 /// A rollback would bring back neither the evicted pods nor the images that the kubelet has removed.
@@ -309,6 +347,18 @@ mod tests {
         assert_eq!(
             Vec::from_iter(changed.iter().map(|unit| unit.name)),
             ["kube-apiserver"]
+        );
+    }
+
+    #[test]
+    fn notices_a_file_that_the_upgrade_has_yet_to_write() {
+        let is_missing =
+            |flag: &str| names_missing_file(&[flag.to_owned()], Path::new("/nonexistent/scratch"));
+        assert!(is_missing("--kubeconfig=/nonexistent/agent.conf"));
+        assert!(
+            !["--root=/", "--v=2", "--log=/nonexistent/scratch/log"]
+                .into_iter()
+                .any(is_missing)
         );
     }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -16,7 +17,7 @@ use crate::engine::{Plan, Procedure, Resume};
 use crate::host::package::{self, Unpacked};
 use crate::host::scratch::Scratch;
 use crate::io::output::{say, warn};
-use crate::io::{files, stream};
+use crate::io::{files, process, stream};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{Configuration, Period};
 use crate::model::local_settings::{self, LocalSettings};
@@ -26,12 +27,15 @@ use crate::operations::machine::Machine;
 use crate::operations::status::{local, observe};
 use crate::render::changes;
 
+const TRIAL_LIMIT: Duration = Duration::from_secs(600);
+
 pub(crate) struct Request {
     pub packages: Vec<PathBuf>,
     pub file: Option<Configuration>,
     pub skip: Vec<String>,
     pub overwrite_config: bool,
     pub health_timeout: Option<Period>,
+    pub is_dry_run: bool,
 }
 
 /// `proceed` is asked after the checks, before any node changes.
@@ -73,6 +77,9 @@ async fn check_and_upgrade(
         return Ok(());
     }
     print_changes(rollout, request).await?;
+    if request.is_dry_run && !packages.is_empty() {
+        try_package(rollout, request, &packages).await?;
+    }
     let mut upgrade = ClusterUpgrade {
         rollout,
         request,
@@ -81,6 +88,35 @@ async fn check_and_upgrade(
         down: RefCell::default(),
     };
     rollout.run(&mut upgrade, proceed).await
+}
+
+/// Has the package's kubeadm try the settings on this node, as it would before a real upgrade.
+async fn try_package(rollout: &Rollout, request: &Request, packages: &[Package]) -> anyhow::Result<()> {
+    let (settings, members) = (&rollout.settings, select(rollout, request, packages).await?);
+    let own = members.first().context("the cluster has no nodes")?;
+    let (Some(package), Action::Upgrade(action)) =
+        (package_for(own, packages)?, action_for(settings, request, own)?)
+    else {
+        return Ok(());
+    };
+    let scratch = Scratch::beside(&settings.layout.releases())?;
+    let (copy, cluster) = (
+        scratch.path().join("package"),
+        scratch.path().join("cluster.json"),
+    );
+    std::fs::copy(settings.layout.packages().join(&package.sha256), &copy)?;
+    let unpacked = Unpacked::new(&copy, scratch.path())?;
+    files::write_secret(&cluster, &action.cluster.to_string())?;
+    let mut command = process::limited(&unpacked.programs().join("kubeadm"), TRIAL_LIMIT);
+    command
+        .args(["upgrade", "apply", "--dry-run", "--ordered-settings"])
+        .arg(cluster);
+    process::output_of("the dry run of the package's kubeadm", &mut command)?;
+    say(
+        "rollout",
+        format!("The package's kubeadm accepts the settings on {}", own.name),
+    );
+    Ok(())
 }
 
 async fn print_changes(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
