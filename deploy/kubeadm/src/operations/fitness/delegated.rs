@@ -3,9 +3,12 @@
 //! The worker labels its own Node. The agent that removes the label runs the trial, and answers in an annotation.
 //! So a worker gains only a short-lived pause pod on itself, which has no credentials or volumes.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -115,23 +118,30 @@ fn progress(node: &Node, id: &str, waited: Duration) -> Progress {
 pub(crate) async fn serve(client: &Client, own: &Settings) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     let mut events = watcher::watcher(nodes.clone(), watcher::Config::default().labels(KEY)).boxed_local();
-    while let Some(event) = events.try_next().await? {
-        if !matches!(event, watcher::Event::Apply(_) | watcher::Event::InitDone) {
+    let mut trials = FuturesUnordered::<LocalBoxFuture<'_, String>>::new();
+    let mut busy = BTreeSet::<String>::new();
+    loop {
+        let is_due = tokio::select! {
+            event = events.try_next() => match event?.context("the watch has ended")? {
+                watcher::Event::Apply(node) => !busy.contains(&node.name_any()),
+                other => matches!(other, watcher::Event::InitDone),
+            },
+            Some(name) = trials.next() => busy.remove(&name),
+        };
+        if !is_due {
             continue;
         }
-        // Events grow stale during a trial.
-        let asking = nodes.list(&ListParams::default().labels(KEY)).await?.items;
-        let trials = asking
-            .iter()
-            .take(TRIALS_MAX)
-            .map(|node| answer(client, own, node));
-        // A conflict means that another agent has taken the request, or that a further event follows.
-        let outcomes = futures::future::join_all(trials).await;
-        if !outcomes.is_empty() {
-            tokio::time::sleep(PAUSE).await;
+        for node in nodes.list(&ListParams::default().labels(KEY)).await?.items {
+            if busy.len() < TRIALS_MAX && busy.insert(node.name_any()) {
+                trials.push(Box::pin(async move {
+                    // Another agent may have taken the request. After other errors, the worker asks again.
+                    _ = answer(client, own, &node).await;
+                    tokio::time::sleep(PAUSE).await;
+                    node.name_any()
+                }));
+            }
         }
     }
-    Ok(())
 }
 
 async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<()> {
