@@ -65,7 +65,12 @@ fn require_kept_settings(settings: &Settings, changed: &[Unit]) -> anyhow::Resul
             continue;
         }
         let scratch = tempfile::tempdir().context("create a temporary directory")?;
-        let checker = checker(settings, &unit, &[], scratch.path())?;
+        let checker = checker(
+            settings,
+            &unit,
+            &flags_from_environment(settings, &unit),
+            scratch.path(),
+        )?;
         let refused = if names_missing_file(&checker.command, scratch.path()) {
             refusal_of_flags(&checker.command)
         } else {
