@@ -60,6 +60,7 @@ second_run_changes_nothing() {
     equals 4 grep -cE 'changed=0 +unreachable=0 +failed=0' "$work/output"
     quietly at_once all 'kubeadm upgrade node'
     equals 4 grep -cF '[upgrade] unchanged' "$work/output"
+    shows '[upgrade] unchanged' machine c3 kubeadm upgrade apply --yes
     shows '[rollout] unchanged' machine c2 kubeadm upgrade cluster --yes
     fails_with 'already a node (control node c1)' machine c1 kubeadm init
     fails_with 'already a node (worker w1)' join w1 10.98.7.1

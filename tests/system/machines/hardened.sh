@@ -56,7 +56,7 @@ profile_survives_a_reboot_and_an_upgrade() {
     machine_shutdown hard1
     machine_boot hard1
     healthy hard1
-    quietly machine hard1 kubeadm upgrade apply --yes
+    quietly machine hard1 kubeadm upgrade apply --force
     quietly machine hard2 kubeadm upgrade node --force
     profile_is_enforced
     new_pod_works

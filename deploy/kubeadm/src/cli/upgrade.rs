@@ -10,7 +10,6 @@ use super::node::{LayoutArgs, warn_without_effect};
 use crate::commands::upgrade::target::Scope;
 use crate::commands::upgrade::{self, Plan};
 use crate::host::orders;
-use crate::io::output::say;
 use crate::model::configuration::{self, or_seconds};
 use crate::operations::api;
 use crate::operations::status::observe;
@@ -100,6 +99,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
         UpgradeCommand::Plan(args) => {
             let settings = args.paths.node()?;
             let plan = plan(args, &args.file()?, settings.node.control_plane).await?;
+            plan.print();
             if settings.node.control_plane {
                 let mut rows = vec![["NODE", "CURRENT", "TARGET", "SETTINGS"].map(str::to_owned)];
                 let client = api::any_admin(&settings).await?;
@@ -176,31 +176,24 @@ async fn plan(
     } else {
         Scope::Node
     };
-    let plan = Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), scope).await?;
-    if is_done(args, &plan) {
-        say(
-            "upgrade",
-            "unchanged: this node already runs this release with the cluster's settings",
-        );
-    } else {
-        plan.print();
-    }
-    Ok(plan)
+    Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), scope).await
 }
 
 fn is_done(args: &UpgradeArgs, plan: &Plan) -> bool {
-    !args.force && plan.is_unchanged()
+    // A rollout that found work to do backs the cluster up on its first node.
+    let is_first_of_rollout = args.ordered_settings.is_some() && plan.is_cluster_wide();
+    !args.force && !is_first_of_rollout && plan.is_unchanged()
 }
 
 async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     let file = args.file()?;
     if args.dry_run {
         let plan = plan(args, &file, cluster_wide).await?;
-        return if is_done(args, &plan) {
-            Ok(())
-        } else {
-            plan.dry_run().await
-        };
+        if is_done(args, &plan) {
+            return Box::pin(plan.finish_unchanged(true)).await;
+        }
+        plan.print();
+        return plan.dry_run().await;
     }
     let layout = args.paths.layout();
     let _lock = layout.lock()?;
@@ -217,11 +210,15 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
         upgrade::quota::raise_if_exceeded(&node, &file, limit).await?;
     }
     let plan = plan(args, &file, cluster_wide).await?;
-    if is_done(args, &plan) {
-        return Ok(());
+    let is_unchanged = is_done(args, &plan);
+    if !is_unchanged {
+        plan.print();
     }
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
+    }
+    if is_unchanged {
+        return Box::pin(plan.finish_unchanged(false)).await;
     }
     if args.ordered_settings.is_none() && layout.orders().exists() {
         // An order that is still waiting would undo this upgrade.

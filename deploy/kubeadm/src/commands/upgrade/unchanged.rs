@@ -1,24 +1,46 @@
 //! Recognizes a node that is already as an upgrade would leave it.
 
 use super::Plan;
+use super::host::UpgradeHost;
 use super::target::{Scope, Target};
 use crate::engine::journal;
+use crate::io::output::say;
 use crate::model::local_settings::LocalSettings;
+use crate::operations::compression;
+use crate::operations::machine::Machine;
 use crate::operations::status::local::settings_hash;
 
 impl Plan {
-    /// Never true for `upgrade apply`, because the node cannot tell whether the cluster-wide objects are current.
     pub(crate) fn is_unchanged(&self) -> bool {
         let layout = &self.target.old.layout;
         let is_interrupted = journal::path(layout, "upgrade").exists() || layout.rollback().exists();
         self.outdated.are_current && !is_interrupted && keeps_the_record(&self.target)
     }
+
+    pub(crate) fn is_cluster_wide(&self) -> bool {
+        self.target.scope == Scope::Cluster
+    }
+
+    /// Ends an upgrade of an unchanged node, without a backup or a restart.
+    pub(crate) async fn finish_unchanged(&self, dry_run: bool) -> anyhow::Result<()> {
+        // The node's record does not tell whether the cluster-wide objects are this release's.
+        if self.is_cluster_wide() && !dry_run {
+            say("upgrade", "Ensuring the cluster-wide objects");
+            Machine.prepare_upgrade(&self.target, &[]).await?;
+            Machine.upload_cluster(&self.target.shared()?).await?;
+            compression::enable_after_upgrade(&self.target.new).await;
+        }
+        say(
+            "upgrade",
+            "unchanged: this node already runs with these settings and programs",
+        );
+        Ok(())
+    }
 }
 
 fn keeps_the_record(target: &Target) -> bool {
     let Target { old, new, .. } = target;
-    target.scope == Scope::Node
-        && target.changes.is_empty()
+    target.changes.is_empty()
         && old.bin_dir == new.bin_dir
         && old.unfinished.is_none()
         && !old.cluster.agentless
@@ -55,7 +77,9 @@ mod tests {
         };
         assert!(is_unchanged(|_| {}));
         assert!(!is_unchanged(|plan| plan.outdated.are_current = false));
-        assert!(!is_unchanged(|plan| plan.target.scope = Scope::Cluster));
+        assert!(is_unchanged(|plan| plan.target.scope = Scope::Cluster));
+        assert!(is_unchanged(|plan| plan.target.scope = Scope::Local));
+        assert!(is_unchanged(|plan| plan.target.scope = Scope::Discard));
         assert!(!is_unchanged(|plan| plan.target.new.bin_dir = "/next".into()));
         assert!(!is_unchanged(|plan| {
             plan.target.new.cluster.kubelet = Some(serde_json::json!({"maxPods": 7}));
