@@ -70,10 +70,12 @@ async fn check_and_upgrade(
         packages.push(package);
     }
     if super::unchanged::is_done(rollout, request, &packages).await? {
-        say(
-            "rollout",
-            "unchanged: the nodes already run this release with these settings",
-        );
+        let line = if packages.is_empty() {
+            "unchanged: the nodes already have these settings; to change their release, name a package"
+        } else {
+            "unchanged: the nodes already run this package with these settings"
+        };
+        say("rollout", line);
         return Ok(());
     }
     print_changes(rollout, request).await?;
