@@ -83,7 +83,7 @@ pub(crate) async fn take_for(settings: &Settings, stops_store: bool) -> anyhow::
         tokio::time::sleep(RETRY_DELAY).await;
     }
     let turn = keep(settings.clone())?;
-    if queue.last_busy.is_some() && settings.has_store() {
+    if queue.needs_other_voters(stops_store && settings.has_store()) {
         api::retry(RECOVERY_LIMIT, async || require_other_voters(settings))
             .await
             .context(
@@ -191,6 +191,11 @@ struct Queue {
 }
 
 impl Queue {
+    /// A command that leaves its member running cannot cost the quorum, and may be a repair beside a lost node.
+    fn needs_other_voters(&self, stops_member: bool) -> bool {
+        stops_member && self.last_busy.is_some()
+    }
+
     /// `now` counts from the first attempt.
     fn next(&mut self, answer: Answer, now: Duration) -> Next {
         match answer {
@@ -320,6 +325,13 @@ mod tests {
     fn nodes_begin_apart_without_the_api() {
         let nodes = [9, 10, 11].map(|host: u8| SocketAddr::from(([192, 0, 2, host], 6443)));
         assert_eq!(nodes.map(|own| delay_of(own.ip(), &nodes).as_secs()), [0, 20, 40]);
+    }
+
+    #[test]
+    fn only_a_restart_of_the_member_needs_the_others() {
+        let mut queue = Queue::default();
+        queue.next(held_by("a"), Duration::ZERO);
+        assert!(queue.needs_other_voters(true) && !queue.needs_other_voters(false));
     }
 
     #[test]
