@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Node, ServiceAccount};
 use kube::Api;
 
 use crate::certificates::pki::spki_hash;
+use crate::engine::journal;
 use crate::host::services;
 use crate::io::files;
 use crate::io::output::{say, warn};
@@ -145,6 +146,7 @@ fn remedy(path: &str) -> &'static str {
 
 /// Sets up kubectl and waits until the node takes pods. Scripts read the first word of the last line.
 pub(crate) async fn finish(settings: &Settings, is_new: bool, dry_run: bool) -> anyhow::Result<()> {
+    refuse_half_reset(settings)?;
     let mut is_changed = is_new;
     if settings.node.control_plane && !settings.layout.is_local() {
         // cloud-init and systemd units set no HOME.
@@ -166,6 +168,16 @@ pub(crate) async fn finish(settings: &Settings, is_new: bool, dry_run: bool) -> 
             role(settings),
             settings.node.name
         ),
+    );
+    Ok(())
+}
+
+/// A reset removes the node's record last, and a node without a kubelet is not waited for.
+fn refuse_half_reset(settings: &Settings) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    ensure!(
+        !journal::path(layout, "reset").exists() || !services::present(layout, &["kubelet"]).is_empty(),
+        "a reset of this machine has not finished: {RESET}"
     );
     Ok(())
 }
@@ -251,6 +263,15 @@ mod tests {
             found.compare_cluster(&own, &discovery).await.unwrap();
             assert_eq!(found.require_none().is_ok(), is_same);
         }
+    }
+
+    #[tokio::test]
+    async fn half_reset_machine_is_not_unchanged() {
+        let (_dir, own) = crate::testing::control_node();
+        finish(&own, false, true).await.unwrap();
+        files::write_secret(&journal::path(&own.layout, "reset"), "").unwrap();
+        let error = finish(&own, false, true).await.unwrap_err();
+        assert!(error.to_string().contains("reset of this machine"), "{error}");
     }
 
     #[test]
