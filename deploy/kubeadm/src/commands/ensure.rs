@@ -101,15 +101,19 @@ impl Differences {
             let trusted = pins_of(files::read(&ca)?.as_bytes())?;
             let is_trusted = |pin: &String| trusted.iter().any(|hash| hash.eq_ignore_ascii_case(pin));
             if !pins.iter().any(is_trusted) {
-                self.add("the cluster: its CA is another one, or has been rotated", RESET);
+                let what = "the cluster: its CA is another one (after a rotation, name the new CA instead)";
+                self.add(what, RESET);
             }
         } else if let Some(endpoint) = &by_token.api_server_endpoint {
             let known = Servers::other_control_nodes(own);
             let is_known =
                 *endpoint == own.endpoint() || known.iter().any(|node| node.to_string() == *endpoint);
             if !is_known && api::probe(&api::probe_client(endpoint, &ca)?).await.is_err() {
-                let what = format!("the cluster: no API server of this node's cluster answers at {endpoint}");
-                self.add(&what, RESET);
+                // That server may only be down, so a reset would be bad advice.
+                anyhow::bail!(
+                    "this machine is already a node, but no API server of its cluster answers at {endpoint}; try \
+                     again, or name the cluster with --discovery-token-ca-cert-hash"
+                );
             }
         }
         Ok(())
