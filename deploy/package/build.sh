@@ -144,8 +144,25 @@ stage_kubectl() {
     install -m 755 "$repo/deploy/kubectl/link.sh" "$lib/link-kubectl"
 }
 
+# stage_manual DIR: the manual, with the files that its pages tell users to read or copy.
+stage_manual() {
+    local linked=(CHANGELOG.md SECURITY.md deploy/{addons,examples,hardened,monitoring}
+        deploy/node-image/files/{kind/keelson-defaults.yaml,etc/keelson-node/kubeadm.yaml} apiserver/admission/src/settings/example.yaml)
+    local packaged
+    packaged=$(IFS='|' && echo "${linked[*]}")
+    mkdir -p "$1"
+    (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) -exec cp --parents --no-preserve=mode -t "$1" {} +)
+    (cd "$repo" && cp -r --parents --no-preserve=mode -t "$1" "${linked[@]}")
+    chmod 755 "$1/deploy/monitoring/setup.sh"
+    # The pages are one level higher here than in the repository.
+    find "$1" -name '*.md' -exec sed -Ei "s#\]\(((\.\./)*)\.\./($packaged)#](\1\3#g; s#\]\(docs/#](#g" {} +
+    # A link that still leaves the directory has no target in the package, so it becomes text that names the file.
+    sed -zEi 's|\[([^][]*)\]\(\.\./([^)#]*)[^)]*\)|\1 (\2 in the repository)|g' "$1"/*.md
+    sed -zEi 's|\[([^][]*)\]\(\.\./\.\./([^)#]*)[^)]*\)|\1 (\2 in the repository)|g' "$1"/*/*.md
+}
+
 stage_documentation() {
-    local share=$root/usr/share name linked=(CHANGELOG.md SECURITY.md deploy/{addons,examples,hardened,monitoring})
+    local share=$root/usr/share name
     mkdir -p "$share"/{man/man1,man/man8,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     run kubeadm man-pages "$share/man/man1"
     for name in "${programs[@]:1}"; do
@@ -158,13 +175,7 @@ stage_documentation() {
     run kubeadm completion bash > "$share/bash-completion/completions/kubeadm"
     run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
-    mkdir -p "$share/doc/keelson"
-    (cd "$repo/docs" && find . \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) -exec cp --parents --no-preserve=mode -t "$share/doc/keelson" {} +)
-    (cd "$repo" && cp -r --parents --no-preserve=mode -t "$share/doc/keelson" "${linked[@]}")
-    chmod 755 "$share/doc/keelson/deploy/monitoring/setup.sh"
-    # The pages are one level higher here than in the repository.
-    find "$share/doc/keelson" -name '*.md' -exec sed -Ei \
-        's#\]\(((\.\./)*)\.\./(CHANGELOG\.md|SECURITY\.md|deploy/(addons|examples|hardened|monitoring))#](\1\3#g; s#\]\(docs/#](#g' {} +
+    stage_manual "$share/doc/keelson"
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
     install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"
