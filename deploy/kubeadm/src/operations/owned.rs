@@ -77,11 +77,18 @@ fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
     Ok(all)
 }
 
-/// False for an object of a disabled add-on. `addon disable` records the choice before it deletes anything.
+/// False for an object of a disabled add-on, or in an add-on's deleted namespace. `addon disable` records the choice
+/// before it deletes anything.
 pub(crate) async fn is_wanted(client: &Client, copy: &Value) -> anyhow::Result<bool> {
     let Some(owner) = copy["metadata"]["labels"][manifest::OWNER_LABEL].as_str() else {
         return Ok(true);
     };
+    if let Some(namespace) = copy["metadata"]["namespace"].as_str() {
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
+        if !manifest::is_live(client, &namespace).await? {
+            return Ok(false);
+        }
+    }
     let enabled = selection::fetch(client)
         .await?
         .context("the list of add-ons is missing")?;

@@ -9,6 +9,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
 use crate::io::files;
+use crate::io::output::say;
 use crate::model::addons::optional::Optional;
 use crate::model::configuration;
 use crate::model::settings::Settings;
@@ -17,8 +18,9 @@ use crate::operations::{api, versions};
 pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
 /// Operators may edit objects of these kinds, so existing ones only get [`EXPANSION`], if they lack it.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
-/// Only enabling an add-on creates objects of these kinds, so a deleted one stays deleted.
 const CLASSES: [&str; 2] = ["IngressClass", "StorageClass"];
+/// Only enabling an add-on creates objects of these kinds or [`EDITABLE`] ones, so a deleted one stays deleted.
+const REGISTRATIONS: [&str; 2] = ["APIService", "ValidatingWebhookConfiguration"];
 /// The field of a StorageClass that earlier releases did not set.
 const EXPANSION: &str = "allowVolumeExpansion";
 /// APIServices that add-ons serve only since a minor version. Discovery would fail while an older one still runs.
@@ -87,7 +89,7 @@ pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> an
     write(client, settings, objects).await
 }
 
-/// As [`apply`] for an add-on that is already enabled. It creates no class.
+/// As [`apply`] for an add-on that is already enabled. See [`without_deleted`] for what it does not create.
 pub(crate) async fn update(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
     update_at(client, settings, addon, versions::fetch(client).await?).await
 }
@@ -99,13 +101,53 @@ pub(crate) async fn update_at(
     addon: &Optional,
     minor: u32,
 ) -> anyhow::Result<()> {
-    let mut objects = Vec::new();
-    for object in objects_at(addon, minor)? {
-        if !is_class(&object) || read(client, &object).await?.is_some() {
-            objects.push(object);
+    let (objects, stated) = (objects_at(addon, minor)?, versions::fetch(client).await?);
+    let is_new = |object: &Value| {
+        FIRST_MINORS
+            .iter()
+            .any(|(later, first)| name(object) == *later && *first > stated)
+    };
+    let mut deleted = Vec::new();
+    for object in objects
+        .iter()
+        .filter(|object| is_created_once(object) && !is_new(object))
+    {
+        if !is_live(client, object).await? {
+            let advice = format!("'kubeadm addon enable {}' creates it again", addon.name);
+            say(
+                "withdrawn",
+                format!("Not writing the deleted {}; {advice}", title(object)),
+            );
+            deleted.push(object.clone());
         }
     }
-    write(client, settings, objects).await
+    write(client, settings, without_deleted(objects, &deleted)).await
+}
+
+fn is_created_once(object: &Value) -> bool {
+    EDITABLE
+        .iter()
+        .chain(&REGISTRATIONS)
+        .any(|kind| object["kind"] == *kind)
+}
+
+/// Whether an object exists and is not being deleted.
+pub(crate) async fn is_live(client: &Client, object: &Value) -> anyhow::Result<bool> {
+    let found = read(client, object).await?;
+    Ok(found.is_some_and(|found| found["metadata"]["deletionTimestamp"].is_null()))
+}
+
+/// Drops the deleted objects, the contents of a deleted namespace, and later versions of a deleted API.
+fn without_deleted(mut objects: Vec<Value>, deleted: &[Value]) -> Vec<Value> {
+    for gone in deleted {
+        objects.retain(|object| {
+            let is_inside = gone["kind"] == "Namespace" && object["metadata"]["namespace"] == name(gone);
+            let is_later = FIRST_MINORS.iter().any(|(later, _)| name(object) == *later);
+            let is_successor = is_later && gone["kind"] == object["kind"];
+            object != gone && !is_inside && !is_successor
+        });
+    }
+    objects
 }
 
 fn is_class(object: &Value) -> bool {
@@ -218,7 +260,7 @@ pub async fn wait_for_apis(client: &Client, addons: &[Optional], limit: Duration
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::addons::optional::{ALL, LOCAL_STORAGE, METRICS};
+    use crate::model::addons::optional::{ALL, INGRESS, LOCAL_STORAGE, METRICS};
 
     #[test]
     fn workers_get_no_cluster_wide_access_to_secrets() {
@@ -250,6 +292,36 @@ mod tests {
         };
         assert_eq!(services(36), ["v1beta1.metrics.k8s.io"]);
         assert_eq!(services(37), ["v1beta1.metrics.k8s.io", "v1.metrics.k8s.io"]);
+    }
+
+    #[test]
+    fn an_update_leaves_out_what_depends_on_a_deleted_object() {
+        let after_deleting = |addon: &Optional, kind: &str| {
+            let objects = objects_of(addon).unwrap();
+            let gone = objects.iter().find(|one| one["kind"] == kind).unwrap().clone();
+            assert!(is_created_once(&gone), "{kind}");
+            let left = without_deleted(objects, &[gone]);
+            assert!(
+                !left.is_empty() && left.iter().all(|one| one["kind"] != kind),
+                "{kind}"
+            );
+            left
+        };
+        after_deleting(&METRICS, "APIService");
+        after_deleting(&METRICS, "Service");
+        after_deleting(&INGRESS, "ValidatingWebhookConfiguration");
+        let left = after_deleting(&INGRESS, "Namespace");
+        assert!(
+            left.iter()
+                .all(|one| one["metadata"]["namespace"] != INGRESS.unit)
+        );
+    }
+
+    /// An upgrade would take a further one for deleted, so it needs an exception such as [`FIRST_MINORS`].
+    #[test]
+    fn no_object_is_added_that_only_enabling_creates() {
+        let objects = ALL.iter().flat_map(|addon| objects_of(addon).unwrap());
+        assert_eq!(objects.filter(is_created_once).count(), 8);
     }
 
     #[test]
