@@ -96,12 +96,18 @@ pub async fn ensure_all(client: &Client, objects: &[Value]) -> anyhow::Result<()
 pub async fn maintain(client: &Client, wanted: &[Value]) -> anyhow::Result<()> {
     let never_restored = never_restored(client).await?;
     for object in wanted {
-        maintain_one(client, object, &never_restored)
+        let skipped = maintain_one(client, object, &never_restored)
             .await
             .with_context(|| {
                 let kind = object["kind"].as_str().unwrap_or_default();
                 format!("update {kind} {}", owned::name(object))
             })?;
+        if let Some(why) = skipped {
+            say(
+                "withdrawn",
+                format!("Not writing {}: {why}", withdrawals::key(object)),
+            );
+        }
         if withdrawals::is_switch(object) {
             set_never_restored(client, object, true).await?;
         }
@@ -109,11 +115,18 @@ pub async fn maintain(client: &Client, wanted: &[Value]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// As [`maintain`] for one object, which it does not create.
+pub async fn maintain_if_present(client: &Client, wanted: &Value) -> anyhow::Result<()> {
+    let own_key = BTreeSet::from([withdrawals::key(wanted)]);
+    maintain_one(client, wanted, &own_key).await.map(drop)
+}
+
+/// Returns why it has not written the object, if so.
 async fn maintain_one(
     client: &Client,
     wanted: &Value,
     never_restored: &BTreeSet<String>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     let (api, name) = (api_of(client, wanted)?, owned::name(wanted));
     let params = PatchParams {
         field_manager: Some(withdrawals::MANAGER.to_owned()),
@@ -123,21 +136,16 @@ async fn maintain_one(
         let found = api.get_opt(name).await?.map(|found| json!(found));
         let outcome = match withdrawals::plan(wanted, found.as_ref(), never_restored) {
             Write::Nothing => {
-                let state = match found {
+                return Ok(Some(match found {
                     Some(_) => "it is bound to another role".to_owned(),
                     None => format!("ConfigMap {} lists it", withdrawals::CONFIG_MAP),
-                };
-                say(
-                    "withdrawn",
-                    format!("Not writing {}: {state}", withdrawals::key(wanted)),
-                );
-                return Ok(());
+                }));
             }
-            Write::Create(object) => return ensure(client, &object).await,
+            Write::Create(object) => return ensure(client, &object).await.map(|()| None),
             Write::Patch(patch) => api.patch(name, &params, &Patch::Merge(patch)).await,
         };
         match outcome {
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(None),
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
             Err(error) => return Err(error.into()),
         }

@@ -7,9 +7,10 @@ use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::watch_object;
-use kube::api::{Api, DeleteParams, ListParams, PartialObjectMeta, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, ListParams, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};
 use kube::{Client, ResourceExt};
+use kubeadm_model::api::maintain_if_present;
 use serde_json::json;
 
 use crate::host::services;
@@ -100,11 +101,9 @@ async fn apply(client: &Client) -> anyhow::Result<()> {
     for mut object in keelson_machinery::yaml::documents(INGRESS.manifest.as_bytes())? {
         if wanted.limit(&mut object) {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            let patch = Patch::Merge(json!({"subjects": object["subjects"]}));
-            let patched = api::api_of(client, &object)?
-                .patch(name, &PatchParams::default(), &patch)
-                .await;
-            unless_absent(patched).with_context(|| format!("update the binding {name}"))?;
+            maintain_if_present(client, &object)
+                .await
+                .with_context(|| format!("update the binding {name}"))?;
         }
     }
     if wanted != recorded {
