@@ -227,7 +227,7 @@ async fn network_tasks(client: &Client, settings: &Arc<Settings>, failures: &Fai
         network_switch::run(client, settings, failures),
         async {
             if let Some(nodes) = &nodes {
-                lost_endpoints::run(client, nodes, failures).await;
+                lost_endpoints::run(client, settings, nodes, failures).await;
             }
         },
     );
@@ -290,6 +290,7 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
         })
         .boxed_local(),
         repeat("replace earlier admission policies", RETRY_DELAY, async || {
+            holds::until(settings, held::OBJECTS, false).await;
             crate::operations::policies::replace(client, settings).await?;
             std::future::pending().await
         })
@@ -299,7 +300,7 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
         })
         .boxed_local(),
         repeat("choose the ingress nodes", RETRY_DELAY, async || {
-            placement::follow(client).await
+            unless_held(settings, held::INGRESS_NODES, placement::follow(client)).await
         })
         .boxed_local(),
         repeat("revoke shared add-on rights", RETRY_DELAY, async || {
@@ -315,7 +316,7 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
     if !settings.node.external_ca {
         tasks.push(
             repeat("sign add-on certificates", RETRY_DELAY, async || {
-                signer::run(client, settings).await
+                unless_held(settings, held::SIGNER, signer::run(client, settings)).await
             })
             .boxed_local(),
         );

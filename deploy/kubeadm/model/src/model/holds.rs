@@ -10,37 +10,45 @@ use crate::model::layout::Layout;
 pub const ADDONS: &str = "addons";
 pub const BACKUPS: &str = "backups";
 pub const CERTIFICATES: &str = "certificates";
+pub const DNS_PODS: &str = "dns-pods";
 pub const ENCRYPTION_KEYS: &str = "encryption-keys";
 pub const ENDPOINTS: &str = "endpoints";
 pub const FILE_ACCESS: &str = "file-access";
 /// keelson-network obeys this one too.
 pub const FIREWALL: &str = "firewall";
 pub const IMAGES: &str = "images";
+pub const INGRESS_NODES: &str = "ingress-nodes";
 /// Only keelson-network obeys this one.
 pub const IP_FORWARDING: &str = "ip-forwarding";
+pub const LOST_NODES: &str = "lost-nodes";
 pub const MANIFESTS: &str = "manifests";
 pub const NETWORK_SWITCH: &str = "network-switch";
 pub const OBJECTS: &str = "objects";
 pub const REGISTRIES: &str = "registries";
 pub const ROLLOUTS: &str = "rollouts";
+pub const SIGNER: &str = "signer";
 pub const VIRTUAL_IP: &str = "virtual-ip";
 
 /// Each automatism, and the consequence of holding it.
-pub const ALL: [(&str, &str); 15] = [
+pub const ALL: [(&str, &str); 19] = [
     (ADDONS, "add-ons are not installed, updated or removed"),
     (BACKUPS, "no backup is taken, uploaded or deleted"),
     (CERTIFICATES, "certificates are not renewed, and will expire"),
+    (DNS_PODS, "this node does not update or restart the DNS pods"),
     (ENCRYPTION_KEYS, "new encryption keys are not installed"),
     (ENDPOINTS, "changes of the control nodes are not followed"),
     (FILE_ACCESS, "owners and modes change only when a unit starts"),
     (FIREWALL, "the firewall's rules are not updated"),
     (IMAGES, "no image is imported"),
+    (INGRESS_NODES, "this node does not apply the ingress's selector"),
     (IP_FORWARDING, "IP forwarding is not turned on"),
+    (LOST_NODES, "this node does not mark lost nodes' endpoints"),
     (MANIFESTS, "the manifests directory is not applied"),
     (NETWORK_SWITCH, "the pod network is not turned on"),
     (OBJECTS, "this node restores no deleted API object"),
     (REGISTRIES, "the registry setting is not applied"),
     (ROLLOUTS, "upgrades, reboots and rotations are not accepted"),
+    (SIGNER, "this node signs no certificate for an add-on"),
     (VIRTUAL_IP, "this node does not take the virtual IP"),
 ];
 

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use super::findings::Findings;
-use super::holds::unless_held;
+use super::holds::{unless_held, until};
 use super::{Failures, RETRY_DELAY, on_change, repeat};
 use crate::host::cri;
 use crate::host::images;
@@ -25,7 +25,7 @@ use crate::host::images::program::Program;
 use crate::io::files;
 use crate::io::progress::Progress;
 use crate::model::addons::DNS;
-use crate::model::holds::IMAGES;
+use crate::model::holds::{DNS_PODS, IMAGES, is_held};
 use crate::model::settings::Settings;
 use crate::operations::dns_pods::{self as pods, NAMESPACE, SERVICE};
 use crate::operations::{api, versions};
@@ -56,13 +56,20 @@ pub(super) async fn run(
             if control_plane {
                 let update =
                     async |_: Option<ConfigMap>| failures.note("DNS pods", pods::update(client).await);
-                let task = async || on_change(client, versions::CONFIG_MAP, &update).await;
+                let task = async || {
+                    unless_held(
+                        settings,
+                        DNS_PODS,
+                        on_change(client, versions::CONFIG_MAP, &update),
+                    )
+                    .await
+                };
                 repeat("update the DNS pods", RETRY_DELAY, task).await;
             }
         },
         async {
             if has_pods && let Some(nodes) = nodes {
-                follow_pods(client, nodes, findings).await;
+                follow_pods(client, settings, nodes, findings).await;
             }
         },
     );
@@ -131,7 +138,7 @@ async fn import(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Reports why no pod serves, and restarts the pods once the nodes have another release. Never returns.
-async fn follow_pods(client: &Client, nodes: &Informer<Node>, findings: &Findings) {
+async fn follow_pods(client: &Client, settings: &Settings, nodes: &Informer<Node>, findings: &Findings) {
     let named = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
     let deployments = informer(pods::deployments(client), named);
     let changed = Arc::new(Notify::new());
@@ -150,6 +157,13 @@ async fn follow_pods(client: &Client, nodes: &Informer<Node>, findings: &Finding
         with_image.retain(|node| node.labels().contains_key(RELEASE_KEY));
         findings.set_dns_notice(notice(deployment.as_deref(), !with_image.is_empty()));
         if let Some(release) = deployment.and_then(|found| new_release(&found, &with_image)) {
+            if is_held(&settings.layout, DNS_PODS) {
+                tokio::select! {
+                    () = until(settings, DNS_PODS, false) => {}
+                    () = changed.notified() => {}
+                }
+                return Ok(());
+            }
             pods::restart_for(client, &release).await?;
         }
         changed.notified().await;

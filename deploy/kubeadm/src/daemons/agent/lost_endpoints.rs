@@ -18,9 +18,12 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
+use super::holds::unless_held;
 use super::{Failures, RETRY_DELAY, repeat};
 use crate::model::addons::optional::INGRESS;
-use crate::operations::api;
+use crate::model::holds::LOST_NODES;
+use crate::model::settings::Settings;
+use crate::operations::{api, repairs};
 
 /// The Services whose slices the nodes publish, as status row, namespace and name.
 /// The instances of the metrics add-on withdraw each other.
@@ -36,11 +39,11 @@ pub(super) fn watch_nodes(client: &Client) -> Informer<Node> {
     informer_trimmed(nodes, watcher::Config::default(), trim)
 }
 
-pub(super) async fn run(client: &Client, nodes: &Informer<Node>, failures: &Failures) {
+pub(super) async fn run(client: &Client, settings: &Settings, nodes: &Informer<Node>, failures: &Failures) {
     let tasks = SERVICES.map(|(task, namespace, name)| async move {
-        let follower = Follower::start(client, nodes, namespace, name);
+        let follower = Follower::start(client, settings, nodes, namespace, name);
         repeat("mark the endpoints of lost nodes", RETRY_DELAY, async || {
-            follower.follow(task, failures).await
+            unless_held(settings, LOST_NODES, follower.follow(task, failures)).await
         })
         .await;
     });
@@ -67,6 +70,8 @@ fn trim(node: &mut Node) {
 }
 
 struct Follower<'a> {
+    client: &'a Client,
+    settings: &'a Settings,
     api: Api<EndpointSlice>,
     slices: Informer<EndpointSlice>,
     nodes: &'a Informer<Node>,
@@ -74,7 +79,13 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn start(client: &Client, nodes: &'a Informer<Node>, namespace: &str, service: &str) -> Self {
+    fn start(
+        client: &'a Client,
+        settings: &'a Settings,
+        nodes: &'a Informer<Node>,
+        namespace: &str,
+        service: &str,
+    ) -> Self {
         let api = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
         let of_service = watcher::Config::default().labels(&format!("kubernetes.io/service-name={service}"));
         let slices = informer(api.clone(), of_service);
@@ -87,6 +98,8 @@ impl<'a> Follower<'a> {
             }
         });
         Self {
+            client,
+            settings,
             api,
             slices,
             nodes,
@@ -121,12 +134,19 @@ impl<'a> Follower<'a> {
     async fn write(&self, slice: &EndpointSlice, is_ready: bool) -> anyhow::Result<bool> {
         let (name, patch) = (slice.name_any(), Patch::Merge(readiness_patch(slice, is_ready)));
         match self.api.patch(&name, &PatchParams::default(), &patch).await {
-            Ok(_) => {
-                tracing::info!(
-                    slice = name,
-                    is_ready,
-                    "changed the readiness of a node's endpoint"
-                );
+            Ok(written) => {
+                let (reason, message) = if is_ready {
+                    (
+                        "EndpointRestored",
+                        format!("Marked {name} ready, because its node is back"),
+                    )
+                } else {
+                    (
+                        "EndpointWithdrawn",
+                        format!("Marked {name} unready, because its node is lost"),
+                    )
+                };
+                repairs::record(self.client, self.settings, &json!(written), reason, &message).await;
                 Ok(true)
             }
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
