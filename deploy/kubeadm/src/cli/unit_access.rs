@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::host::access::{self, Grants};
+use crate::host::access;
 use crate::render::units::access::{Need, Use};
 
 #[derive(Args, Debug)]
@@ -37,7 +37,7 @@ pub(super) fn run(args: UnitAccessArgs) -> anyhow::Result<()> {
         }));
     }
     match args.grant {
-        Some(user) => Ok(Grants::default().add(&user, &needs)?),
+        Some(user) => Ok(access::grant_at_start(&user, needs)?),
         None => Ok(needs.iter().try_for_each(access::check)?),
     }
 }

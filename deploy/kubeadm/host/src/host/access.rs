@@ -13,6 +13,7 @@ use keelson_base::kubeconfig::Kubeconfig;
 use nix::unistd::{Gid, User};
 
 use super::services;
+use crate::io::files;
 use crate::io::inode::{self, Inode};
 use crate::model::holds;
 use crate::model::layout::Layout;
@@ -23,6 +24,8 @@ use crate::render::units::Unit;
 use crate::render::units::access::{self, Need, Use};
 
 const LOCK_DIR: &str = "/run/kubeadm";
+/// Has a note for each user whose access was restored at a unit's start, until the agent has left an event.
+pub const NOTES_DIR: &str = "/run/kubeadm/grants";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -96,6 +99,33 @@ impl Grants {
             changes.map(|(inode, before)| set_permissions(inode, before).map_err(failed_on(&inode.path))),
         )
     }
+}
+
+/// Grants what a starting unit needs, and leaves a note in [`NOTES_DIR`] if that is a repair.
+pub fn grant_at_start(user: &str, needs: Vec<Need>) -> Result<(), Error> {
+    let (new, used): (Vec<Need>, Vec<Need>) = needs.into_iter().partition(is_new_directory);
+    let mut grants = Grants::default();
+    let outcome = Grants::default().add(user, &new).and(grants.add(user, &used));
+    if let Some((inode, _)) = grants.0.last() {
+        let message = format!(
+            "Changed the owner or access list of {} paths, such as {}, to start a unit as {user}",
+            grants.0.len(),
+            inode.path.display()
+        );
+        // A unit must start even if the note cannot be written.
+        _ = files::create_private_dir(NOTES_DIR.as_ref())
+            .and_then(|()| files::write_secret(&Path::new(NOTES_DIR).join(user), &message));
+    }
+    outcome
+}
+
+/// Handing over an empty directory is part of a unit's installation.
+fn is_new_directory(need: &Need) -> bool {
+    need.usage == Use::Write
+        && need
+            .path
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// The units that systemd runs on this node. Under the supervisor, all run as root.
@@ -253,7 +283,6 @@ mod tests {
     use std::os::unix::process::CommandExt;
 
     use super::*;
-    use crate::io::files;
 
     const SERVICE: Account = Account {
         user: 4711,
@@ -315,6 +344,19 @@ mod tests {
         assert!(matches!(check(&need), Err(Error::Denied(path, _)) if path == key));
         files::write_secret(&key, "key").unwrap();
         check(&need).unwrap();
+    }
+
+    #[test]
+    fn only_an_empty_directory_counts_as_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let need = Need {
+            path: dir.path().into(),
+            usage: Use::Write,
+            is_owned: false,
+        };
+        assert!(is_new_directory(&need));
+        files::write_secret(&need.path.join("data"), "").unwrap();
+        assert!(!is_new_directory(&need));
     }
 
     #[test]

@@ -7,17 +7,39 @@ use kube::Client;
 use super::holds::unless_held;
 use super::{Failures, RETRY_DELAY, repeat};
 use crate::host::access;
+use crate::io::files;
 use crate::io::watch::Listing;
 use crate::model::holds;
+use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
-use crate::operations::repairs;
+use crate::operations::{api, repairs};
 use crate::render::units::access::{Need, Use};
 
 pub(super) async fn run(client: &Client, settings: &Settings, failures: &Failures) {
-    repeat("grant access to files", RETRY_DELAY, async || {
-        unless_held(settings, holds::FILE_ACCESS, keep(client, settings, failures)).await
-    })
-    .await;
+    tokio::join!(
+        repeat("grant access to files", RETRY_DELAY, async || {
+            unless_held(settings, holds::FILE_ACCESS, keep(client, settings, failures)).await
+        }),
+        repeat("report grants to starting units", RETRY_DELAY * 5, async || {
+            report_starts(client, settings).await
+        }),
+    );
+}
+
+/// Turns the notes of starting units into events, and returns after the next change.
+async fn report_starts(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    if settings.manager != ServiceManager::Systemd {
+        return std::future::pending().await;
+    }
+    let listing = Listing::of(access::NOTES_DIR.as_ref())?;
+    for path in &listing.files {
+        // The unit may be the API server.
+        api::probe(client).await?;
+        let message = files::read(path);
+        files::remove_file(path)?;
+        repairs::record_on_node(client, settings, "FileAccessRestored", &message?).await;
+    }
+    Ok(listing.next_event().await?)
 }
 
 /// Grants what is missing, and returns after the next change.
