@@ -8,6 +8,7 @@ pub mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
@@ -33,12 +34,16 @@ const MTU_MAX: u32 = 65_000;
 /// The metric of the unreachable routes. Any other route to the same range wins.
 const FALLBACK_METRIC: u32 = 1 << 30;
 
-/// An rtnetlink connection.
-pub struct Netlink(Handle);
+/// An rtnetlink connection, and the addresses of the tunnels that it has brought up.
+pub struct Netlink(Handle, Mutex<BTreeMap<String, Vec<IpNet>>>);
 
 impl Netlink {
     pub fn connect() -> Result<Self> {
-        Ok(Self(interfaces::connect()?))
+        Ok(Self(interfaces::connect()?, Mutex::default()))
+    }
+
+    fn tunnels(&self) -> MutexGuard<'_, BTreeMap<String, Vec<IpNet>>> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The addresses and routes of the host, without the ranges of the CNI configuration.
@@ -112,6 +117,7 @@ impl Netlink {
         let Some(link) = self.link(name).await? else {
             return Ok(());
         };
+        self.tunnels().remove(name);
         let deleted = self.0.link().del(link.header.index).execute().await;
         deleted.with_context(|| format!("cannot delete {name}"))
     }
@@ -199,10 +205,13 @@ impl Netlink {
                 .map(|route| (routes::gateway(route), route_mtu(route)));
             // One bad Node must not cut off the others.
             let set = if found != Some((Some(via.gateway()), mtu)) {
-                if found.is_none() && applied.and_then(|applied| applied.routes.get(net)) == Some(via) {
-                    crate::repairs::note("RouteRestored", "Adding missing routes to other nodes' pods");
+                let set = self.set_route(*net, via, mtu, device, found.is_some()).await;
+                let is_lost =
+                    found.is_none() && applied.and_then(|applied| applied.routes.get(net)) == Some(via);
+                if is_lost && set.is_ok() {
+                    crate::repairs::note("RouteRestored", "Added missing routes to other nodes' pods");
                 }
-                self.set_route(*net, via, mtu, device, found.is_some()).await
+                set
             } else if applied.and_then(|applied| applied.routes.get(net)) != Some(via) {
                 self.set_peer(via, device).await
             } else {
@@ -251,8 +260,15 @@ impl Netlink {
         // The host's own packets get this source address, so that replies return through the tunnel.
         let present = interfaces::addresses(&self.0).await?;
         let own: Vec<IpNet> = pod_cidrs.iter().map(|cidr| cidr.network().into()).collect();
+        let mut was_intact = link.header.flags.contains(LinkFlags::Up);
         for net in own.iter().filter(|net| !present.contains(&(**net, index))) {
             self.set_address(index, *net).await?;
+            was_intact = false;
+        }
+        let before = self.tunnels().insert(name.to_owned(), own.clone());
+        if !was_intact && before.as_ref() == Some(&own) {
+            let message = format!("Set up {name} again, which was deleted, down or without its address");
+            crate::repairs::note("TunnelRestored", &message);
         }
         for (net, _) in present.iter().filter(|(_, device)| *device == index) {
             if net.prefix_len() == net.max_prefix_len() && !own.contains(net) {
