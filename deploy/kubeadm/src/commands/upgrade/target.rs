@@ -137,9 +137,12 @@ impl Target {
             .retain(|name| !units::optional::is_unit(name) && !wanted.iter().any(|unit| unit.name == *name));
         let (mut restart, mut are_current) = (Vec::new(), remove.is_empty());
         for unit in wanted.into_iter().filter(|unit| unit.name != "containerd") {
-            let same_files = files_of(new, &unit)?
-                .iter()
-                .all(|(path, text)| host.read(path).is_ok_and(|old| old == *text));
+            // A masked unit's file reads as empty, and is never written.
+            let is_mask = |found: &str| found.is_empty() && host.stays_off(old, unit.name);
+            let same_files = files_of(new, &unit)?.iter().all(|(path, text)| {
+                host.read(path)
+                    .is_ok_and(|found| found == *text || is_mask(&found))
+            });
             let same_binary = running
                 .get(unit.name)
                 .is_some_and(|pid| host.replaced_program(*pid).is_none());
