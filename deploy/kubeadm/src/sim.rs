@@ -5,6 +5,7 @@
 mod adoption;
 mod command;
 mod engine_tests;
+mod firewall;
 mod history;
 mod holds;
 mod host;

@@ -187,10 +187,11 @@ impl<'a> Change<'a> {
         let layout = self.layout;
         if !dry_run {
             // After an interruption, a rule that this change has removed must not look like the operator's deletion.
-            let (mut admitted, wanted) = (load_admitted(layout), closed::names(&self.rules, |_| true));
-            for names in admitted.values_mut() {
-                names.retain(|name| !self.reopens && wanted.contains(name));
-            }
+            let mut admitted = load_admitted(layout);
+            closed::forget_unwanted(
+                &mut admitted,
+                if self.reopens { &[] } else { self.rules.as_slice() },
+            );
             save_admitted(layout, &admitted)?;
         }
         let engine = Engine::without_lock(&Machine, layout, dry_run);
@@ -210,13 +211,8 @@ impl<'a> Change<'a> {
             return BTreeSet::new();
         }
         let mut names = facts.recorded.as_ref().unwrap_or(permission).closed.clone();
-        let (mut before, wanted) = (
-            facts.admitted_before.clone(),
-            closed::names(&self.rules, |_| true),
-        );
-        for admitted in before.values_mut() {
-            admitted.retain(|name| wanted.contains(name));
-        }
+        let mut before = facts.admitted_before.clone();
+        closed::forget_unwanted(&mut before, &self.rules);
         closed::update(&mut names, &before, &facts.admitted(&self.rules));
         names
     }

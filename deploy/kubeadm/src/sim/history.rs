@@ -152,6 +152,7 @@ impl History {
             world.commit(store, |data| _ = data.objects.insert(format!("write-{number}")));
             world.expected.objects.insert(format!("write-{number}"));
         }
+        world.follow_firewalls();
         world.check_holds();
         world.check_data();
         if world.violation.is_none() {

@@ -14,6 +14,8 @@ const UNIT: &str = optional::INGRESS.unit;
 #[derive(Clone)]
 pub(super) struct Hold {
     node: usize,
+    /// A unit or an automatism.
+    name: &'static str,
     /// Whether it has a file in the directory of holds. Otherwise the unit is only disabled.
     has_file: bool,
 }
@@ -33,12 +35,39 @@ impl Machine {
 }
 
 impl World {
-    /// Before the second and the fifth event. It draws no random number, so the events of a seed do not depend on it.
+    /// It draws no random number, so the events of a seed do not depend on it.
     pub fn hold_sometimes(&mut self, node: usize, number: u8) {
-        let (layout, has_file) = (Layout::default(), number == 4);
+        match number {
+            1 | 4 => self.keep_unit_off(node, number == 4),
+            2 => self.close_api_port(node),
+            5 if self.machines[node].is_on => {
+                self.machines[node].write(&holds::path(&Layout::default(), holds::FIREWALL), "", 0o644);
+                self.expect_hold(node, holds::FIREWALL);
+                self.note("hold", node, holds::FIREWALL);
+            }
+            _ => {}
+        }
+    }
+
+    pub fn expect_hold(&mut self, node: usize, name: &'static str) {
+        self.holds.push(Hold {
+            node,
+            name,
+            has_file: true,
+        });
+    }
+
+    /// What a backup has as holds, which includes a disabled unit.
+    pub fn held_on(&self, node: usize) -> Vec<&'static str> {
+        let own = self.holds.iter().filter(|hold| hold.node == node);
+        own.map(|hold| hold.name).collect()
+    }
+
+    fn keep_unit_off(&mut self, node: usize, has_file: bool) {
+        let layout = Layout::default();
         let machine = &mut self.machines[node];
         let is_upgrading = machine.read(&layout.rollback()).is_some();
-        if !(number == 1 || has_file) || !machine.is_on || is_upgrading {
+        if !machine.is_on || is_upgrading {
             return;
         }
         machine.write(&unit_file(&layout, UNIT), "ExecStart=/held\n", 0o644);
@@ -47,27 +76,32 @@ impl World {
         if has_file {
             machine.write(&holds::path(&layout, UNIT), "", 0o644);
         }
-        self.holds.push(Hold { node, has_file });
+        self.holds.push(Hold {
+            node,
+            name: UNIT,
+            has_file,
+        });
         self.note(if has_file { "hold_unit" } else { "disable_unit" }, node, UNIT);
     }
 
-    /// A reset removes the units, but not the directory of holds.
+    /// A reset removes the units and the firewall's rules, but not the directory of holds.
     pub fn forget_disabled_unit(&mut self, node: usize) {
         self.holds.retain(|hold| hold.node != node || hold.has_file);
+        self.firewalls.remove(&node);
         self.note("forget_disabled_units", node, "");
     }
 
     pub fn check_holds(&mut self) {
-        let path = holds::path(&Layout::default(), UNIT);
         let undone = self.holds.iter().find(|hold| {
             let machine = &self.machines[hold.node];
-            machine.enabled.contains(UNIT)
-                || machine.starting.contains(UNIT)
-                || machine.running.contains_key(UNIT)
+            let path = holds::path(&Layout::default(), hold.name);
+            machine.enabled.contains(hold.name)
+                || machine.starting.contains(hold.name)
+                || machine.running.contains_key(hold.name)
                 || (hold.has_file && machine.read(&path).is_none())
         });
-        if let Some(node) = undone.map(|hold| hold.node) {
-            self.violate(format!("the hold of {UNIT} on machine {node} is undone"));
+        if let Some((node, name)) = undone.map(|hold| (hold.node, hold.name)) {
+            self.violate(format!("the hold of {name} on machine {node} is undone"));
         }
     }
 }

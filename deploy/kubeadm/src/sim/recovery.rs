@@ -14,6 +14,7 @@ use crate::commands::reset::{self, plan as resetting};
 use crate::commands::restore::plan as restoring;
 use crate::engine::{Engine, Host, Plan, Procedure, Resume, UnitAction, journal};
 use crate::host::precious;
+use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::render::units;
@@ -205,10 +206,15 @@ impl Procedure<SimHost<'_>> for Restore<'_> {
                 world.lost_document = None;
                 world.expected.objects = backup.data.objects.clone();
             }),
-            Step::WriteFiles => backup
-                .manifests
-                .iter()
-                .try_for_each(|(path, text)| host.write(path, text, 0o600)),
+            Step::WriteFiles => {
+                for name in &backup.holds {
+                    host.write(&holds::path(&settings.layout, name), "", 0o644)?;
+                }
+                backup
+                    .manifests
+                    .iter()
+                    .try_for_each(|(path, text)| host.write(path, text, 0o600))
+            }
             Step::StartNode => change(&|world| {
                 write_credentials(&mut world.machines[node], settings, 0o644);
                 world.install(node, settings);

@@ -48,6 +48,7 @@ pub(super) struct Backup {
     pub keys: Keys,
     pub data: Rc<Data>,
     pub manifests: Vec<(PathBuf, String)>,
+    pub holds: Vec<&'static str>,
 }
 
 impl Starts {
@@ -254,9 +255,14 @@ impl World {
         self.apply_manifests(self.control_nodes()[0]);
     }
 
-    /// Takes a backup. Those of 0.3.0 hold no manifests.
+    /// Takes a backup. Those of 0.3.0 have no manifests or holds.
     pub fn back_up(&mut self, node: usize, with_manifests: bool) -> anyhow::Result<(PathBuf, Backup)> {
         let (data, id) = (self.stores[&self.api(node)?].clone(), self.next_id());
+        let holds = if with_manifests {
+            self.held_on(node)
+        } else {
+            Vec::new()
+        };
         let machine = &mut self.machines[node];
         let settings = machine.settings();
         let path = settings.backup_dir().join(format!("backup-{id}.tar"));
@@ -267,6 +273,7 @@ impl World {
             .into_iter()
             .filter(|_| with_manifests);
         let backup = Backup {
+            holds,
             keys: machine.keys.clone(),
             manifests: files
                 .map(|path| (path.clone(), machine.read(&path).unwrap().to_owned()))
@@ -314,6 +321,9 @@ impl World {
         }
         self.complete(node, &mut Restore { settings, backup }, fault);
         self.note_command("restore", node, fault, true, "");
+        for &name in &backup.holds {
+            self.expect_hold(node, name);
+        }
         for worker in self.nodes() {
             if !self.machines[worker].keys.works_with(&self.machines[node].keys) {
                 self.rejoin(worker, Fault::None, Fault::None);

@@ -26,6 +26,8 @@ pub(super) struct World {
     pub release: String,
     pub expected: Expected,
     pub holds: Vec<super::holds::Hold>,
+    /// By machine.
+    pub firewalls: BTreeMap<usize, super::firewall::Firewall>,
     pub violation: Option<String>,
     pub log: Vec<String>,
     /// How each command ended, to show what a run has covered.

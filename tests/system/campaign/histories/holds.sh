@@ -8,9 +8,14 @@ disable_unit() {
     echo "$2" >> "$work/$1.disabled"
 }
 
-hold_unit() {
+# hold NAME AUTOMATISM
+hold() {
     install -D -m 644 /dev/null "$work/$1/$conf/holds/$2"
     echo "$2" >> "$work/$1.held"
+}
+
+hold_unit() {
+    hold "$1" "$2"
     disable_unit "$1" "$2"
 }
 

@@ -42,6 +42,14 @@ pub fn names(rules: &[Rule], test: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
         .collect()
 }
 
+/// kubeadm removes the parts that it no longer wants, which must not look like the operator's deletion.
+pub fn forget_unwanted(admitted: &mut Admitted, rules: &[Rule]) {
+    let wanted = names(rules, |_| true);
+    for parts in admitted.values_mut() {
+        parts.retain(|name| wanted.contains(name));
+    }
+}
+
 /// Adds to `closed` what a firewall admitted `before` and does not `now`, and drops what every firewall admits again.
 /// A firewall that has been uninstalled closes nothing.
 pub fn update(closed: &mut BTreeSet<String>, before: &Admitted, now: &Admitted) {
