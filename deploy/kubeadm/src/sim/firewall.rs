@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 
 use super::world::World;
-use crate::model::firewall::Networks;
+use crate::model::firewall::{Networks, Opening};
 use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::render::firewall::closed::{self, Admitted};
@@ -16,6 +16,8 @@ const API_RULE: &str = "ufw allow 6443/tcp";
 
 #[derive(Clone, Default)]
 pub(super) struct Firewall {
+    /// Computed once, because that renders all units.
+    openings: Vec<Opening>,
     /// The lines of `ufw show added`.
     lines: Vec<String>,
     admitted: Admitted,
@@ -89,8 +91,11 @@ impl World {
             {
                 continue;
             }
-            let rules = render::rules(&openings::of(&machine.settings(), &[]).unwrap(), &networks);
             let firewall = self.firewalls.entry(node).or_default();
+            if firewall.openings.is_empty() {
+                firewall.openings = openings::of(&machine.settings(), &[]).unwrap();
+            }
+            let rules = render::rules(&firewall.openings, &networks);
             firewall.follow(&rules);
             if firewall.is_api_closed && firewall.delete(API_RULE) {
                 self.violate(format!("the closed API port of machine {node} is open again"));
