@@ -7,6 +7,7 @@ use http::header::AUTHORIZATION;
 use keelson_auth::authn::{bearer, union};
 use keelson_auth::{AuthError, Credentials, UserInfo};
 use keelson_base::listener::Connection;
+use keelson_identity::certificates::renewal::{ADDON_PREFIX, is_renewed_daily};
 use keelson_machinery::Status;
 
 use super::Filters;
@@ -16,14 +17,15 @@ use crate::request::context::Context;
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
     let api = &filters.api;
     filters.auth_files.follow(api);
-    if api.auth.takes_certificates()
-        && let Some(ends_s) = context.peer.certificate_ends_s
-    {
-        api.metrics.certificate_shown(ends_s, context.now);
-    }
     let start = Instant::now();
     let outcome = authenticate(filters, context).await;
     api.metrics.authentication.attempted(&outcome, start.elapsed());
+    if api.auth.takes_certificates()
+        && let Some(ends_s) = context.peer.certificate_ends_s
+        && !matches!(&outcome, Ok(Some(user)) if has_daily_certificate(user, context))
+    {
+        api.metrics.certificate_shown(ends_s, context.now);
+    }
     let user = outcome
         .inspect_err(|error| tracing::info!(%error, peer = %context.peer.address, "authentication failed"));
     let user = user.ok().flatten().ok_or_else(Status::unauthorized)?;
@@ -50,6 +52,13 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         proxy.strip(headers);
     }
     Ok(())
+}
+
+/// Such a certificate always ends within a day, so counting it would keep the usual alerts on expiry firing.
+fn has_daily_certificate(user: &UserInfo, context: &Context) -> bool {
+    let leaf = context.peer.certificates.first();
+    // Testing the name first saves parsing the certificates of all other users.
+    user.name.starts_with(ADDON_PREFIX) && leaf.is_some_and(|leaf| is_renewed_daily(leaf, context.now))
 }
 
 /// Rejected credentials never fall back to the anonymous user.

@@ -9,6 +9,7 @@ pub mod backend;
 mod claim_status;
 mod connections;
 mod depth;
+mod expiring;
 mod fairness;
 mod flags;
 mod manifests;

@@ -3,6 +3,7 @@
 //! Validation, admission, approvers, signers and authenticators must agree on whom a certificate names. They all take the types
 //! of this module, and `clippy.toml` forbids the libraries' own accessors elsewhere.
 
+pub mod renewal;
 mod request;
 mod subject;
 

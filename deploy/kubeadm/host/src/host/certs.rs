@@ -11,8 +11,9 @@ mod renewable;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use keelson_base::kubeconfig::Kubeconfig;
+use keelson_identity::certificates::renewal;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -261,16 +262,7 @@ pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
 
 /// Whether this is a short-lived add-on certificate of a worker whose renewal is not overdue.
 fn is_renewed_daily(pem: &str, now: Timestamp) -> bool {
-    let is_addon = |leaf: Leaf| {
-        leaf.subject.organizations.iter().any(|group| {
-            group.starts_with("keelson:") && leaf.subject.common_name.starts_with(&format!("{group}:"))
-        })
-    };
-    let is_on_time = |validity: Validity| {
-        validity.end.duration_since(validity.start) < SignedDuration::from_hours(48)
-            && !validity.is_due(now - SignedDuration::from_hours(1))
-    };
-    Validity::of(pem).is_ok_and(is_on_time) && leaf_like(&embedded("", ""), pem).is_ok_and(is_addon)
+    pem::parse(pem).is_ok_and(|der| renewal::is_renewed_daily(der.contents(), now))
 }
 
 /// Renews the certificates that are due and whose CA key is present. One failure does not stop the others.

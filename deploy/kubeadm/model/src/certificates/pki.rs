@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use jiff::Timestamp;
+use keelson_identity::certificates::renewal;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, RsaKeySize, SanType,
@@ -90,7 +91,7 @@ impl Validity {
 
     /// Whether less than a third of the period is left.
     pub fn is_due(self, now: Timestamp) -> bool {
-        self.end.duration_since(now) < self.end.duration_since(self.start) / 3
+        renewal::is_due(self.start, self.end, now)
     }
 }
 
