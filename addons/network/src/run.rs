@@ -59,7 +59,8 @@ pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()>
         check.pass();
     }
     ready.precedence.fail(format!(
-        "withdrawn: the CNI configuration {file} takes precedence; to return, remove it and restart keelson-network"
+        "withdrawn: the CNI configuration {file} takes precedence; to return, remove it and restart keelson-network; \
+         for DNS pods under it, set network.disabled to true and run 'kubeadm init phase addon coredns'"
     ));
     let owns_bridge = !cni::configured_ranges(&flags.cni_conf_dir).is_empty();
     cleanup::withdraw(&flags.cni_conf_dir).await?;

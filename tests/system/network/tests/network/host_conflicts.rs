@@ -163,6 +163,7 @@ fn stays_for_running_pods_while_the_other_networks_plugin_is_missing() {
     eventually([true; 2], || a.netns.reaches(&b.ips, 80));
     node.write("cni/results/other-1-eth0", &json!({}));
     node.wait_unready("withdrawn: the CNI configuration 05-other.conflist");
+    node.wait_unready("set network.disabled to true");
     eventually(false, || node.conf().exists());
 }
 
