@@ -56,7 +56,9 @@ impl<'a> Changes<'a> {
         let next = next.map(|watch| Box::pin(watch.events.recv()));
         let (event, ..) = select_all(next).await;
         if event.is_none() {
-            // The watcher fell behind, or the cache was relisted.
+            // The watcher fell behind, or the cache was relisted or closed. A closed cache ends each new watch at once, so
+            // a controller that never yielded would not see the shutdown.
+            tokio::task::yield_now().await;
             return self.begin();
         }
         self.received += 1;
