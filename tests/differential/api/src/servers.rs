@@ -148,8 +148,8 @@ impl Server {
                     .with_context(|| format!("start {:?}", command.get_program()))?,
             ))
         };
-        let port = free_port()?;
-        let [clients, peers] = [free_port()?, free_port()?].map(|port| format!("http://127.0.0.1:{port}"));
+        let [port, clients, peers] = free_ports()?;
+        let [clients, peers] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
         let store = spawn(Command::new(store).arg("--data-dir=data").args([
             format!("--listen-client-urls={clients}"),
             format!("--advertise-client-urls={clients}"),
@@ -284,8 +284,12 @@ fn client_with_new_certificate(directory: &Path) -> Result<Client> {
     Ok(hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector))
 }
 
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+/// All are held until all are known, so that no two are the same.
+fn free_ports() -> Result<[u16; 3]> {
+    let bind = || TcpListener::bind("127.0.0.1:0");
+    let [first, second, third] = [bind()?, bind()?, bind()?];
+    let port = |listener: &TcpListener| listener.local_addr().map(|address| address.port());
+    Ok([port(&first)?, port(&second)?, port(&third)?])
 }
 
 fn build_directory() -> Result<PathBuf> {
