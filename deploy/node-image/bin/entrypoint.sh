@@ -59,6 +59,17 @@ shield_host() {
     mount -t proc proc "$run/proc" || warn "pods with hostUsers: false will not start"
 }
 
+# The firmware's UUID is the host's, so every node would report the same systemUUID.
+set_identity() {
+    local uuid=/sys/class/dmi/id/product_uuid
+    [ -s /etc/machine-id ] || tr -d - < /proc/sys/kernel/random/uuid > /etc/machine-id
+    [ -e $uuid ] || return 0
+    sed -E 's/(.{8})(.{4})(.{4})(.{4})/\1-\2-\3-\4-/' /etc/machine-id > "$run/product_uuid"
+    # As with /proc, pods in a user namespace need an instance without covered files.
+    { mount --mkdir -t sysfs sysfs "$run/sys" && mount --bind "$run/product_uuid" $uuid; } ||
+        warn "the node reports the host's system UUID"
+}
+
 prepare_network() {
     [ -d /proc/sys/net/bridge ] || modprobe br_netfilter 2> /dev/null ||
         warn "br_netfilter is missing: if the node stays NotReady, run 'modprobe br_netfilter' on the host"
@@ -156,7 +167,7 @@ rm -rf "$run"
 mkdir -p "$run" /var/lib/keelson-node
 [ -z "${KEELSON_OWN_CGROUPS:-}" ] || mount_cgroups
 delegate_controllers
-[ -s /etc/machine-id ] || tr -d - < /proc/sys/kernel/random/uuid > /etc/machine-id
+set_identity
 shield_host
 prepare_network
 configure_resolver
