@@ -11,9 +11,12 @@ spec:
   template:
     metadata: {labels: {app: shop}}
     spec:
-      # The mapped port is on the other worker.
-      nodeSelector: {kubernetes.io/hostname: kind-worker2}
-      containers: [{name: web, image: "keelson.local/web:1", volumeMounts: [{name: data, mountPath: /www}]}]
+      nodeSelector: {kubernetes.io/hostname: "@NODE@"}
+      containers:
+        - name: web
+          image: keelson.local/web:1
+          resources: {limits: {cpu: 500m, memory: 64Mi}}
+          volumeMounts: [{name: data, mountPath: /www}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: shop}}]
 ---
 apiVersion: v1

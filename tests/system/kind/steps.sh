@@ -28,9 +28,41 @@ reaches() { until_true 90 "$1 reaches $2 by name" shows "Hello from $2" k exec "
 
 is_healthy() { until_true 120 "kubeadm reports a healthy cluster" on "$1" kubeadm status; }
 
+shop_answers() { until_true 120 "$1" equals stored fetch -H 'Host: shop.test' 127.0.0.1:8080/order; }
+
+# shop_limit V2_FILE V1_FILE
+shop_limit() { k exec deployment/shop -- sh -c "cd /sys/fs/cgroup && cut -d' ' -f1 $1 2> /dev/null || cat $2"; }
+
+shop_is_measured() {
+    k get --raw "/api/v1/nodes/$1/proxy/stats/summary" | jq -e '.node.memory.workingSetBytes > 0 and
+        any(.pods[]; (.podRef.name | startswith("shop-")) and .memory.workingSetBytes > 0 and .cpu.usageCoreNanoSeconds > 0)'
+}
+
+# run_shop NODE: an application with limits and a claim, behind an Ingress.
+run_shop() {
+    on $control kubeadm addon enable ingress > /dev/null
+    sed "s/@NODE@/$1/" "$here/application.yaml" | k apply -f - > /dev/null
+    k rollout status deployment/shop --timeout=120s > /dev/null
+    equals 'standard Bound' k get pvc shop -o jsonpath='{.spec.storageClassName} {.status.phase}'
+    equals $((64 << 20)) shop_limit memory.max memory/memory.limit_in_bytes
+    equals 50000 shop_limit cpu.max cpu/cpu.cfs_quota_us
+    until_true 60 "a pod has its limits, and its use is measured" shop_is_measured "$1"
+    k exec deployment/shop -- sh -c 'echo stored > /www/order'
+    shop_answers "a mapped port leads through the Ingress to the claim"
+}
+
+# shop_survives_restart NODE...
+shop_survives_restart() {
+    $engine stop --time 30 "$@" > /dev/null
+    say "the containers have stopped"
+    $engine start "$@" > /dev/null
+    shop_answers "the application is back after the restart"
+    is_healthy $control
+}
+
 one_node() {
     local began=${EPOCHREALTIME/./} file
-    create_cluster
+    create_cluster 'nodes: [{role: control-plane, extraPortMappings: [{containerPort: 80, hostPort: 8080}]}]'
     load_web
     run_pod web
     say "from the command to a ready pod took $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
@@ -46,20 +78,20 @@ one_node() {
     for file in kubelet.log containerd.log journal.log images.log; do test -s "$work/logs/$control/$file"; done
     shows default_web_ ls "$work/logs/$control/pods"
     say "kind exports the logs"
+
+    run_shop $control
+    shop_survives_restart $control
 }
 
 three_nodes() {
     create_cluster 'nodes: [{role: control-plane}, {role: worker, extraPortMappings: [{containerPort: 80, hostPort: 8080}]}, {role: worker}]'
     load_web
-    on $control kubeadm addon enable ingress > /dev/null
-    k apply -f "$here/application.yaml" > /dev/null
-    k rollout status deployment/shop --timeout=120s > /dev/null
-    equals 'standard Bound' k get pvc shop -o jsonpath='{.spec.storageClassName} {.status.phase}'
-    k exec deployment/shop -- sh -c 'echo stored > /www/order'
-    until_true 90 "a mapped port leads through the Ingress to the claim" equals stored fetch -H 'Host: shop.test' 127.0.0.1:8080/order
+    equals 3 jq '[.items[].status.nodeInfo.systemUUID] | unique | length' <(k get nodes -o json)
+    # The mapped port is on the other worker.
+    run_shop kind-worker2
     k delete pod -l app=shop > /dev/null
-    until_true 90 "the data outlives the pod" equals stored fetch -H 'Host: shop.test' 127.0.0.1:8080/order
-    is_healthy $control
+    shop_answers "the data outlives the pod"
+    shop_survives_restart $control kind-worker kind-worker2
 }
 
 configured() {
