@@ -35,7 +35,7 @@ references_of() {
         adopt | adopt-* | file-access) echo coredns ;;
         ansible) echo programs ;;
         node-containerd2 | setups) echo containerd ;;
-        kind) echo kind ;;
+        kind | kind-vm) echo kind ;;
         offsite) echo age seaweedfs ;;
         programs) echo postgresql programs prometheus-full ;;
         opensearch | upgrade | upgrade-older) [ -n "${OPENSEARCH:-}" ] || echo opensearch ;;

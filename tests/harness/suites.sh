@@ -122,6 +122,7 @@ run_suite() {
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
         first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
         kind) tests/system/kind/run.sh "$optimized" ;;
+        kind-vm) tests/system/kind/vm.sh "$optimized" ;;
         stock-host) tests/system/vm/run.sh "$optimized" ;;
         swaps) KEELSON_BIN=$optimized tests/differential/swaps.sh ;;
         endurance) KEELSON_BIN=$optimized tests/cluster.sh --addons all tests/system/endurance/run.sh "$optimized/bench" ;;

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Builds the node image and runs it under unmodified kind, and alone, on an isolated host.
-#   tests/system/kind/run.sh BIN_DIR
+#   tests/system/kind/run.sh BIN_DIR [--build]      --build stops after the image
 # STEPS="a b" runs only those steps; each makes its own cluster. They reuse the image of an earlier run: STEPS=image rebuilds it.
 # ENGINE=docker uses the dockerd on the PATH instead of podman; Docker 20.10 needs a host with every capability.
-# KIND names kind's program.
+# KIND names kind's program, and POLL the seconds between two looks at a condition.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../../..")
 bin=$(realpath "${1:?usage: run.sh BIN_DIR}")
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
-kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=0.5
+kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=${POLL:-0.5}
 image=keelson.local/node
 steps=(one_node three_nodes configured without_network restart lone_container)
 # shellcheck source=tests/system/machines/assert.sh
@@ -41,6 +41,7 @@ finish() {
 
 if [ "${2:-}" != --isolated ]; then
     if [[ " ${STEPS:-image} " = *" image "* ]] || ! compgen -G "$kept/packages/*.tar" > /dev/null; then build_image; fi
+    [ "${2:-}" != --build ] || exit 0
     KIND=${KIND:-$("$repo/tests/harness/reference/fetch.sh" kind)/kind} exec "$repo/tests/harness/isolated.sh" "$0" "$bin" --isolated
 fi
 

@@ -7,7 +7,7 @@
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
 # KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io and two mkfs). The files in KEELSON_VM_FILES appear in /test.
 # KEELSON_VM_SUITE=trixie selects Debian 13, and KEELSON_VM_ARCH=arm64 that architecture. With KEELSON_VM_NETNS, the machine
-# has a network card at tap0 in that network namespace.
+# has a network card at tap0 in that network namespace. KEELSON_VM_OPTIONS adds options for qemu.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$here/../../..
@@ -56,8 +56,9 @@ if [ -n "${KEELSON_VM_NETNS:-}" ]; then
     qemu=(nsenter --net="/run/netns/$KEELSON_VM_NETNS" "${qemu[@]}" -netdev 'tap,id=lan,ifname=tap0,script=no,downscript=no'
         -device 'virtio-net-pci,netdev=lan,romfile=')
 fi
+read -ra options <<< "${KEELSON_VM_OPTIONS:-}"
 timeout "${KEELSON_VM_SECONDS:-1800}" "${qemu[@]}" -accel tcg -smp 2 -m 3072 -nic none -display none \
-    -no-reboot -serial stdio -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
+    -no-reboot -serial stdio "${options[@]}" -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
     -kernel "$base"/boot/vmlinuz-* -initrd "$base"/boot/initrd.img-* \
     -append 'root=/dev/vda rw quiet mitigations=off systemd.hostname=node1 systemd.wants=test.service systemd.getty_auto=no' < /dev/null |
     tee "$work/output"
