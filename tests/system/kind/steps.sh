@@ -166,6 +166,7 @@ lone_container() {
     run_pod outer '"dnsPolicy": "Default"'
     until_true 30 "a pod reaches the engine's resolver" shows "$(address_of lone)" k exec outer -- getent ahostsv4 lone
     shows 'kubeconfig > kubeconfig' "$engine" logs lone
+    omits AppArmor "$engine" logs lone
     restart_elsewhere lone lone
     reaches web web
     is_healthy lone

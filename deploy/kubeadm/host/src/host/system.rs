@@ -113,7 +113,9 @@ impl Facts {
             missing_modules,
             selinux: selinux::Enforcing::observe(),
             lacks_apparmor_parser: read("/sys/module/apparmor/parameters/enabled") == "Y"
-                && process::find("apparmor_parser").is_none(),
+                && process::find("apparmor_parser").is_none()
+                // The node image's runtime has AppArmor switched off.
+                && !exists("/run/keelson-node"),
             kernel,
         }
     }
