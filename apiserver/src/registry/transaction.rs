@@ -330,6 +330,8 @@ impl<'a> Transaction<'a> {
 
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
+        // A write of a subresource brings the stored metadata along.
+        meta::of_mut(&mut value).remove("selfLink");
         let bytes = self.restored(encode_defaulted(&mut value, self.hub))?;
         drop(value);
         check_depth(&bytes, self.current())?;
@@ -433,7 +435,7 @@ impl<'a> Transaction<'a> {
             return Ok(None);
         };
         let json = match last {
-            None => json,
+            None => without_self_link(&json).unwrap_or(json),
             Some(mut value) => {
                 meta::of_mut(&mut value).remove("resourceVersion");
                 self.restored(encoded(&mut value, self.hub))?
@@ -466,6 +468,14 @@ pub(crate) fn check_depth(json: &[u8], current: Option<&Current>) -> Result<(), 
     Err(Status::bad_request(format!(
         "the object is nested {depth} levels deep, including its managedFields; the limit is {OBJECT_DEPTH_MAX}"
     )))
+}
+
+/// The object without the `selfLink` that old releases stored, if it has one. No write returns that field.
+fn without_self_link(json: &[u8]) -> Option<Bytes> {
+    memchr::memmem::find(json, br#""selfLink":"/"#)?;
+    let mut value: Value = serde_json::from_slice(json).ok()?;
+    meta::of_mut(&mut value).remove("selfLink")?;
+    Some(value.to_string().into())
 }
 
 fn unreadable() -> Status {
