@@ -139,7 +139,7 @@ async fn import(settings: &Settings) -> anyhow::Result<()> {
 
 /// Reports why no pod serves, and restarts the pods once the nodes have another release. Never returns.
 async fn follow_pods(client: &Client, settings: &Settings, nodes: &Informer<Node>, findings: &Findings) {
-    let named = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
+    let named = watcher::Config::default().fields(&keelson_client::watcher::name_selector(NAME));
     let deployments = informer(pods::deployments(client), named);
     let changed = Arc::new(Notify::new());
     let (deployment_changed, node_changed) = (changed.clone(), changed.clone());

@@ -117,7 +117,8 @@ fn progress(node: &Node, id: &str, waited: Duration) -> Progress {
 /// The control node's side. It returns only if the API fails.
 pub(crate) async fn serve(client: &Client, own: &Settings) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(client.clone());
-    let mut events = watcher::watcher(nodes.clone(), watcher::Config::default().labels(KEY)).boxed_local();
+    let mut events =
+        keelson_client::watch(nodes.clone(), watcher::Config::default().labels(KEY)).boxed_local();
     let mut trials = FuturesUnordered::<LocalBoxFuture<'_, String>>::new();
     let mut busy = BTreeSet::<String>::new();
     loop {
