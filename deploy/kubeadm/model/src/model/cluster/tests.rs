@@ -131,8 +131,8 @@ fn examples_in_the_manual_change_only_what_they_name() {
             _ => {
                 let file = configuration::from_documents(vec![example.clone()]).unwrap();
                 let mut old = stored();
-                // Encryption is refused without Keelson's pod network.
-                old.keelson.network.disabled = example["network"]["extraArgs"][0]["name"] != "encryption";
+                // The examples for Keelson's pod network need it, or turn it off.
+                old.keelson.network.disabled = example["network"].is_null();
                 [&old, &old.with(&file).unwrap()].map(by_kind)
             }
         };
