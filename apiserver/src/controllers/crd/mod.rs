@@ -52,8 +52,8 @@ struct Follower {
     looked_at: HashMap<String, String>,
     /// Definitions whose instances are being deleted, by uid.
     emptied: HashSet<String>,
-    /// The generations whose schemas were found structural, by uid.
-    structural: HashMap<String, i64>,
+    /// The generations whose schemas were found structural, with their uids, by name. A uid can be empty in the store.
+    structural: HashMap<String, (String, i64)>,
     holders: Mutex<names::Holders>,
 }
 
@@ -70,7 +70,7 @@ impl Follower {
         let uids: HashSet<&str> = all.iter().map(|definition| meta::uid(definition)).collect();
         self.looked_at.retain(|name, _| names.contains(name.as_str()));
         self.emptied.retain(|uid| uids.contains(uid.as_str()));
-        self.structural.retain(|uid, _| uids.contains(uid.as_str()));
+        self.structural.retain(|name, _| names.contains(name.as_str()));
         // One that cannot be written does not hold up the others.
         let mut outcome = Ok(());
         for (entry, definition) in entries.iter().zip(&all) {
@@ -130,9 +130,10 @@ impl Follower {
         entry: &Arc<Entry>,
         definition: &Value,
     ) -> Result<bool, Status> {
-        let (uid, generation) = (meta::uid(definition), meta::generation(definition));
+        let name = meta::name(definition);
+        let checked = (meta::uid(definition).to_owned(), meta::generation(definition));
         let has_condition = lifecycle::is_non_structural(definition);
-        if !has_condition && self.structural.get(uid) == Some(&generation) {
+        if !has_condition && self.structural.get(name) == Some(&checked) {
             return Ok(false);
         }
         let entry = entry.clone();
@@ -141,7 +142,7 @@ impl Follower {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         if !is_outdated && !has_condition {
-            self.structural.insert(uid.to_owned(), generation);
+            self.structural.insert(name.to_owned(), checked);
         }
         Ok(is_outdated)
     }
