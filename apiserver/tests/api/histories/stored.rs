@@ -3,8 +3,8 @@
 use http::Method;
 use serde_json::{Map, Value, json};
 
-use super::{THINGS, World, thing, version};
-use crate::security::server::CONFIG_MAPS;
+use super::{DEFINITIONS, THINGS, World, thing, version};
+use crate::security::server::{CONFIG_MAPS, eventually};
 
 #[tokio::test]
 async fn stores_config_maps_whose_json_exceeds_the_stores_limit() {
@@ -85,6 +85,35 @@ async fn completes_claims_and_services_of_older_servers() {
             (&spec["ipFamilies"], &spec["ipFamilyPolicy"]),
             (&json!(["IPv4"]), &json!("SingleStack"))
         );
+    }
+}
+
+#[tokio::test]
+async fn checks_the_structure_of_each_stored_definition_without_a_uid() {
+    let world = World::start().await;
+    for (group, root, condition) in [
+        ("a.example.com", "object", "Established"),
+        ("b.example.com", "integer", "NonStructuralSchema"),
+    ] {
+        let name = format!("things.{group}");
+        let version = json!({"name": "v1", "served": true, "storage": true,
+            "schema": {"openAPIV3Schema": {"type": root}}});
+        let names =
+            json!({"plural": "things", "singular": "thing", "kind": "Thing", "listKind": "ThingList"});
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": name},
+            "spec": {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}});
+        let key = format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{name}");
+        world
+            .store
+            .put(&key, definition.to_string().into())
+            .await
+            .unwrap();
+        eventually(condition, async || {
+            let reply = world.server.get("root", &format!("{DEFINITIONS}/{name}")).await;
+            reply.text.contains(condition)
+        })
+        .await;
     }
 }
 
