@@ -208,12 +208,17 @@ ready_addresses() { k get endpoints web -o jsonpath='{.subsets[*].addresses[*].i
 
 condition_of_two() { k get node two -o jsonpath='{.status.conditions[?(@.type=="Ready")].status}'; }
 
+# The agent also annotates the Lease, but too seldom for every run to meet it.
+annotate_lease_and_show_condition() {
+    k annotate lease two -n kube-node-lease --overwrite "example.com/time=$SECONDS" > /dev/null && condition_of_two
+}
+
 # A paused kubelet is silent while its pods run on, as one behind a network that is cut for a while.
 node_is_silent_for_a_while() {
     machine two systemctl service-watchdogs no
     machine two bash -c 'kill -STOP $(pidof kubelet)'
     say "the second machine's kubelet is paused"
-    until_true 90 "its node is given up" equals Unknown condition_of_two
+    poll=1 until_true 90 "its node is given up" equals Unknown annotate_lease_and_show_condition
     until_true 30 "the Service does without its pods" equals "$(running_on one web)" ready_addresses
     machine two bash -c 'kill -CONT $(pidof kubelet)'
     until_true 20 "the node is Ready as soon as it speaks again" equals True condition_of_two

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use keelson_client::{Informer, Key};
+use keelson_client::{Event, Informer, Key};
 use keelson_controller::Queue;
 use kube::Api;
 use kube::api::ListParams;
@@ -52,6 +52,15 @@ fn renewal(lease: &Lease) -> Option<Timestamp> {
     Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 
+/// Whether a change of a Lease is a heartbeat. Others, such as the node's agent, also write to its metadata.
+pub(super) fn is_renewal(event: &Event<Lease>) -> bool {
+    match event {
+        Event::Added(_) => true,
+        Event::Modified { old, new } => renewal(old) != renewal(new),
+        Event::Deleted(_) => false,
+    }
+}
+
 /// A renewal that neither the cache nor the last check has shown is a heartbeat.
 fn checked(
     before: Heartbeat,
@@ -70,8 +79,25 @@ fn checked(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::testing::at;
+
+    #[test]
+    fn only_a_new_renewal_time_is_a_heartbeat() {
+        let lease = |renewed: &str, note: &str| -> Arc<Lease> {
+            let spec = json!({"renewTime": format!("2001-01-01T00:00:{renewed}.000000Z")});
+            let lease = json!({"metadata": {"annotations": {"note": note}}, "spec": spec});
+            Arc::new(serde_json::from_value(lease).unwrap())
+        };
+        let counts = |new| {
+            let old = lease("10", "a");
+            is_renewal(&Event::Modified { old, new })
+        };
+        assert!(counts(lease("20", "a")));
+        assert!(!counts(lease("10", "b")));
+    }
 
     #[test]
     fn renewal_that_the_cache_lacks_counts_once() {

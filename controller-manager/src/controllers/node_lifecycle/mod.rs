@@ -61,7 +61,7 @@ pub fn start(context: &Context) {
     let on_lease = heartbeats.clone();
     leases.on(move |event| {
         let name = event.object().metadata.name.clone().unwrap_or_default();
-        if let Event::Added(_) | Event::Modified { .. } = event
+        if lease_check::is_renewal(event)
             && let Some(heartbeat) = on_lease.lock().get_mut(&name)
         {
             heartbeat.at = Timestamp::now();
