@@ -15,6 +15,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Event, EventType, Informer, Key, Recorder};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
@@ -231,6 +232,7 @@ fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
                 plan.note(not_ready(node));
             }
             plan.actions.push(write_conditions(&updated));
+            plan.actions.extend(pods_not_ready(seen.pods, now));
             return Decided {
                 plan,
                 taints_no_execute: false,
@@ -251,11 +253,11 @@ fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
             .get_or_insert_default();
         spec.taints = (!taints.is_empty()).then_some(taints);
     }
-    plan.actions.extend(updated.as_ref().map(Action::update));
+    // Written after the pods, whose endpoints lose traffic meanwhile, and also if one of them fails.
+    plan.status = updated.as_ref().map(Action::update);
     // A running kubelet may mark its pods ready again, so they are marked only once.
     if health::ready(node) == "Unknown" || seen.turned_not_ready {
-        plan.actions
-            .extend(seen.pods.iter().filter_map(|pod| pod_not_ready(pod, now)));
+        plan.actions.extend(pods_not_ready(seen.pods, now));
     }
     Decided {
         plan,
@@ -329,21 +331,25 @@ fn wanted_taints(
     (after, false, None)
 }
 
-/// Marks a pod of an unreachable node as not ready, so that Services drop it; `None` if it is not ready already.
-fn pod_not_ready(pod: &CachedPod, now: Timestamp) -> Option<Action> {
-    if !pods::is_ready(pod) {
-        return None;
-    }
-    let mut conditions = pods::conditions(pod);
-    let ready = conditions.iter_mut().find(|c| c.type_ == "Ready")?;
-    ready.status = "False".to_owned();
-    ready.last_transition_time = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
-    let note = Note::warning(pod, "NodeNotReady", "Node is not ready");
-    Some(
-        pods::write_conditions(pod, &conditions)
-            .on_success(note)
-            .tolerating(&[404]),
-    )
+/// Marks the ready pods of a node as not ready, so that Services drop them.
+///
+/// Strategic patches in name order are sent concurrently, so that no endpoint waits for the writes of the others.
+fn pods_not_ready(on_node: &[Arc<CachedPod>], now: Timestamp) -> Vec<Action> {
+    let ready = on_node.iter().filter(|pod| pods::is_ready(pod));
+    let mut actions: Vec<Action> = ready.map(|pod| pod_not_ready(pod, now)).collect();
+    actions.sort_by(|a, b| a.target.name.cmp(&b.target.name));
+    actions
+}
+
+fn pod_not_ready(pod: &CachedPod, now: Timestamp) -> Action {
+    let patch = json!({
+        "metadata": {"resourceVersion": pod.identity.resource_version},
+        "status": {"conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": Time(now)}]},
+    });
+    Action::patch(Verb::StrategicPatch, pod, patch)
+        .to_subresource("status")
+        .on_success(Note::warning(pod, "NodeNotReady", "Node is not ready"))
+        .tolerating(&[404])
 }
 
 #[cfg(test)]
@@ -404,7 +410,7 @@ mod tests {
     }
 
     fn taints_after(plan: &Plan) -> Vec<String> {
-        let Some(update) = plan.actions.iter().find(|a| a.target.subresource.is_none()) else {
+        let Some(update) = &plan.status else {
             return vec!["unchanged".into()];
         };
         let taints = update.body["spec"]["taints"]
@@ -421,7 +427,7 @@ mod tests {
     fn silence_becomes_unknown() {
         let healthy = node("True", &[]);
         let plan = decide(&healthy, 100, 120, Some(0));
-        assert!(plan.actions.is_empty());
+        assert!(plan.actions.is_empty() && plan.status.is_none());
         assert_eq!(plan.retry_after.unwrap().as_secs(), 30);
         let plan = decide(&healthy, 100, 150, Some(0));
         assert_eq!(plan.report.notes[0].reason, "NodeNotReady");
@@ -489,8 +495,12 @@ mod tests {
         }
     }
 
-    fn pod(ready: &str) -> Arc<CachedPod> {
+    fn pod(name: &str, ready: &str) -> Arc<CachedPod> {
         cached(Pod {
+            metadata: ObjectMeta {
+                name: Some(name.into()),
+                ..ObjectMeta::default()
+            },
             status: Some(PodStatus {
                 conditions: Some(vec![PodCondition {
                     type_: "Ready".into(),
@@ -513,7 +523,7 @@ mod tests {
         ] {
             let seen = Observed {
                 node: &node(ready, &[(taint, NO_SCHEDULE), (taint, NO_EXECUTE)]),
-                pods: &[pod("True"), pod("False")],
+                pods: &[pod("a", "True"), pod("b", "False")],
                 heartbeat: Heartbeat {
                     since: at(0),
                     at: at(100),
@@ -527,6 +537,27 @@ mod tests {
             for action in actions {
                 assert_eq!(action.body["status"]["conditions"][0]["status"], "False");
             }
+        }
+    }
+
+    #[test]
+    fn pods_of_a_lost_node_are_marked_in_one_batch_before_its_taints() {
+        let silent = node("True", &[]);
+        let unknown = health::with_unknown_conditions(&silent, at(100)).unwrap();
+        for (node, expected, is_tainted) in [(&silent, "n1 a b", false), (&unknown, "a b", true)] {
+            let seen = Observed {
+                node,
+                pods: &[pod("b", "True"), pod("a", "True")],
+                heartbeat: Heartbeat::default(),
+                turned_not_ready: false,
+                pause_s: Some(0),
+            };
+            let plan = reconcile(&seen, &TIMEOUTS, at(100)).plan;
+            let names = Vec::from_iter(plan.actions.iter().map(|action| action.target.name.as_str()));
+            assert_eq!(names.join(" "), expected);
+            assert_eq!(plan.status.is_some(), is_tainted);
+            let mut of_pods = plan.actions.iter().filter(|action| action.target.kind == "Pod");
+            assert!(of_pods.all(|action| action.verb == Verb::StrategicPatch));
         }
     }
 
