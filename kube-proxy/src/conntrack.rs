@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use crate::limits::FLOW_ATTEMPTS_MAX;
 use crate::model::{Entry, Family, Protocol};
 
 /// UDP addresses of Services, each with the endpoints that may serve it.
@@ -15,6 +16,33 @@ pub struct Flow {
     pub to: SocketAddr,
     /// Equal to `to` if the flow was not translated.
     pub endpoint: SocketAddr,
+}
+
+/// The UDP addresses whose conntrack entries still have to be checked.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    pub(crate) frontends: Frontends,
+    /// Consecutive failed attempts.
+    failures: u32,
+}
+
+impl Backlog {
+    /// Records an attempt that has left these addresses for the next.
+    pub(crate) fn succeeded(&mut self, left: Frontends) {
+        (self.frontends, self.failures) = (left, 0);
+    }
+
+    /// Keeps the addresses for another attempt, because a flow that goes on sending never expires.
+    pub(crate) fn failed(&mut self) {
+        self.failures += 1;
+        if self.failures == FLOW_ATTEMPTS_MAX {
+            *self = Self::default();
+        }
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
 }
 
 /// The UDP frontends of a Service.
@@ -121,6 +149,20 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             .into(),
         };
         frontends(&entry, &["192.0.2.1".parse().unwrap()])
+    }
+
+    #[test]
+    fn failed_deletion_is_repeated_a_bounded_number_of_times() {
+        let mut backlog = Backlog::default();
+        backlog.failed();
+        backlog.succeeded(service(&["10.0.0.1"], 53));
+        assert!(!backlog.has_failed());
+        for _ in 1..FLOW_ATTEMPTS_MAX {
+            backlog.failed();
+            assert!(backlog.has_failed() && !backlog.frontends.is_empty());
+        }
+        backlog.failed();
+        assert!(!backlog.has_failed() && backlog.frontends.is_empty());
     }
 
     #[test]

@@ -10,3 +10,5 @@ pub const RETRY: Duration = Duration::from_secs(1);
 pub const CONNECTIONS_MAX: usize = 32;
 /// Conntrack deletions per sync; the rest follow in the next one.
 pub const FLOWS_MAX: usize = 256;
+/// Consecutive failed attempts to delete stale conntrack entries, after which kube-proxy gives them up.
+pub(crate) const FLOW_ATTEMPTS_MAX: u32 = 5;

@@ -15,7 +15,7 @@ use keelson_hostnet::nft::{self, Sentinel};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use crate::conntrack::{self, Frontends, frontends};
+use crate::conntrack::{self, Backlog, frontends};
 use crate::flags::Flags;
 use crate::health::{Checked, Health, ServiceServers};
 use crate::kernel::{self, Sysctl};
@@ -47,8 +47,7 @@ pub struct Proxy {
     denied: Denied,
     /// For Events, of the Services that have external or load balancer addresses.
     uids: BTreeMap<ServiceName, String>,
-    /// UDP addresses whose conntrack entries still have to be checked.
-    unchecked: Frontends,
+    unchecked: Backlog,
     /// Set again after the first rules have made the kernel load conntrack.
     sysctls: Vec<Sysctl>,
     unsynced: usize,
@@ -94,7 +93,7 @@ impl Proxy {
             changed: BTreeMap::new(),
             denied: Denied::default(),
             uids: BTreeMap::new(),
-            unchecked: Frontends::new(),
+            unchecked: Backlog::default(),
             sysctls: kernel::sysctls(flags)?,
             unsynced: KINDS,
             servers: ServiceServers::new(health.clone(), shutdown),
@@ -117,7 +116,7 @@ impl Proxy {
             };
             self.take_in(message)?;
         }
-        let (mut is_due, mut earliest) = (true, Instant::now());
+        let (mut is_due, mut earliest, mut flows_retry) = (true, Instant::now(), Instant::now());
         loop {
             tokio::select! {
                 Some(message) = receiver.recv() => {
@@ -133,13 +132,17 @@ impl Proxy {
                     self.health.behind();
                     (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
                 },
+                () = sleep_until(flows_retry), if !is_due && self.unchecked.has_failed() => is_due = true,
                 () = sleep_until(earliest), if is_due => {
                     while let Ok(message) = receiver.try_recv() {
                         self.take_in(message)?;
                     }
                     earliest = Instant::now() + pause;
                     match self.sync(&recorder).await {
-                        Ok(()) => is_due = !self.unchecked.is_empty(),
+                        Ok(()) => {
+                            is_due = !self.unchecked.frontends.is_empty() && !self.unchecked.has_failed();
+                            flows_retry = Instant::now() + RETRY;
+                        }
                         Err(error) => {
                             self.metrics.failures.inc();
                             tracing::error!("cannot sync the rules; retrying: {error:#}");
@@ -213,6 +216,7 @@ impl Proxy {
                 .map(|entry| frontends(&denied.apply(&name, entry), &addresses));
             let old = frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
             self.unchecked
+                .frontends
                 .extend(conntrack::changed(&old, &new.unwrap_or_default()));
         }
         for (name, ip) in denied.beyond(&self.denied) {
@@ -221,13 +225,19 @@ impl Proxy {
         if rebuilt || addresses != self.node_port_ips {
             let entries = self.model.iter().map(|(name, entry)| denied.apply(name, entry));
             self.unchecked
+                .frontends
                 .extend(entries.flat_map(|entry| frontends(&entry, &addresses)));
         }
         self.denied = denied;
         self.node_port_ips = addresses;
         // This follows the rules, or the next packet would recreate a stale entry.
-        if let Err(error) = kernel::clear_stale_flows(&mut self.unchecked).await {
-            tracing::warn!("cannot delete stale UDP conntrack entries: {error:#}");
+        let mut left = self.unchecked.frontends.clone();
+        match kernel::clear_stale_flows(&mut left).await {
+            Ok(()) => self.unchecked.succeeded(left),
+            Err(error) => {
+                tracing::warn!("cannot delete stale UDP conntrack entries: {error:#}");
+                self.unchecked.failed();
+            }
         }
         let checked = self
             .model
