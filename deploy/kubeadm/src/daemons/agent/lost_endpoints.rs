@@ -32,6 +32,8 @@ const SERVICES: [(&str, &str, &str); 2] = [
     ("ingress endpoints", INGRESS.unit, INGRESS.unit),
 ];
 const OVERRULE_LIFETIME: Duration = Duration::from_secs(60);
+/// Batches the events of many nodes. A lost node's endpoint may lose traffic for this long.
+const BATCH_PERIOD: Duration = Duration::from_millis(100);
 
 /// The labels and readiness of all Nodes. The watch lasts as long as the process.
 pub(super) fn watch_nodes(client: &Client) -> Informer<Node> {
@@ -113,7 +115,14 @@ impl<'a> Follower<'a> {
         let mut marks = Marks::default();
         loop {
             let mut outcome = Ok(());
-            for (slice, is_ready) in marks.plan(&self.slices.list(), is_lost, Instant::now()) {
+            let changes = marks.plan(&self.slices.list(), is_lost, Instant::now());
+            // The longer pause lets the watch show the writes.
+            let pause = if changes.is_empty() {
+                BATCH_PERIOD
+            } else {
+                RETRY_DELAY
+            };
+            for (slice, is_ready) in changes {
                 match self.write(&slice, is_ready).await {
                     Ok(true) if !is_ready => marks.note_unready(&slice),
                     Ok(_) => {}
@@ -121,7 +130,7 @@ impl<'a> Follower<'a> {
                 }
             }
             failures.note(task, outcome)?;
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(pause).await;
             if marks.has_overrule() {
                 _ = tokio::time::timeout(OVERRULE_LIFETIME / 6, self.changed.notified()).await;
             } else {
