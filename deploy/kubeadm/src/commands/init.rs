@@ -2,6 +2,7 @@
 
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::host::store_client::Store;
+use crate::io::output::warn;
 use crate::model::cluster::Cluster;
 use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
@@ -88,6 +89,13 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     };
     if !whole {
         run_alone(run, steps).await?;
+        if omits_dns_pods(&run.settings.cluster, steps) {
+            warn(
+                "this phase creates no DNS pods, because the cluster's configuration has Keelson's pod network, \
+                 where DNS runs on the nodes; if another network has taken over, set network.disabled to true in \
+                 the KeelsonConfiguration and run the phase again",
+            );
+        }
         if turn.is_some() {
             // The phase does not wait for the member, but the next node must.
             let store = Store::of(&run.settings);
@@ -100,6 +108,13 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     }
     let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
     engine.run(&mut Init { run, phases: steps }).await
+}
+
+/// Whether DNS is asked for apart from Keelson's network, as it is to get pods, in a cluster that has none.
+fn omits_dns_pods(cluster: &Cluster, phases: &[&Phase]) -> bool {
+    let has = |name: &str| phases.iter().any(|phase| phase.name == name);
+    let is_on_nodes = !cluster.config.dns.disabled && !cluster.keelson.network.disabled;
+    is_on_nodes && has("addon/coredns") && !has("addon/network")
 }
 
 /// On a node that is set up, settings that single phases change and do not upload become local settings.
@@ -201,6 +216,21 @@ mod tests {
             units_without("addon/proxy").unwrap_err().to_string(),
             "invalid phase name: addon/proxy"
         );
+    }
+
+    #[test]
+    fn dns_phase_warns_when_it_creates_no_pods() {
+        for (only, has_other_network, expected) in [
+            ("addon/coredns", false, true),
+            ("addon/coredns", true, false),
+            ("addon/all", false, false),
+            ("addon/kube-proxy", false, false),
+        ] {
+            let mut cluster = Cluster::default();
+            cluster.keelson.network.disabled = has_other_network;
+            let selected = phases::select(PHASES, &[only.to_owned()], &[]).unwrap();
+            assert_eq!(omits_dns_pods(&cluster, &selected), expected, "{only}");
+        }
     }
 
     #[test]
