@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::io::Seek;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use keelson_client::{Event, Informer, await_condition, informer};
-use kube::api::{Patch, PatchParams};
+use keelson_client::{Event, Informer, await_condition, informer, watch_object};
+use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
@@ -34,6 +36,11 @@ use crate::render::dns_pods::{self, IMAGE, NAME, RELEASE_KEY};
 const IMAGE_TASK: &str = "DNS image";
 /// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+const NO_SELECTOR: &str = "the Service kube-dns is missing or selects no pods, so the DNS pods get no queries; \
+    run 'kubeadm init phase addon coredns'";
+const NO_RIGHTS: &str = "the ServiceAccount, a role or a binding keelson-dns is missing, so the DNS pods cannot \
+    follow Services; run 'kubeadm init phase addon coredns', then \
+    'kubectl -n kube-system rollout restart deployment keelson-dns'";
 
 /// Only a control node has `nodes`.
 pub(super) async fn run(
@@ -151,11 +158,14 @@ async fn follow_pods(client: &Client, settings: &Settings, nodes: &Informer<Node
         }
     });
     tokio::join!(nodes.synced(), deployments.synced());
-    repeat("restart the DNS pods", RETRY_DELAY, async || {
+    let parts = Part::all();
+    let watches = futures::future::join_all(parts.iter().map(|part| part.follow(client, &changed)));
+    let restarts = repeat("restart the DNS pods", RETRY_DELAY, async || {
         let deployment = deployments.get(NAMESPACE, NAME);
         let mut with_image = nodes.list();
         with_image.retain(|node| node.labels().contains_key(RELEASE_KEY));
-        findings.set_dns_notice(notice(deployment.as_deref(), !with_image.is_empty()));
+        let lacking = parts.iter().find_map(Part::notice);
+        findings.set_dns_notice(notice(deployment.as_deref(), lacking, !with_image.is_empty()));
         if let Some(release) = deployment.and_then(|found| new_release(&found, &with_image)) {
             if is_held(&settings.layout, DNS_PODS) {
                 tokio::select! {
@@ -168,16 +178,74 @@ async fn follow_pods(client: &Client, settings: &Settings, nodes: &Informer<Node
         }
         changed.notified().await;
         Ok(())
-    })
-    .await;
+    });
+    tokio::join!(watches, restarts);
 }
 
-fn notice(deployment: Option<&Deployment>, has_image: bool) -> Option<&'static str> {
+/// An object without which the pods stay ready but do not serve. The operator may have withdrawn it, so it is
+/// only reported.
+struct Part {
+    /// For its kind, namespace and name.
+    sample: Value,
+    is_lacking: AtomicBool,
+}
+
+impl Part {
+    fn all() -> Vec<Self> {
+        let metadata = json!({"name": SERVICE, "namespace": NAMESPACE});
+        let mut samples = dns_pods::rights();
+        samples.push(json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata}));
+        let part = |sample| Self {
+            sample,
+            is_lacking: AtomicBool::new(false),
+        };
+        samples.into_iter().map(part).collect()
+    }
+
+    /// Never returns.
+    async fn follow(&self, client: &Client, changed: &Notify) {
+        repeat("follow the objects of the DNS pods", RETRY_DELAY, async || {
+            let name = self.sample["metadata"]["name"].as_str().unwrap_or_default();
+            let mut versions = watch_object(api::api_of(client, &self.sample)?, name);
+            while let Some(version) = versions.try_next().await? {
+                self.observe(version.as_ref());
+                changed.notify_one();
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    fn is_service(&self) -> bool {
+        self.sample["kind"] == "Service"
+    }
+
+    fn observe(&self, found: Option<&DynamicObject>) {
+        let is_lacking =
+            found.is_none_or(|found| self.is_service() && found.data["spec"]["selector"].is_null());
+        self.is_lacking.store(is_lacking, Ordering::Relaxed);
+    }
+
+    fn notice(&self) -> Option<&'static str> {
+        let text = if self.is_service() { NO_SELECTOR } else { NO_RIGHTS };
+        self.is_lacking.load(Ordering::Relaxed).then_some(text)
+    }
+}
+
+/// `lacking` is the notice of a [`Part`].
+fn notice(
+    deployment: Option<&Deployment>,
+    lacking: Option<&'static str>,
+    has_image: bool,
+) -> Option<&'static str> {
     let Some(deployment) = deployment else {
         return Some(
             "there are no DNS pods for policies to select; run 'kubeadm init phase addon coredns' to start them",
         );
     };
+    if lacking.is_some() {
+        return lacking;
+    }
     let ready = deployment
         .status
         .as_ref()
@@ -233,14 +301,31 @@ mod tests {
     #[test]
     fn the_notice_says_what_the_pods_wait_for() {
         let mut found = deployment();
-        assert!(notice(None, false).unwrap().contains("addon coredns"));
-        assert!(notice(Some(&found), false).unwrap().contains("pod network"));
+        assert!(notice(None, None, false).unwrap().contains("addon coredns"));
+        assert!(notice(Some(&found), None, false).unwrap().contains("pod network"));
         assert!(
-            notice(Some(&found), true)
+            notice(Some(&found), None, true)
                 .unwrap()
                 .contains("no DNS pod is ready")
         );
         found.status = from_value(json!({"readyReplicas": 1})).unwrap();
-        assert_eq!(notice(Some(&found), true), None);
+        assert_eq!(notice(Some(&found), None, true), None);
+        assert_eq!(notice(Some(&found), Some(NO_RIGHTS), true), Some(NO_RIGHTS));
+    }
+
+    #[test]
+    fn a_deleted_object_or_selector_has_a_notice() {
+        for part in Part::all() {
+            let text = if part.is_service() { NO_SELECTOR } else { NO_RIGHTS };
+            assert_eq!(part.notice(), None);
+            part.observe(None);
+            assert_eq!(part.notice(), Some(text));
+            let mut found: DynamicObject = from_value(part.sample.clone()).unwrap();
+            part.observe(Some(&found));
+            assert_eq!(part.notice(), part.is_service().then_some(text));
+            found.data = json!({"spec": {"selector": dns_pods::selector()}});
+            part.observe(Some(&found));
+            assert_eq!(part.notice(), None);
+        }
     }
 }
