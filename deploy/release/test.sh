@@ -185,12 +185,31 @@ continues_released_sites() {
     done
 }
 
+# key_after_install FINGERPRINT TIME: apt's copy of the key, last seen at time 100, after a package with this record.
+key_after_install() {
+    local root=$work/key-root
+    mkdir -p "$root"/{etc/apt/keyrings,var/lib,usr/lib/keelson/repository}
+    echo 'OURS 100' > "$root/var/lib/keelson-release"
+    echo old > "$root/etc/apt/keyrings/keelson.gpg"
+    echo new > "$root/usr/lib/keelson/repository/keelson.gpg"
+    echo "$1 $2" > "$root/usr/lib/keelson/repository/record"
+    { sed -nE "/^refresh_key/,/^}/ { s#/(etc|usr|var)/(apt|pki|lib)/#$root&#g; p }" "$here/../package/postinst"; echo refresh_key; } | sh -e &&
+        cat "$root/etc/apt/keyrings/keelson.gpg"
+}
+
+package_refreshes_only_the_trusted_key() {
+    equals new key_after_install OURS 101
+    equals old key_after_install OURS 99
+    equals old key_after_install THEIRS 101
+}
+
 mkdir "$site" "$work/lib"
 busybox httpd -p 127.0.0.1:8080 -h "$site"
 new_key ours
 new_key theirs
 for step in adds_releases_and_architectures publishes_envtest_archives_and_node_images publisher_refuses_mistakes \
-    installer_refuses_false_downloads truncated_script_runs_nothing survives_interruptions continues_released_sites; do
+    installer_refuses_false_downloads truncated_script_runs_nothing survives_interruptions continues_released_sites \
+    package_refreshes_only_the_trusted_key; do
     say "== $step"
     $step
 done
