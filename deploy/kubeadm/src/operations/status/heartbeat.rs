@@ -4,6 +4,9 @@
 //!
 //! Releases before 0.5.0 need the report itself to be renewed: their kubelet removes the annotation, and their `kubeadm
 //! status` does not read it. Both show as a Lease without the annotation, on this node or on a control node.
+//!
+//! Their controller manager takes any change of the Lease for the kubelet's heartbeat. So the agent leaves the Lease
+//! alone while the kubelet is late.
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +27,8 @@ pub(super) const ANNOTATION: &str = "keelson.io/status-valid-until";
 pub(super) const MANAGER: &str = "keelson-agent";
 const INTERVAL: Duration = Duration::from_secs(REPORT_LIFETIME.as_secs().unsigned_abs() / 2);
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How much longer than its period a kubelet may take to renew its Lease.
+const RENEWAL_SLACK_S: i64 = 5;
 
 pub(super) fn leases(client: &Client) -> Api<Lease> {
     Api::namespaced(client.clone(), "kube-node-lease")
@@ -98,12 +103,28 @@ impl Heartbeat {
 /// Returns whether the heartbeat suffices.
 async fn renew(leases: &Api<Lease>, node: &str, control_nodes: &[String]) -> anyhow::Result<bool> {
     let own = leases.get(node).await?;
+    if !is_renewed(&own, Timestamp::now()) {
+        return Ok(false);
+    }
     write(leases, node, Some(Timestamp::now() + REPORT_LIFETIME)).await?;
     let mut readers = Vec::new();
     for name in control_nodes {
         readers.push(leases.get_opt(name).await?);
     }
     Ok(is_kept_and_read(&own, &readers))
+}
+
+/// Whether the kubelet, which shares this clock, renews its Lease on time: every quarter of its duration.
+fn is_renewed(lease: &Lease, now: Timestamp) -> bool {
+    lease.spec.as_ref().is_some_and(|spec| {
+        let period_s = i64::from(spec.lease_duration_seconds.unwrap_or_default()) / 4;
+        // A time in the future is from before the clock was set back.
+        let age_s = spec
+            .renew_time
+            .as_ref()
+            .map(|time| now.duration_since(time.0).as_secs().abs());
+        age_s.is_some_and(|age_s| age_s <= period_s + RENEWAL_SLACK_S)
+    })
 }
 
 /// Whether the last heartbeat has stayed in this node's Lease, and every control node has one too. Its age does not
@@ -123,11 +144,13 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use http::{Method, Request, Response};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use kube::client::Body;
 
     use super::*;
 
-    /// Renews on a server that has the Leases `new`, with a heartbeat, and `old`. Also returns the number of writes.
+    /// Renews on a server that has the Leases `new`, with a heartbeat, `old`, without one, and `late`, whose kubelet
+    /// has stopped. Also returns the number of writes.
     async fn renew_on_mock(node: &str, control_node: &str) -> (Option<bool>, usize) {
         let writes = Arc::new(Mutex::new(0_usize));
         let counter = writes.clone();
@@ -137,9 +160,13 @@ mod tests {
                 assert!(request.uri().query().unwrap().contains(MANAGER));
                 *counter.lock().unwrap() += 1;
             }
+            let annotated = json!({"annotations": {ANNOTATION: ""}});
+            let on_time = json!({"leaseDurationSeconds": 4000, "renewTime": MicroTime(Timestamp::now())});
+            let late = json!({"leaseDurationSeconds": 40, "renewTime": "2001-01-01T00:00:00.000000Z"});
             let (code, answer) = match request.uri().path().rsplit('/').next() {
-                Some("new") => (200_u16, json!({"metadata": {"annotations": {ANNOTATION: ""}}})),
-                Some("old") => (200, json!({"metadata": {}})),
+                Some("new") => (200_u16, json!({"metadata": annotated, "spec": on_time})),
+                Some("old") => (200, json!({"metadata": {}, "spec": on_time})),
+                Some("late") => (200, json!({"metadata": annotated, "spec": late})),
                 _ => (
                     404,
                     json!({"status": "Failure", "reason": "NotFound", "code": 404}),
@@ -162,6 +189,23 @@ mod tests {
         assert_eq!(renew_on_mock("new", "old").await, (Some(false), 1));
         assert_eq!(renew_on_mock("new", "missing").await, (Some(false), 1));
         assert_eq!(renew_on_mock("missing", "new").await, (None, 0));
+    }
+
+    #[tokio::test]
+    async fn lease_of_a_stopped_kubelet_is_not_written() {
+        assert_eq!(renew_on_mock("late", "new").await, (Some(false), 0));
+        assert_eq!(renew_on_mock("new", "late").await, (Some(true), 1));
+    }
+
+    #[test]
+    fn kubelet_is_late_soon_after_a_missed_renewal() {
+        let spec = json!({"leaseDurationSeconds": 40, "renewTime": "2001-01-01T00:01:00.000000Z"});
+        let lease: Lease = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        for (time, expected) in [("01:15", true), ("01:16", false), ("00:00", false)] {
+            let now: Timestamp = format!("2001-01-01T00:{time}Z").parse().unwrap();
+            assert_eq!(is_renewed(&lease, now), expected, "{time}");
+        }
+        assert!(!is_renewed(&Lease::default(), Timestamp::UNIX_EPOCH));
     }
 
     #[test]
