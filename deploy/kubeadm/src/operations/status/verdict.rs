@@ -11,9 +11,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::conditions::{self, condition};
-use super::{
-    Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, heartbeat, local,
-};
+use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, local};
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
 use crate::io::text::{printable, word};
@@ -400,7 +398,10 @@ fn overdue(lease: &Lease, now: Timestamp) -> Option<SignedDuration> {
     let written = lease
         .managed_fields()
         .iter()
-        .filter(|entry| entry.manager.as_deref() != Some(heartbeat::MANAGER))
+        .filter(|entry| {
+            let fields = entry.fields_v1.as_ref();
+            fields.is_some_and(|fields| fields.0["f:spec"].get("f:renewTime").is_some())
+        })
         .filter_map(|entry| Some(entry.time.as_ref()?.0));
     let renewed = written.chain(spec.renew_time.as_ref().map(|time| time.0)).max()?;
     let age = now.duration_since(renewed);

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::super::ANNOTATION;
 use super::*;
+use crate::operations::status::heartbeat;
 
 const NOW: &str = "2030-01-01T00:00:00Z";
 
@@ -181,7 +182,8 @@ fn ready_node_from_a_backup_is_not_trusted() {
     assert!(!Verdict::of(&seen).nodes["w"].ready);
 
     // The same Lease, just written by a node with a slow clock.
-    lease["metadata"] = json!({"managedFields": [{"time": NOW}]});
+    let renewal = json!({"f:spec": {"f:renewTime": {}}});
+    lease["metadata"] = json!({"managedFields": [{"time": NOW, "fieldsV1": renewal}]});
     seen.heartbeats
         .insert("w".into(), serde_json::from_value(lease).unwrap());
     assert_bad(&seen, &[], &[]);
@@ -227,6 +229,7 @@ fn worker_faults_show_with_their_cause() {
 }
 
 /// Node w has a report that is valid `until`. Its Lease was last written by the kubelet and the agent at these times.
+/// A third party has just labelled it.
 fn with_heartbeat(until: &str, kubelet: &str, agent: &str) -> Observations {
     let (mut seen, mut report) = (cluster(), report());
     report["validUntil"] = until.into();
@@ -235,7 +238,8 @@ fn with_heartbeat(until: &str, kubelet: &str, agent: &str) -> Observations {
     let lease = json!({"spec": {}, "metadata": {
         "annotations": {(heartbeat::ANNOTATION): "2040-01-01T00:00:00Z"},
         "managedFields": [
-            {"manager": "kubelet", "time": kubelet},
+            {"manager": "kubelet", "time": kubelet, "fieldsV1": {"f:spec": {"f:renewTime": {}}}},
+            {"manager": "kubectl", "time": NOW, "fieldsV1": {"f:metadata": {"f:labels": {}}}},
             {"manager": heartbeat::MANAGER, "time": agent, "fieldsV1": fields},
         ],
     }});
@@ -255,7 +259,7 @@ fn heartbeat_extends_a_report_unless_that_is_withdrawn() {
 }
 
 #[test]
-fn heartbeat_of_the_agent_does_not_count_for_the_kubelet() {
+fn other_writers_of_the_lease_do_not_count_for_the_kubelet() {
     let seen = with_heartbeat(NOW, "2029-12-31T23:58:00Z", NOW);
     assert!(!Verdict::of(&seen).nodes["w"].ready);
 }
