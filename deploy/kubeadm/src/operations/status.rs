@@ -255,8 +255,13 @@ impl Published {
     ) -> anyhow::Result<()> {
         self.report.valid_until = Some(Time(until));
         let patch = json!({"metadata": {"annotations": {ANNOTATION: serde_json::to_string(&self)?}}});
+        // Under the usual manager, an order or a request for a trial would renew the report's time stamp.
         nodes
-            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+            .patch(
+                name,
+                &PatchParams::apply(heartbeat::MANAGER),
+                &Patch::Merge(patch),
+            )
             .await?;
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::model::settings::Settings;
 
 /// Its value is the time until which the report is valid, by the agent's clock.
 pub(super) const ANNOTATION: &str = "keelson.io/status-valid-until";
-/// Keeps the API server's time stamp of these writes apart from the kubelet's.
+/// Keeps the API server's time stamps of the heartbeat and the report apart from those of other writes.
 pub(super) const MANAGER: &str = "keelson-agent";
 const INTERVAL: Duration = Duration::from_secs(REPORT_LIFETIME.as_secs().unsigned_abs() / 2);
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,6 +148,7 @@ mod tests {
     use kube::client::Body;
 
     use super::*;
+    use crate::operations::status::Published;
 
     /// Renews on a server that has the Leases `new`, with a heartbeat, `old`, without one, and `late`, whose kubelet
     /// has stopped. Also returns the number of writes.
@@ -195,6 +196,20 @@ mod tests {
     async fn lease_of_a_stopped_kubelet_is_not_written() {
         assert_eq!(renew_on_mock("late", "new").await, (Some(false), 0));
         assert_eq!(renew_on_mock("new", "late").await, (Some(true), 1));
+    }
+
+    #[tokio::test]
+    async fn report_is_written_under_the_manager_of_the_heartbeat() {
+        let service = tower::service_fn(|request: Request<Body>| {
+            let query = request.uri().query().unwrap_or_default();
+            let code = if query.contains(MANAGER) { 200_u16 } else { 400 };
+            let body = Body::from(json!({"metadata": {}}).to_string().into_bytes());
+            let response = Response::builder().status(code).body(body).unwrap();
+            async move { Ok::<_, Infallible>(response) }
+        });
+        let nodes = Api::all(Client::new(service, "default"));
+        let request = Published::default().publish(&nodes, "a", Timestamp::UNIX_EPOCH);
+        request.await.unwrap();
     }
 
     #[test]
