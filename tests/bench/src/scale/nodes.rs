@@ -142,6 +142,7 @@ impl Nodes {
         );
         for (number, kubelet) in std::mem::take(&mut self.kubelets).into_iter().enumerate() {
             self.watch(&kubelet, &KUBELET);
+            self.tasks.spawn(heartbeats::review_scrapes(kubelet));
             for program in &OTHERS {
                 let link = self.link(number, program)?;
                 self.watch(&link, program);

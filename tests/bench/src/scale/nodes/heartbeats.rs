@@ -10,13 +10,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use serde_json::{Value, json};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout_at};
 
-use super::link::{Failure, Link, parse};
+use super::link::{Failure, Link, collect, parse};
 use crate::api::connection::{JSON, MERGE, STRATEGIC};
+use crate::api::objects;
 
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 pub const LEASE_DURATION: Duration = Duration::from_secs(40);
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
 const STATUS_PERIOD: Duration = Duration::from_secs(300);
+/// How long a kubelet remembers that a request was allowed.
+const REVIEW_PERIOD: Duration = Duration::from_secs(300);
 /// A real agent takes 60 to 75 s.
 const REPORT_PERIOD: Duration = Duration::from_secs(67);
 const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
@@ -75,6 +78,20 @@ pub async fn report_status(link: Arc<Link>) {
             .map(|kind| json!({"type": kind, "lastHeartbeatTime": Time(Timestamp::now())}));
         let patch = json!({"status": {"conditions": conditions}});
         _ = link.write(Method::PATCH, &path, STRATEGIC, &patch).await;
+    }
+}
+
+/// The metrics add-on scrapes each kubelet, which asks whether it may.
+pub async fn review_scrapes(link: Arc<Link>) {
+    let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+    let wanted = json!({"verb": "get", "resource": "nodes", "subresource": "metrics", "name": link.node});
+    let review = objects::bytes(&json!({"spec": {"user": "keelson:metrics", "resourceAttributes": wanted}}));
+    let (mut ticks, headers) = (every(REVIEW_PERIOD, &link), [("content-type", JSON)]);
+    loop {
+        ticks.tick().await;
+        if let Ok(answer) = link.send(Method::POST, path, &headers, review.clone()).await {
+            _ = collect(answer).await;
+        }
     }
 }
 
