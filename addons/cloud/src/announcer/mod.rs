@@ -31,6 +31,8 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Changes that arrive within this time after an update share the next one.
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// An Event expires after an hour, and in an idle cluster no change would repeat it.
+const WARNING_INTERVAL: Duration = Duration::from_mins(20);
 
 /// An interface, and whether the addresses are IPv6.
 type SegmentKey = (Link, bool);
@@ -42,6 +44,8 @@ struct Announcer<'a> {
     /// Dropping a sender makes its task hand over its addresses and end.
     segments: HashMap<SegmentKey, watch::Sender<Candidacies>>,
     tasks: JoinSet<()>,
+    /// Whether the last update found an address that this node cannot announce.
+    has_warned: bool,
 }
 
 /// Runs until shutdown, then hands over this node's addresses.
@@ -76,6 +80,7 @@ pub async fn run(
         recorder,
         segments: HashMap::new(),
         tasks: JoinSet::new(),
+        has_warned: false,
     };
     let follow = async {
         informers.synced().await;
@@ -88,6 +93,7 @@ pub async fn run(
             tokio::select! {
                 () = changed.notified() => {}
                 () = interfaces.changed() => {}
+                () = tokio::time::sleep(WARNING_INTERVAL), if announcer.has_warned => {}
             }
         }
     };
@@ -132,7 +138,8 @@ impl Announcer<'_> {
         Ok(())
     }
 
-    async fn candidacies(&self) -> anyhow::Result<HashMap<SegmentKey, Candidacies>> {
+    async fn candidacies(&mut self) -> anyhow::Result<HashMap<SegmentKey, Candidacies>> {
+        self.has_warned = false;
         let mut wanted: HashMap<_, Candidacies> = HashMap::new();
         let mut services = self.informers.get::<Service>().list();
         services.retain(|service| is_assigned(service));
@@ -159,6 +166,7 @@ impl Announcer<'_> {
                     );
                     self.recorder
                         .event(service.as_ref(), EventType::Warning, "CannotAnnounce", message);
+                    self.has_warned = true;
                     continue;
                 };
                 wanted
