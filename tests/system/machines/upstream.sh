@@ -30,18 +30,24 @@ build_node_image() {
     pack_programs node '["/bin/coredns"]' "$@" /usr/sbin/{xtables-nft-multi,nft}
 }
 
+# write_upstream_units DIR
+write_upstream_units() {
+    mkdir -p "$1/kubelet.service.d"
+    printf '%s\n' '[Service]' ExecStart=/usr/bin/kubelet Restart=always RestartSec=2 '[Install]' WantedBy=multi-user.target > "$1/kubelet.service"
+    printf '%s\n' '[Service]' EnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env EnvironmentFile=-/etc/default/kubelet ExecStart= \
+        'ExecStart=/usr/bin/kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS' \
+        > "$1/kubelet.service.d/10-kubeadm.conf"
+}
+
 # One package in place of upstream's kubelet and kubeadm, with their paths. Its removal stops the kubelet.
 build_upstream_package() {
-    local root=$work/package units=$work/package/usr/lib/systemd/system
-    mkdir -p "$root"/{DEBIAN,usr/bin} "$units/kubelet.service.d" "$programs/upstream"
+    local root=$work/package
+    mkdir -p "$root"/{DEBIAN,usr/bin} "$programs/upstream"
     cp "$reference"/{kubelet,kubeadm} "$programs/upstream/"
     ln -s /usr/local/bin/upstream/{kubelet,kubeadm} "$root/usr/bin/"
     printf '%s\n' 'Package: kubelet' 'Version: 1' 'Architecture: all' 'Maintainer: none' 'Description: test' > "$root/DEBIAN/control"
     printf '%s\n' '#!/bin/sh' 'systemctl --no-reload disable --now kubelet' | install /dev/stdin "$root/DEBIAN/prerm"
-    printf '%s\n' '[Service]' ExecStart=/usr/bin/kubelet Restart=always RestartSec=2 '[Install]' WantedBy=multi-user.target > "$units/kubelet.service"
-    printf '%s\n' '[Service]' EnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env EnvironmentFile=-/etc/default/kubelet ExecStart= \
-        'ExecStart=/usr/bin/kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS' \
-        > "$units/kubelet.service.d/10-kubeadm.conf"
+    write_upstream_units "$root/usr/lib/systemd/system"
     quietly dpkg-deb --build "$root" "$programs/upstream/kubelet.deb"
 }
 
