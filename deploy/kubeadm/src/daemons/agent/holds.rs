@@ -1,8 +1,8 @@
 //! Suspends the agent's tasks while the operator holds them. One watch serves all tasks.
 
-use std::time::Duration;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::Notify;
+use tokio::sync::watch::Sender;
 
 use super::findings::Findings;
 use super::{Failures, RETRY_DELAY, repeat};
@@ -11,7 +11,8 @@ use crate::io::watch::Listing;
 use crate::model::holds;
 use crate::model::settings::Settings;
 
-static CHANGED: Notify = Notify::const_new();
+/// The channel of the next change. Each waiting task has a receiver, which it drops when it looks at its hold.
+static NEXT_CHANGE: LazyLock<Mutex<Sender<()>>> = LazyLock::new(|| Mutex::new(Sender::new(())));
 
 /// The tasks whose rows in the report have the name of their hold.
 const WITH_ROWS: [&str; 4] = [holds::IMAGES, holds::MANIFESTS, holds::OBJECTS, holds::REGISTRIES];
@@ -23,9 +24,8 @@ pub(super) async fn watch(settings: &Settings, failures: &Failures, findings: &F
             // keelson-network must be able to look into it.
             let listing = files::create_dirs(&dir).and_then(|()| Listing::of(&dir));
             // Without a watch, the retries still wake the tasks.
-            CHANGED.notify_waiters();
-            // Held tasks end first. They cannot take back their failures, and the others will report theirs again.
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            announce_change().await;
+            // Held tasks have ended. They cannot take back their failures, and the others will report theirs again.
             let listing = failures.note("holds", listing)?;
             if !listing.files.is_empty() {
                 failures.0.borrow_mut().clear();
@@ -42,14 +42,25 @@ pub(super) async fn watch(settings: &Settings, failures: &Failures, findings: &F
     .await;
 }
 
+fn next_change() -> MutexGuard<'static, Sender<()>> {
+    NEXT_CHANGE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns once every waiting task has looked at its hold. A task that it finds held ends in the same poll.
+async fn announce_change() {
+    let change = std::mem::replace(&mut *next_change(), Sender::new(()));
+    change.send_replace(());
+    change.closed().await;
+}
+
 /// Waits until a hold is set, or until it is released.
 pub(super) async fn until(settings: &Settings, name: &str, is_held: bool) {
     loop {
-        let changed = CHANGED.notified();
+        let mut change = next_change().subscribe();
         if holds::is_held(&settings.layout, name) == is_held {
             return;
         }
-        changed.await;
+        _ = change.changed().await;
     }
 }
 
@@ -83,12 +94,13 @@ mod tests {
         let mut running = Box::pin(unless_held(&settings, holds::IMAGES, std::future::pending()));
         assert!(running.as_mut().now_or_never().is_none());
         files::write_public(&path, "").unwrap();
-        CHANGED.notify_waiters();
+        let mut announced = Box::pin(announce_change());
+        assert!(announced.as_mut().now_or_never().is_none());
         running.await.unwrap();
+        announced.await;
         let mut next = Box::pin(unless_held(&settings, holds::IMAGES, async { Ok(()) }));
         assert!(next.as_mut().now_or_never().is_none());
         files::remove_file(&path).unwrap();
-        CHANGED.notify_waiters();
-        next.await.unwrap();
+        tokio::join!(announce_change(), next).1.unwrap();
     }
 }
