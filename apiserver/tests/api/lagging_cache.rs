@@ -1,7 +1,5 @@
 //! Admission on a server whose cache lacks a write that another server has acknowledged.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::cluster::Store;
@@ -33,14 +31,21 @@ impl Servers {
 
     /// Creates a role through one server, and posts to the other before that has heard of it.
     async fn post_after_role(&self, token: &str, path: &str, body: Value) -> Reply {
-        self.relay.freeze(true);
+        self.relay.freeze_replies(true);
         let role = json!({"metadata": {"name": "new"}});
         self.current.create(&format!("{RBAC}/roles"), role).await;
-        let catch_up = async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            self.relay.freeze(false);
+        let mut post = Box::pin(self.lagging.post(token, path, body));
+        // After a refusal, the server asks the store whether its cache is behind.
+        let early = tokio::select! {
+            biased;
+            () = self.relay.next_request() => None,
+            reply = &mut post => Some(reply),
         };
-        tokio::join!(self.lagging.post(token, path, body), catch_up).0
+        self.relay.freeze_replies(false);
+        match early {
+            Some(reply) => reply,
+            None => post.await,
+        }
     }
 }
 
