@@ -19,6 +19,7 @@ use crate::model::adoption::{Adoption, LABEL, Step};
 use crate::model::settings::Settings;
 use crate::model::store;
 use crate::operations::addons::selection;
+use crate::operations::fitness::Baseline;
 use crate::operations::rollout::{Rollout, adoption as orders};
 use crate::operations::{api, compression};
 use crate::phases::{self, Run};
@@ -36,6 +37,10 @@ pub(crate) async fn run(
     confirm: impl Fn() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let limit = adoption.settings.node.timeouts.control_plane();
+    let baseline = match dry_run {
+        true => None,
+        false => Box::pin(measure(&adoption.settings)).await,
+    };
     super::execute(adoption, Goal::Finish, limit, dry_run, &confirm).await?;
     if dry_run {
         return Ok(());
@@ -45,7 +50,21 @@ pub(crate) async fn run(
         "The adoption is finished. On each node, replace upstream's packages with Keelson's and run \
          'kubeadm upgrade node'",
     );
+    if let Some(baseline) = baseline {
+        let client = api::admin(&adoption.settings).await?;
+        let confirmed = Box::pin(baseline.confirm(&client, limit, true)).await;
+        confirmed.context("the adoption is finished, but this node is less able to run pods than before")?;
+    }
     Ok(())
+}
+
+/// What works on this control node before the restarts. An interrupted run may have left no API.
+async fn measure(settings: &Settings) -> Option<Baseline> {
+    if !settings.node.control_plane {
+        return None;
+    }
+    let client = api::admin(settings).await.ok()?;
+    Baseline::measure(&client, settings, &settings.node.name, true).await
 }
 
 pub(super) fn rollout(settings: &Settings) -> anyhow::Result<Rollout> {
