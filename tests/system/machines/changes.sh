@@ -83,6 +83,7 @@ mistake() {
     equals "$before" units
     if [ "$1" = hook ]; then
         test -e "$work/w1/root/hook-ran"
+        fails_with Unhealthy machine c1 kubeadm status
         machine w1 sh -ec "$3"
         quietly machine c1 kubeadm maintain --yes --node w1 --hook $shared/nothing
     elif grep -q 'Starting on w1' "$work/output"; then

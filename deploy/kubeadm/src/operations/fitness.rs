@@ -1,8 +1,10 @@
 //! Whether a node is as able to take and run pods as it was before a change.
 //!
-//! Only what worked before counts, since the change may be the cure for the rest.
+//! The rules are those of the status. Only what worked before counts, since the change may be the cure for the rest.
 
 pub(crate) mod delegated;
+mod status_rows;
+pub(crate) mod status_trials;
 mod trial_pod;
 
 use std::collections::BTreeSet;
@@ -16,12 +18,14 @@ use kube::{Api, Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use self::status_rows::Rows;
 pub(crate) use self::trial_pod::PAUSE_IMAGE;
 use self::trial_pod::TrialPod;
 use crate::io::output::{say, warn};
-use crate::io::text::{describe, printable, word};
+use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
 use crate::operations::api;
+use crate::operations::status::workloads::{self, STARTED_AFTER, full_name};
 use crate::operations::status::{Problems, conditions};
 
 /// How long one look at a node may take.
@@ -33,8 +37,6 @@ const RECHECK: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A container that has restarted more recently may be crashing. This is twice the longest back-off.
 const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(10);
-/// So may one that has only just started for the first time, as after a drain.
-const STARTED_AFTER: SignedDuration = SignedDuration::from_secs(20);
 const MESSAGE_BYTES_MAX: usize = 300;
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -43,8 +45,8 @@ enum Regression {
     NotReady(String),
     #[error("the node now reports {0}: {1}")]
     Problem(String, String),
-    #[error("the kubelet has ended the pod {0}: {1}")]
-    PodEnded(String, String),
+    #[error("{0}")]
+    PodEnded(String),
     #[error("the pod {0} was ready before, but is not now")]
     PodNotReady(String),
 }
@@ -59,6 +61,10 @@ impl Regression {
         }
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("a new pod worked before, but not now")]
+struct TrialFailed;
 
 /// How a trial pod has started and was reached.
 #[derive(Deserialize, Serialize)]
@@ -76,6 +82,7 @@ pub(crate) struct Baseline {
     /// The UIDs of the pods that served steadily.
     steady: BTreeSet<String>,
     trial: Option<Trial>,
+    status: Option<Rows>,
 }
 
 impl Baseline {
@@ -93,6 +100,7 @@ impl Baseline {
         };
         let mut baseline = Self::of(&node, &pods, Timestamp::now());
         if baseline.was_ready {
+            baseline.status = Rows::measure(client, own, name).await;
             let tried = if is_admin {
                 let image = trial_pod::image_for(&node, own).await;
                 let tried = trial_pod::try_once(client, name, &image, FIRST_POD_LIMIT).await;
@@ -120,6 +128,7 @@ impl Baseline {
             problems: conditions::problems(node),
             steady: steady.filter_map(ResourceExt::uid).collect(),
             trial: None,
+            status: None,
         }
     }
 
@@ -164,7 +173,26 @@ impl Baseline {
         if request.is_some() {
             delegated::Request::withdraw(client, &self.name).await;
         }
+        let failure = outcome.as_ref().err().filter(|error| error.is::<TrialFailed>());
+        let has_passed = outcome.is_ok() && (pod.is_some() || request.is_some());
+        if failure.is_some() || has_passed {
+            let cause = failure.map(describe);
+            status_trials::record(client, &self.name, cause.as_deref()).await;
+        }
         outcome
+    }
+
+    /// Waits until the status shows no problem of the node that it did not show before.
+    pub(crate) async fn confirm_status(
+        &self,
+        client: &Client,
+        own: &Settings,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
+        let Some(rows) = &self.status else {
+            return Ok(());
+        };
+        api::retry(limit, async || rows.confirm(client, own, &self.name).await).await
     }
 
     async fn round(
@@ -180,7 +208,7 @@ impl Baseline {
             (None, Some(request)) => request.advance(client, &node).await,
             (None, None) => Ok(()),
         };
-        tried.context("a new pod worked before, but not now")
+        tried.context(TrialFailed)
     }
 
     async fn with_pending_request(&self, client: &Client, error: anyhow::Error) -> anyhow::Error {
@@ -210,16 +238,8 @@ impl Baseline {
                 .filter(was_steady)
                 .filter(|pod| pod.metadata.deletion_timestamp.is_none())
         };
-        for pod in kept() {
-            let status = pod
-                .status
-                .as_ref()
-                .filter(|status| status.phase.as_deref() == Some("Failed"));
-            // Pods end with that reason when their machine shuts down.
-            if let Some(status) = status.filter(|status| status.reason.as_deref() != Some("Terminated")) {
-                let message = printable(status.message.as_deref().unwrap_or_default(), MESSAGE_BYTES_MAX);
-                return Err(Regression::PodEnded(full_name(pod), message));
-            }
+        if let Some(ending) = kept().find_map(workloads::ending) {
+            return Err(Regression::PodEnded(ending));
         }
         if !api::is_ready(node) {
             let (_, message) = conditions::condition(node, "Ready").unwrap_or_default();
@@ -269,11 +289,7 @@ fn is_steady(pod: &Pod, now: Timestamp) -> bool {
 }
 
 fn is_ready(pod: &Pod) -> bool {
-    let mut all = pod
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten());
-    all.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    workloads::has_condition(pod, "Ready")
 }
 
 fn phase(pod: &Pod) -> &str {
@@ -281,14 +297,6 @@ fn phase(pod: &Pod) -> &str {
         .as_ref()
         .and_then(|status| status.phase.as_deref())
         .unwrap_or_default()
-}
-
-fn full_name(pod: &Pod) -> String {
-    word(&format!(
-        "{}/{}",
-        pod.namespace().unwrap_or_default(),
-        pod.name_any()
-    ))
 }
 
 #[cfg(test)]

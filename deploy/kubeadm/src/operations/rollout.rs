@@ -283,7 +283,9 @@ impl Rollout {
         };
         let (client, limit) = (self.client().await?, self.node_limit.min(PODS_LIMIT));
         let confirmed = Box::pin(baseline.confirm(&client, limit, true)).await;
-        confirmed.context("the node keeps the change, which has left it less able to run pods")
+        confirmed.context("the node keeps the change, which has left it less able to run pods")?;
+        let confirmed = Box::pin(baseline.confirm_status(&client, &self.settings, limit)).await;
+        confirmed.context("the node keeps the change, which has left it unhealthy")
     }
 
     /// What works on a node before its maintenance. The other actions pass the node's own gate, which can undo them.

@@ -14,6 +14,7 @@ pub(crate) mod pod_range;
 mod summary;
 mod tables;
 pub(crate) mod verdict;
+pub(crate) mod workloads;
 
 use std::collections::BTreeMap;
 

@@ -81,6 +81,7 @@ async fn uncordon_if_fit(settings: &Settings) -> anyhow::Result<()> {
     let saved: Option<Option<Baseline>> = files::read_json(&file)?;
     if let Some(baseline) = saved.flatten() {
         baseline.confirm(&client, PODS_LIMIT, true).await?;
+        baseline.confirm_status(&client, settings, PODS_LIMIT).await?;
     }
     files::remove_file(&file)?;
     api::retry(PODS_LIMIT, async || {

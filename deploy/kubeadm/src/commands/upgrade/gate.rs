@@ -1,5 +1,5 @@
-//! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. The status checks that
-//! passed before must pass again, and the node must be as able to take and run pods as it was.
+//! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. What the status found
+//! healthy before must be so again, and the node must be as able to take and run pods as it was.
 
 mod lead;
 
@@ -119,9 +119,19 @@ impl<'a> Gate<'a> {
         Checker::new(self.settings.clone().into(), Owner::Gate)
     }
 
-    /// Waits until the checks that passed before pass again.
+    /// Waits until the pods, the checks and the rest of the status are as good as before.
     pub(crate) async fn confirm_checks(&self) -> anyhow::Result<()> {
         self.confirm_pods(false).await?;
+        self.confirm_traffic().await?;
+        let Some(baseline) = &self.baseline else {
+            return Ok(());
+        };
+        let client = connect(self.settings).await?;
+        Box::pin(baseline.confirm_status(&client, self.settings, self.limit)).await
+    }
+
+    /// Waits until the checks that passed before pass again.
+    async fn confirm_traffic(&self) -> anyhow::Result<()> {
         let Some(bridge) = self.before.get(checks::BRIDGE) else {
             return Ok(());
         };

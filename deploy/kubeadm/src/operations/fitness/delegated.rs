@@ -161,7 +161,7 @@ async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<
     patch(client, &name, json!({"annotations": {KEY: text}})).await
 }
 
-async fn patch(client: &Client, name: &str, metadata: Value) -> anyhow::Result<()> {
+pub(super) async fn patch(client: &Client, name: &str, metadata: Value) -> anyhow::Result<()> {
     let (nodes, params) = (Api::<Node>::all(client.clone()), PatchParams::default());
     let patch = Patch::Merge(json!({"metadata": metadata}));
     let written = timeout(ROUND_LIMIT, nodes.patch(name, &params, &patch)).await;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{MESSAGE_BYTES_MAX, ROUND_LIMIT, phase};
 use crate::host::cri;
-use crate::io::text::printable;
+use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
 use crate::operations::api;
 use crate::operations::status::conditions;
@@ -44,6 +44,8 @@ enum Obstacle {
     NotStarted(String),
     #[error("the pod cannot run: {0}")]
     Refused(String),
+    #[error("the pod cannot run: {0}")]
+    NoImage(String),
 }
 
 pub(super) struct TrialPod {
@@ -90,9 +92,43 @@ pub(super) async fn try_once(
     outcome?
 }
 
+/// Why a failed trial says nothing about its node: a policy or quota refuses it, or its image has another name there.
+pub(super) async fn why_impossible(
+    client: &Client,
+    node: &str,
+    image: &str,
+    error: &anyhow::Error,
+) -> Option<String> {
+    match error.downcast_ref::<Obstacle>() {
+        Some(Obstacle::NoImage(_)) => Some(describe(error)),
+        Some(Obstacle::NotCreated | Obstacle::NotDeployed) => {
+            let spec = job(node, image)["spec"]["template"]["spec"].take();
+            let pod = json!({"metadata": {"generateName": "keelson-gate-"}, "spec": spec});
+            let pod: Pod = serde_json::from_value(pod).ok()?;
+            let pods = Api::<Pod>::namespaced(client.clone(), NAMESPACE);
+            let dry_run = PostParams {
+                dry_run: true,
+                ..PostParams::default()
+            };
+            let refusal = timeout(ROUND_LIMIT, pods.create(&dry_run, &pod))
+                .await
+                .ok()?
+                .err()?;
+            let refusal = anyhow::Error::new(refusal);
+            is_refusal(&refusal).then(|| describe(&refusal))
+        }
+        _ => is_refusal(error).then(|| describe(error)),
+    }
+}
+
+fn is_refusal(error: &anyhow::Error) -> bool {
+    let answer = error.downcast_ref::<kube::Error>();
+    matches!(answer, Some(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422))
+}
+
 fn is_under_way(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<Obstacle>() {
-        Some(obstacle) => !matches!(obstacle, Obstacle::Refused(_)),
+        Some(obstacle) => !matches!(obstacle, Obstacle::Refused(_) | Obstacle::NoImage(_)),
         None => false,
     }
 }
@@ -113,7 +149,10 @@ impl TrialPod {
             .await
             .context("the API does not respond")?;
         if let Err(error) = &outcome
-            && matches!(error.downcast_ref::<Obstacle>(), Some(Obstacle::Refused(_)))
+            && matches!(
+                error.downcast_ref::<Obstacle>(),
+                Some(Obstacle::Refused(_) | Obstacle::NoImage(_))
+            )
         {
             // A kubelet that has just started may admit the next one.
             self.remove().await;
@@ -261,7 +300,7 @@ fn obstacle(pod: &Pod) -> Option<Obstacle> {
             Obstacle::NotScheduled(text(unscheduled.unwrap_or(&Value::Null), "see kube-scheduler"))
         }
         _ if state["waiting"]["reason"] == "ErrImageNeverPull" => {
-            Obstacle::Refused(text(&state["waiting"], ""))
+            Obstacle::NoImage(text(&state["waiting"], ""))
         }
         _ => Obstacle::NotStarted(format!(
             "{}; see 'kubectl events -n {NAMESPACE}'",

@@ -33,8 +33,21 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
     "the API server does not get through to the kubelet, so 'kubectl logs' and 'exec' fail ({status}: {text})"
 )]
 pub(crate) struct Unreached {
-    pub status: http::StatusCode,
+    status: http::StatusCode,
     text: String,
+}
+
+impl Unreached {
+    /// Whether every user is affected. Other refusals may concern only this client or this path.
+    pub(super) fn is_general(&self) -> bool {
+        match self.status.as_u16() {
+            // A kubelet without debugging handlers answers with 405.
+            401 | 405 | 500.. => true,
+            // In these words, a kubelet refuses the API server itself.
+            403 => self.text.starts_with("Forbidden (user="),
+            _ => false,
+        }
+    }
 }
 
 /// The status and message of a node's condition.
@@ -153,6 +166,20 @@ mod tests {
             Vec::from_iter(problems(&node).into_keys()),
             ["DiskPressure", "allocatable/memory"]
         );
+    }
+
+    #[test]
+    fn tells_a_kubelet_that_serves_no_logs_from_a_missing_pod() {
+        for (code, text, expected) in [
+            (404, "pod does not exist", false),
+            (403, "nodes is forbidden", false),
+            (403, "Forbidden (user=api, verb=get)", true),
+            (405, "Debug endpoints are disabled.", true),
+            (503, "connection refused", true),
+        ] {
+            let (status, text) = (http::StatusCode::from_u16(code).unwrap(), text.to_owned());
+            assert_eq!(Unreached { status, text }.is_general(), expected, "{code}");
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use super::verdict::{ControlNode, LEASES, Member, Observations};
+use super::workloads::Workloads;
 use super::{checks, conditions, heartbeat, local};
 use crate::host::health::Endpoint;
 use crate::host::store_client;
@@ -34,6 +35,7 @@ const CONCURRENT_PROBES: usize = 256;
 const CONCURRENT_REQUESTS: usize = 32;
 /// The Lease in `kube-system` that is written to see whether writes work.
 const PROBE_LEASE: &str = "keelson-status-probe";
+const NO_CONTAINER: &str = "kube-node-lease/keelson-status-probe/none";
 
 async fn within<T>(limit: Duration, call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let outcome = tokio::time::timeout(limit, call).await;
@@ -74,15 +76,42 @@ pub(crate) async fn through_api(client: &Client) -> anyhow::Result<Observations>
     within(LIST_TIMEOUT, read).await
 }
 
-/// A worker may read only its own Node.
+/// As [`through_api`], with what the pods say about their nodes.
+pub(crate) async fn with_workloads(client: &Client) -> anyhow::Result<Observations> {
+    let (seen, workloads) = tokio::join!(through_api(client), Box::pin(Workloads::observe(client, None)));
+    Ok(Observations { workloads, ..seen? })
+}
+
+/// A worker may read only its own Node and pods.
 async fn own_node(client: &Client, name: &str) -> anyhow::Result<Observations> {
     let node = Api::<Node>::all(client.clone()).get_opt(name).await?;
     let lease = heartbeat::leases(client).get_opt(name).await?;
     Ok(Observations {
         nodes: Vec::from_iter(node),
         heartbeats: BTreeMap::from_iter(lease.map(|lease| (name.to_owned(), lease))),
+        workloads: Box::pin(Workloads::observe(client, Some(name))).await,
         ..Observations::at(Timestamp::now())
     })
+}
+
+/// What [`from_node`] finds out about one node, which is this one unless this is a control node. It needs the API.
+pub(crate) async fn one_node(
+    client: &Client,
+    settings: &Settings,
+    name: &str,
+) -> anyhow::Result<Observations> {
+    let mut seen = within(REQUEST_TIMEOUT, own_node(client, name)).await?;
+    if name != settings.node.name {
+        seen.unreached_by_api = unreached_by_api(Some(client), &seen.nodes).await;
+        seen.unreachable_kubelets = unreachable_kubelets(&seen.nodes).await;
+        return Ok(seen);
+    }
+    seen.own = Some((name.to_owned(), local::measure(settings).await?));
+    if !settings.node.control_plane {
+        return Ok(seen);
+    }
+    let own = ControlNodes::from([(name.to_owned(), settings.api_address())]);
+    Ok(add_probes(settings, Some(client.clone()), &own, seen).await)
 }
 
 /// Everything that this node can find out, with or without the API.
@@ -90,7 +119,7 @@ pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observation
     let read = async {
         if settings.node.control_plane {
             let client = api::any_admin(settings).await?;
-            anyhow::Ok((through_api(&client).await?, client))
+            anyhow::Ok((with_workloads(&client).await?, client))
         } else {
             let client = api::kubelet(settings).await?;
             let own = within(REQUEST_TIMEOUT, own_node(&client, &settings.node.name)).await?;
@@ -276,13 +305,15 @@ pub(crate) async fn write_probe(client: &Client) -> anyhow::Result<()> {
 /// The kubelets for which the API server returns an error. Those that do not answer in time are left out.
 async fn unreached_by_api(client: Option<&Client>, nodes: &[Node]) -> BTreeMap<String, String> {
     let probe = async |node: &Node| {
-        let path = format!("/api/v1/nodes/{}/proxy/healthz", node.name_any());
+        // This takes the way of `kubectl logs`. A kubelet that serves logs answers that there is no such pod.
+        let path = format!(
+            "/api/v1/nodes/{}/proxy/containerLogs/{NO_CONTAINER}",
+            node.name_any()
+        );
         let error = within(CONNECT_TIMEOUT, conditions::reach_kubelet(client?, &path))
             .await
             .err()?;
-        let status = error.downcast_ref::<conditions::Unreached>()?.status;
-        // Other refusals may concern only this client or this path.
-        let is_broken = status.is_server_error() || status == http::StatusCode::UNAUTHORIZED;
+        let is_broken = error.downcast_ref::<conditions::Unreached>()?.is_general();
         is_broken.then(|| (node.name_any(), describe(&error)))
     };
     futures::stream::iter(nodes.iter().filter(|node| api::is_ready(node)))

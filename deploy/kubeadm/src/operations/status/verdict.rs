@@ -87,6 +87,7 @@ pub(crate) struct Observations {
     /// The hash of the cluster's current settings.
     pub settings_hash: Option<String>,
     pub pod_range: Option<super::pod_range::PodRange>,
+    pub workloads: super::workloads::Workloads,
 }
 
 impl Observations {
@@ -135,6 +136,7 @@ impl Verdict {
         verdict.apply_probes(&seen.control_nodes, seen.write_error.as_deref());
         verdict.apply_leaders(seen);
         verdict.apply_pod_range(seen);
+        verdict.apply_workloads(seen);
         verdict.apply_checks();
         for (name, node) in &mut verdict.nodes {
             let details = verdict.details.entry(name.clone()).or_default();
@@ -311,7 +313,10 @@ impl Verdict {
         report.problems.extend(conditions::problems(node));
         let request = seen.pending_requests.get(&name);
         if let Some(error) = seen.unreached_by_api.get(&name) {
-            let step = request.map_or("check the kubelet flags of the API server", String::as_str);
+            let step = request.map_or(
+                "check the settings of the kubelet and the API server",
+                String::as_str,
+            );
             report
                 .problems
                 .entry("kubelet".to_owned())

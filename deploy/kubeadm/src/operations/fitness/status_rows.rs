@@ -1,0 +1,114 @@
+//! The status of one node, as the health gate compares it: no row may be unhealthy that was not so before.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use kube::Client;
+use serde::{Deserialize, Serialize};
+
+use super::Regression;
+use crate::model::adoption;
+use crate::model::settings::Settings;
+use crate::operations::status::verdict::{Observations, Verdict};
+use crate::operations::status::workloads::TRIAL_ROW;
+use crate::operations::status::{Health, Report, observe};
+use crate::render::units;
+
+/// The rows that were unhealthy before a change.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Rows(BTreeSet<String>);
+
+impl Rows {
+    pub(super) async fn measure(client: &Client, own: &Settings, name: &str) -> Option<Self> {
+        // Upstream's components have no rows to compare with.
+        if adoption::is_unfinished(&own.layout) {
+            return None;
+        }
+        let seen = Box::pin(observe::one_node(client, own, name)).await.ok()?;
+        Self::of(&seen, name)
+    }
+
+    /// None while the kubelet is unhealthy, which hides other rows. Its repair must not be blamed for them.
+    fn of(seen: &Observations, name: &str) -> Option<Self> {
+        let report = Verdict::of(seen).nodes.remove(name)?.report;
+        let is_known = report.components.get("kubelet") == Some(&Health::Healthy);
+        is_known.then(|| Self(report.problems.into_keys().collect()))
+    }
+
+    pub(super) async fn confirm(&self, client: &Client, own: &Settings, name: &str) -> anyhow::Result<()> {
+        let seen = Box::pin(observe::one_node(client, own, name)).await?;
+        self.compare(&seen, name)
+    }
+
+    fn compare(&self, seen: &Observations, name: &str) -> anyhow::Result<()> {
+        // The agent is upgraded after the gate, and only then completes the optional add-ons of its release.
+        let awaits_agent = seen
+            .nodes
+            .iter()
+            .filter_map(Report::of)
+            .any(|report| report.version != keelson_base::version::FULL);
+        let counts = |row: &str| {
+            // The gate runs these itself, so it need not wait for a report.
+            let is_tried = row == TRIAL_ROW || row.starts_with("check/");
+            let is_excused = is_tried || (awaits_agent && units::optional::is_unit(row));
+            !is_excused && !self.0.contains(row)
+        };
+        let status = Verdict::of(seen).nodes.remove(name);
+        let mut problems = status
+            .context("its Node was deleted")?
+            .report
+            .problems
+            .into_iter();
+        match problems.find(|(row, _)| counts(row.as_str())) {
+            Some((row, text)) => Err(Regression::Problem(row, text).into()),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::addons::optional::INGRESS;
+    use crate::operations::status::ANNOTATION;
+
+    const CURRENT: &str = keelson_base::version::FULL;
+
+    /// A node whose agent has this version and reports a problem in this row.
+    fn seen(version: &str, row: &str) -> Observations {
+        let report = json!({
+            "version": version, "problems": {row: "it is broken"},
+            "components": {"kubelet": "Healthy", "keelson-agent": "Healthy"},
+        });
+        let node = json!({
+            "metadata": {"name": "one", "annotations": {ANNOTATION: report.to_string()}},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        Observations {
+            nodes: vec![serde_json::from_value(node).unwrap()],
+            ..Observations::default()
+        }
+    }
+
+    #[test]
+    fn only_a_new_row_of_the_status_fails_and_in_its_words() {
+        let before = Rows::of(&seen(CURRENT, "backup"), "one").unwrap();
+        before.compare(&seen(CURRENT, "backup"), "one").unwrap();
+        let error = before.compare(&seen(CURRENT, "kube-proxy"), "one").unwrap_err();
+        assert_eq!(error.to_string(), "the node now reports kube-proxy: it is broken");
+    }
+
+    #[test]
+    fn optional_addon_may_wait_for_the_new_agent() {
+        let before = Rows(BTreeSet::new());
+        before.compare(&seen("earlier", INGRESS.unit), "one").unwrap();
+        before.compare(&seen(CURRENT, INGRESS.unit), "one").unwrap_err();
+    }
+
+    #[test]
+    fn repair_of_the_kubelet_is_not_compared() {
+        assert!(Rows::of(&seen(CURRENT, "kubelet"), "one").is_none());
+    }
+}
