@@ -116,7 +116,7 @@ pub async fn upload(client: &Client, settings: &Settings, key: &Key) -> anyhow::
         },
     });
     api::ensure(client, &secret).await?;
-    api::ensure_all(client, &rbac::uploaded_keys_rules(SECRET)).await
+    api::maintain(client, &rbac::uploaded_keys_rules(SECRET)).await
 }
 
 /// Fetches and decrypts the files without writing them.

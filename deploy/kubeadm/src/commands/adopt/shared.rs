@@ -120,7 +120,7 @@ pub(super) async fn publish(client: &Client, shared: &Shared) -> anyhow::Result<
         &objects::config_map(CONFIG_MAP, &json!({KEY: serde_json::to_string(shared)?})),
     )
     .await?;
-    api::ensure_all(
+    api::maintain(
         client,
         &[agent_rules(), rbac::adoption_rules(CONFIG_MAP)].concat(),
     )
