@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::api;
+use crate::model::owned;
 
 const HOME: &str = "keelson-sign-in";
 /// Where 0.3 kept the accounts. Their bindings have other names, so that both kinds of token work.
@@ -94,8 +95,9 @@ pub(crate) async fn create(client: &Client, grant: &Grant, lifetime: Duration) -
         found.with_context(|| format!("there is no namespace {name:?}"))?;
     }
     ensure_home(client).await?;
-    api::ensure_all(client, &grant.render_objects()).await?;
-    let account = grant.account();
+    let (account, objects) = (grant.account(), grant.render_objects());
+    delete_if_unbound(client, &account, &objects[1]).await?;
+    api::ensure_all(client, &objects).await?;
     let request = serde_json::from_value(json!({"spec": {"expirationSeconds": lifetime.as_secs()}}))?;
     let issued: TokenRequest = Api::<ServiceAccount>::namespaced(client.clone(), HOME)
         .create_token_request(&account, &PostParams::default(), &request)
@@ -108,6 +110,24 @@ pub(crate) async fn create(client: &Client, grant: &Grant, lifetime: Duration) -
         token: field("token")?.to_owned(),
         expires: field("expirationTimestamp")?.parse()?,
     })
+}
+
+/// Binding the same account again would revive the tokens whose rights an operator has withdrawn.
+async fn delete_if_unbound(client: &Client, account: &str, binding: &Value) -> anyhow::Result<()> {
+    let bindings = api::api_of(client, binding)?;
+    let found = bindings.get_opt(owned::name(binding)).await?;
+    if !binds(&json!(found), account) {
+        let accounts = Api::<ServiceAccount>::namespaced(client.clone(), HOME);
+        api::is_found(accounts.delete(account, &DeleteParams::default()).await)
+            .with_context(|| format!("delete ServiceAccount {account}"))?;
+    }
+    Ok(())
+}
+
+/// `binding` is null if there is none.
+fn binds(binding: &Value, account: &str) -> bool {
+    let mut subjects = binding["subjects"].as_array().into_iter().flatten();
+    subjects.any(|subject| subject["name"] == account && subject["namespace"] == HOME)
 }
 
 async fn ensure_home(client: &Client) -> anyhow::Result<()> {
@@ -174,6 +194,15 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn deleted_or_emptied_binding_withdraws_the_account() {
+        let grant = grant("edit", None);
+        let ([_, mut binding], account) = (grant.render_objects(), grant.account());
+        assert!(binds(&binding, &account));
+        binding["subjects"] = json!([]);
+        assert!(!binds(&binding, &account) && !binds(&Value::Null, &account));
     }
 
     #[test]
