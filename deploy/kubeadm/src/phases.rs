@@ -10,6 +10,7 @@ pub(crate) mod ranges;
 pub mod runtime;
 pub mod services;
 pub(crate) mod step;
+pub(crate) mod store_log;
 pub(crate) mod system;
 pub(crate) mod trial;
 pub mod upload;

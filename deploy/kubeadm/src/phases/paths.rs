@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::preflight::Failure;
+use super::store_log;
 use crate::io::files;
 use crate::model::addons::optional::{LOCAL_STORAGE, LOGS, Optional};
 use crate::model::configuration::{Arg, parse_flags};
@@ -16,6 +17,7 @@ use crate::render::{objects, units};
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Role {
     Store,
+    StoreLog,
     Kubelet,
     LogState,
     Backups,
@@ -31,6 +33,7 @@ impl Role {
     fn title(self) -> &'static str {
         match self {
             Self::Store => "the store's data directory",
+            Self::StoreLog => "the store's log directory",
             Self::Kubelet => "the kubelet's root directory",
             Self::LogState => "the log collector's state directory",
             Self::Backups => "the backup directory",
@@ -46,7 +49,7 @@ impl Role {
     /// Whether a directory can hold another. Sandboxes hide the first three, and the fourth is given to its user.
     fn admits(self, inner: Self) -> bool {
         match self {
-            Self::Store => matches!(inner, Self::Store | Self::Backups),
+            Self::Store => matches!(inner, Self::Store | Self::StoreLog | Self::Backups),
             Self::Kubelet => matches!(inner, Self::Kubelet | Self::Backups),
             Self::Backups => !matches!(inner, Self::Volumes | Self::LogState | Self::PodLogs),
             Self::LogState => inner == Self::LogState,
@@ -64,6 +67,7 @@ pub(crate) fn check(settings: &Settings) -> Vec<Failure> {
 
 /// Refuses the problems that a change brings. Those that the node already has must not keep it from being upgraded.
 pub(crate) fn check_change(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    store_log::refuse_move(old, new)?;
     let (known, mut found) = (problems(old), problems(new));
     found.retain(|problem| !known.contains(problem));
     anyhow::ensure!(found.is_empty(), "{}", found.join("\n"));
@@ -104,6 +108,7 @@ fn directories(settings: &Settings) -> Vec<(Role, PathBuf)> {
         (Role::Backups, layout.backups()),
         (Role::Store, settings.store_dir()),
     ];
+    all.extend(store_log::separate_directory(settings).map(|dir| (Role::StoreLog, dir)));
     let roots = other_kubelet_roots(layout, Some(settings));
     all.extend(roots.into_iter().map(|root| (Role::Kubelet, root)));
     let kubelet = objects::node_kubelet_configuration(settings).unwrap_or_default();
@@ -254,6 +259,8 @@ mod tests {
             (Role::Store, Role::Volumes, "/mnt/ssd2", false),
             (Role::Store, Role::Kubelet, "/mnt/ssd/kubelet", true),
             (Role::Store, Role::Backups, "/mnt/ssd/backups", false),
+            (Role::Store, Role::StoreLog, "/mnt/ssd/wal", false),
+            (Role::Kubelet, Role::StoreLog, "/mnt/ssd/wal", true),
             (Role::Kubelet, Role::Volumes, "/mnt/ssd/volumes", true),
             (Role::LogState, Role::Backups, "/mnt/ssd/backups", true),
         ] {

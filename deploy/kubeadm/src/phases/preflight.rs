@@ -209,6 +209,14 @@ pub async fn components(run: &Run) -> Vec<Failure> {
             format!("{} is not empty", store.display()),
         ));
     }
+    if !settings.layout.is_local()
+        && let Some(dir) = super::store_log::separate_directory_in_use(settings)
+    {
+        failures.push(Failure::new(
+            path_name("DirAvailable", &dir),
+            format!("{} holds the log of an earlier store member", dir.display()),
+        ));
+    }
     if let Some(ip) = settings.cluster.keelson.virtual_ip
         && is_assigned(ip.into())
     {
