@@ -9,8 +9,9 @@ use super::preflight::Failure;
 use super::store_log;
 use crate::io::files;
 use crate::model::addons::optional::{LOCAL_STORAGE, LOGS, Optional};
-use crate::model::configuration::{Arg, parse_flags};
+use crate::model::configuration::{Arg, Volume, parse_flags};
 use crate::model::layout::Layout;
+use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::{objects, units};
 
@@ -82,6 +83,7 @@ fn problems(settings: &Settings) -> Vec<String> {
     let named = directories(settings);
     let real = Vec::from_iter(named.iter().map(|(role, path)| (*role, resolve(path))));
     let mut found = overlaps(&real);
+    found.extend(read_only_audit_log(settings));
     found.extend(named.iter().filter_map(|(role, path)| {
         let why = unusable(*role, path)?;
         Some(format!("{}, {}, {why}", role.title(), path.display()))
@@ -126,18 +128,38 @@ fn directories(settings: &Settings) -> Vec<(Role, PathBuf)> {
                 .clone()
                 .map(|dir| (Role::Backups, dir)),
         );
-        // The path of a file in an extra volume is not the host's.
-        let server = &cluster.config.api_server;
-        let audit = flag(&server.extra_args, "audit-log-path").filter(|path| {
-            path.is_absolute()
-                && !server
-                    .extra_volumes
-                    .iter()
-                    .any(|volume| path.starts_with(&volume.mount_path))
-        });
-        all.extend(audit.map(|path| (Role::AuditLog, path)));
     }
+    all.extend(audit_log(settings).map(|(path, _)| (Role::AuditLog, path)));
     all
+}
+
+/// The audit log's path on the host, and the extra volume through which the API server reaches it.
+fn audit_log(settings: &Settings) -> Option<(PathBuf, Option<&Volume>)> {
+    let server = &settings.cluster.config.api_server;
+    let seen = flag(&server.extra_args, "audit-log-path")
+        .filter(|path| settings.node.control_plane && path.is_absolute())?;
+    // The supervisor mounts no volumes.
+    let is_mounted = settings.manager != ServiceManager::Supervisor;
+    let volumes = server.extra_volumes.iter();
+    let innermost = volumes
+        .filter(|volume| is_mounted && seen.starts_with(&volume.mount_path))
+        .max_by_key(|volume| volume.mount_path.len());
+    let Some(volume) = innermost else {
+        return Some((seen, None));
+    };
+    let mut path = PathBuf::from(&volume.host_path);
+    path.extend(seen.strip_prefix(&volume.mount_path).ok()?);
+    Some((path, Some(volume)))
+}
+
+/// The trial of new settings cannot see this, because it writes its audit log elsewhere.
+fn read_only_audit_log(settings: &Settings) -> Option<String> {
+    let (path, volume) = audit_log(settings)?;
+    let name = &volume.filter(|volume| volume.read_only)?.name;
+    Some(format!(
+        "the audit log, {}, is in the read-only volume {name}: give it a writable one",
+        path.display()
+    ))
 }
 
 fn flag(flags: &[Arg], name: &str) -> Option<PathBuf> {
@@ -274,6 +296,25 @@ mod tests {
         let mut settings = crate::testing::sample();
         settings.layout = Layout::default();
         assert_eq!(overlaps(&directories(&settings)), Vec::<String>::new());
+    }
+
+    #[test]
+    fn follows_the_audit_log_into_its_innermost_volume() {
+        let volume = |host_path: &str, mount_path: &str, read_only| Volume {
+            host_path: host_path.to_owned(),
+            mount_path: mount_path.to_owned(),
+            read_only,
+            ..Volume::default()
+        };
+        let mut settings = crate::testing::sample();
+        let server = &mut settings.cluster.config.api_server;
+        server.extra_args = parse_flags(["--audit-log-path=/audit/logs/a.log"]);
+        server.extra_volumes = vec![volume("/srv/audit", "/audit", true)];
+        assert!(read_only_audit_log(&settings).is_some());
+        let volumes = &mut settings.cluster.config.api_server.extra_volumes;
+        volumes.insert(0, volume("/mnt/logs", "/audit/logs", false));
+        assert_eq!(read_only_audit_log(&settings), None);
+        assert_eq!(audit_log(&settings).unwrap().0, Path::new("/mnt/logs/a.log"));
     }
 
     #[test]
