@@ -180,10 +180,15 @@ pub(crate) fn other_kubelet_roots(layout: &Layout, settings: Option<&Settings>) 
 }
 
 fn root_in_flag_file(text: &str) -> Option<PathBuf> {
-    let text = text.replace("\\\n", " ").replace(['"', '\''], "");
+    flag(&flags_in_flag_file(text)?, "root-dir")
+}
+
+/// The last value of `KUBELET_EXTRA_ARGS` in an environment file.
+pub(super) fn flags_in_flag_file(text: &str) -> Option<Vec<Arg>> {
+    let text = text.replace("\\\n", " ").replace(['"', '\'', '\\'], "");
     let mut lines = text.lines().rev();
     let words = lines.find_map(|line| line.trim().strip_prefix("KUBELET_EXTRA_ARGS="))?;
-    flag(&parse_flags(words.split_whitespace()), "root-dir")
+    Some(parse_flags(words.split_whitespace()))
 }
 
 /// Follows the links in the part of a path that exists.
@@ -330,6 +335,15 @@ mod tests {
         assert!(unusable(Role::LogState, dir.path()).is_some());
         assert!(mount_problem(Role::Programs, FsFlags::ST_NOEXEC).is_some());
         assert!(mount_problem(Role::Programs, FsFlags::ST_RDONLY).is_none());
+    }
+
+    #[test]
+    fn reads_the_flags_that_the_next_start_would_get() {
+        let text = "KUBELET_EXTRA_ARGS=--v=2\nKUBELET_EXTRA_ARGS=--eviction-hard=memory.available\\<1Gi\n";
+        let expected = parse_flags(["--eviction-hard=memory.available<1Gi"]);
+        assert_eq!(flags_in_flag_file(text), Some(expected));
+        assert_eq!(flags_in_flag_file("KUBELET_EXTRA_ARGS="), Some(Vec::new()));
+        assert_eq!(flags_in_flag_file("#KUBELET_EXTRA_ARGS=--v=2"), None);
     }
 
     #[test]

@@ -246,10 +246,15 @@ fn is_yet_to_be_created(volume: &Volume) -> bool {
     is_created && !Path::new(&volume.host_path).exists()
 }
 
-/// The further flags that systemd has given to the unit's running process.
+/// The further flags of the unit's next start. A rollback would not undo a mistake in their file. If no file sets
+/// them, a drop-in may have given some to the running process.
 fn flags_from_environment(settings: &Settings, unit: &Unit) -> Vec<Arg> {
     let read = || {
         let (_, variable) = unit.extra_args_from?;
+        let texts = units::KUBELET_FLAG_FILES.map(|file| files::read(Path::new(file)).unwrap_or_default());
+        if let Some(flags) = super::paths::flags_in_flag_file(&texts.join("\n")) {
+            return Some(flags);
+        }
         let running = services::running_among(settings.manager, &settings.layout, &[unit.name]).ok()?;
         let all = files::read(format!("/proc/{}/environ", running.get(unit.name)?).as_ref()).ok()?;
         let value = all
