@@ -117,6 +117,7 @@ a_misspelt_flag_stops_nothing() {
     fails_with event-tll machine c1 kubeadm config validate --config $shared/typo.yaml
     fails_with 'would not start' machine c1 kubeadm upgrade cluster --dry-run --config $shared/typo.yaml
     fails_with 'would not start' machine c1 kubeadm upgrade apply --yes --config $shared/typo.yaml
+    fails_with 'would not start' machine c1 kubeadm init phase control-plane apiserver --config $shared/typo.yaml
     equals "$before" machine c1 pidof kube-apiserver
 }
 

@@ -1,5 +1,7 @@
 //! `kubeadm init`: the phases that create the first control node.
 
+use anyhow::Context;
+
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::host::store_client::Store;
 use crate::io::output::warn;
@@ -54,6 +56,16 @@ pub const PHASES: &[Phase] = table! {
     "show-join-command" => upload::show_join: "Print the join commands",
 };
 
+/// The phases that write the settings to units or to the cluster.
+const STORING_PHASES: [&str; 6] = [
+    "etcd",
+    "control-plane",
+    "kubelet-start",
+    "upload-config",
+    "kubelet-finalize",
+    "addon",
+];
+
 /// Disables the add-ons whose phases are skipped, so that nodes that join later leave them out too.
 pub fn disable_skipped_addons(cluster: &mut Cluster, selected: &[&Phase]) {
     let skipped = |name| !selected.iter().any(|phase| phase.name == name);
@@ -82,6 +94,9 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     phases::existing::refuse_init(run, checks)?;
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
+    if !whole {
+        try_change(&run.settings, steps)?;
+    }
     let restarts_store = run.settings.has_store() && steps.iter().any(|phase| phase.name == "etcd/local");
     let turn = match restarts_store && !run.options.dry_run {
         true => turn::take(&run.settings).await?,
@@ -115,6 +130,19 @@ fn omits_dns_pods(cluster: &Cluster, phases: &[&Phase]) -> bool {
     let has = |name: &str| phases.iter().any(|phase| phase.name == name);
     let is_on_nodes = !cluster.config.dns.disabled && !cluster.keelson.network.disabled;
     is_on_nodes && has("addon/coredns") && !has("addon/network")
+}
+
+/// Single phases have no health gate and no rollback, so on a running node they at least try what they change.
+fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
+    let stores_settings = |phase: &&Phase| STORING_PHASES.iter().any(|name| phase.matches(name));
+    let recorded = Settings::load(&new.layout).ok().flatten();
+    let running = recorded.filter(|own| own.node.control_plane && own.unfinished.is_none());
+    let Some(old) = running.filter(|_| steps.iter().any(stores_settings)) else {
+        return Ok(());
+    };
+    phases::paths::check_change(&old, new)
+        .and_then(|()| phases::trial::require_start(&old, new))
+        .context("nothing was changed")
 }
 
 /// On a node that is set up, settings that single phases change and do not upload become local settings.
@@ -231,6 +259,23 @@ mod tests {
             let selected = phases::select(PHASES, &[only.to_owned()], &[]).unwrap();
             assert_eq!(omits_dns_pods(&cluster, &selected), expected, "{only}");
         }
+    }
+
+    #[test]
+    fn single_phase_tries_a_change_of_a_running_node() {
+        let (_dir, mut old) = crate::testing::control_node();
+        let mut new = old.clone();
+        new.cluster.config.controller_manager.extra_args =
+            crate::model::configuration::parse_flags(["--controllers=tokencleaner"]);
+        let passes = |name: &str| {
+            let steps = phases::select(PHASES, &[name.to_owned()], &[]).unwrap();
+            try_change(&new, &steps).is_ok()
+        };
+        old.save().unwrap();
+        assert!(passes("certs") && !STORING_PHASES.into_iter().any(passes));
+        old.unfinished = Some("init".to_owned());
+        old.save().unwrap();
+        assert!(passes("control-plane"));
     }
 
     #[test]
