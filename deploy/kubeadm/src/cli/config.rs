@@ -12,7 +12,7 @@ use crate::io::yaml::render_all as documents;
 use crate::model::configuration;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::phases::trial;
+use crate::phases::{paths, trial};
 
 #[derive(Args, Debug)]
 pub struct ConfigArgs {
@@ -122,7 +122,9 @@ fn try_components(path: &Path) -> anyhow::Result<()> {
     {
         let mut new = old.clone();
         new.cluster = old.cluster.with(&file)?;
-        trial::require_start(&old, &new).context("this node could not use the file")?;
+        paths::check_change(&old, &new)
+            .and_then(|()| trial::require_start(&old, &new))
+            .context("this node could not use the file")?;
     }
     Ok(())
 }
