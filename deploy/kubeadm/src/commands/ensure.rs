@@ -1,6 +1,6 @@
 //! `--ensure`: what makes `init` and `join` repeatable, and leaves a node that is ready for use.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -15,6 +15,7 @@ use crate::io::output::{say, warn};
 use crate::model::addons::optional::Optional;
 use crate::model::configuration::Discovery;
 use crate::model::firewall::Permission;
+use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
@@ -153,10 +154,7 @@ pub(crate) async fn finish(settings: &Settings, is_new: bool, dry_run: bool) -> 
     refuse_half_reset(settings)?;
     let mut is_changed = is_new;
     if settings.node.control_plane && !settings.layout.is_local() {
-        // cloud-init and systemd units set no HOME.
-        let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
-        let home = user.map_or_else(|| "/root".into(), |user| user.dir);
-        match link_kubeconfig(&settings.layout.conf("admin"), &home, dry_run) {
+        match link_kubeconfig(&settings.layout.conf("admin"), &home(), dry_run) {
             Ok(is_linked) => is_changed |= is_linked,
             Err(error) => warn(format!("kubectl is not set up: {error:#}")),
         }
@@ -184,6 +182,29 @@ fn refuse_half_reset(settings: &Settings) -> anyhow::Result<()> {
         "a reset of this machine has not finished: {RESET}"
     );
     Ok(())
+}
+
+/// cloud-init and systemd units set no HOME.
+fn home() -> PathBuf {
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
+    user.map_or_else(|| "/root".into(), |user| user.dir)
+}
+
+/// Removes the link that [`finish`] has made, once `admin.conf` is gone. `cp` refuses to write through such a link.
+pub(crate) fn unlink_kubeconfig(layout: &Layout) {
+    if !layout.is_local()
+        && let Err(error) = remove_dangling_link(&layout.conf("admin"), &home())
+    {
+        warn(format!("{error:#}"));
+    }
+}
+
+fn remove_dangling_link(admin: &Path, home: &Path) -> anyhow::Result<()> {
+    let link = home.join(".kube/config");
+    if admin.exists() || !link.read_link().is_ok_and(|target| target == admin) {
+        return Ok(());
+    }
+    files::remove_file(&link)
 }
 
 /// Returns whether the link was missing. Unlike a copy, it follows the renewals of `admin.conf`.
@@ -276,6 +297,21 @@ mod tests {
         files::write_secret(&journal::path(&own.layout, "reset"), "").unwrap();
         let error = finish(&own, false, true).await.unwrap_err();
         assert!(error.to_string().contains("reset of this machine"), "{error}");
+    }
+
+    #[test]
+    fn removes_only_its_own_link_and_only_once_that_dangles() {
+        let home = tempfile::tempdir().unwrap();
+        let (home, admin) = (home.path(), home.path().join("admin.conf"));
+        let is_kept = |admin: &Path| {
+            remove_dangling_link(admin, home).unwrap();
+            home.join(".kube/config").is_symlink()
+        };
+        std::fs::write(&admin, "").unwrap();
+        link_kubeconfig(&admin, home, false).unwrap();
+        assert!(is_kept(&admin));
+        std::fs::remove_file(&admin).unwrap();
+        assert!(is_kept(&home.join("other.conf")) && !is_kept(&admin));
     }
 
     #[test]

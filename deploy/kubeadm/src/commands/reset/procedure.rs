@@ -171,6 +171,7 @@ impl Procedure<Machine> for Resetting<'_> {
                 }
                 super::report_kept_data(layout);
                 super::remove_files(self.reset)?;
+                crate::commands::ensure::unlink_kubeconfig(layout);
                 ensure!(self.failures == 0, "{} steps failed, see above", self.failures);
                 println!(
                     "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
