@@ -100,7 +100,7 @@ sign_ins_have_their_own_namespace() {
     shows system:serviceaccount:keelson-sign-in: on_one dashboard -o json
     bearer=$(sign_in kubeadm)
     until_true 30 "a sign-in works" equals 200 list_pods "$bearer"
-    quietly k delete clusterrolebindings -l keelson.io/dashboard-sign-in
+    quietly k delete rolebindings -n default -l keelson.io/dashboard-sign-in
     former=$bearer bearer=$(sign_in kubeadm)
     until_true 30 "a later sign-in works" equals 200 list_pods "$bearer"
     until_true 30 "it does not revive the earlier one" equals 401 list_pods "$former"
