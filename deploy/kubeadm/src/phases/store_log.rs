@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::io::files;
-use crate::model::configuration::parse_flags;
+use crate::model::configuration::{Arg, parse_flags};
 use crate::model::settings::Settings;
 use crate::render::units;
 
@@ -18,7 +18,7 @@ pub(super) struct LogWouldMove {
 
 /// The value of `--wal-dir`, if this node has a member with one.
 pub(super) fn separate_directory(settings: &Settings) -> Option<PathBuf> {
-    store_flag(settings, "wal-dir")
+    value(&store_flags(settings), "wal-dir")
 }
 
 /// That directory, if it holds a log.
@@ -30,7 +30,7 @@ pub(super) fn separate_directory_in_use(settings: &Settings) -> Option<PathBuf> 
 /// operator has moved, or that is lost, is no obstacle.
 pub(super) fn refuse_move(old: &Settings, new: &Settings) -> Result<(), LogWouldMove> {
     match (directory(old), directory(new)) {
-        (Some(from), Some(to)) if !segments(&from).is_empty() && segments(&to).is_empty() => {
+        (Some(from), Some(to)) if from != to && !segments(&from).is_empty() && segments(&to).is_empty() => {
             Err(LogWouldMove { from, to })
         }
         _ => Ok(()),
@@ -48,14 +48,18 @@ pub(crate) fn remove_separate(settings: &Settings) -> anyhow::Result<()> {
 }
 
 fn directory(settings: &Settings) -> Option<PathBuf> {
-    separate_directory(settings).or_else(|| Some(store_flag(settings, "data-dir")?.join("member/wal")))
+    let flags = store_flags(settings);
+    value(&flags, "wal-dir").or_else(|| Some(value(&flags, "data-dir")?.join("member/wal")))
 }
 
 /// Reads the unit, because patches can set flags too.
-fn store_flag(settings: &Settings, name: &str) -> Option<PathBuf> {
-    let all = units::of(settings).ok()?;
-    let store = all.iter().find(|unit| unit.name == "kube-store")?;
-    let flags = parse_flags(store.command.iter().skip(1));
+fn store_flags(settings: &Settings) -> Vec<Arg> {
+    let all = units::of(settings).unwrap_or_default();
+    let store = all.iter().find(|unit| unit.name == "kube-store");
+    store.map_or_else(Vec::new, |unit| parse_flags(unit.command.iter().skip(1)))
+}
+
+fn value(flags: &[Arg], name: &str) -> Option<PathBuf> {
     let found = flags.iter().rfind(|arg| arg.name == name)?;
     (!found.value.is_empty()).then(|| PathBuf::from(&found.value))
 }
