@@ -107,7 +107,7 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
             Err(error) => {
                 return Err(error.context(
                     "nothing was changed; repair that, or run 'kubeadm upgrade apply' or 'kubeadm upgrade node' on \
-                     this node with --force",
+                     this node with --force, which takes no backup and may interrupt the API",
                 ));
             }
         }
