@@ -144,9 +144,16 @@ pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
     let mut procedure = reset::procedure::Resetting::new(&reset, recorded);
     procedure.leaves_store = runs("remove-etcd-member");
     procedure.cleans_up = runs("cleanup-node");
-    Engine::lock(&Machine, &layout, args.dry_run)?
-        .run(&mut procedure)
-        .await
+    let engine = Engine::lock(&Machine, &layout, args.dry_run)?;
+    let outcome = engine.run(&mut procedure).await;
+    // A reset that reports failed steps has still removed the node, and a second one would not know its settings.
+    let is_wiped =
+        recorded.is_some() && !args.dry_run && !args.keep_data && find_node(&args.node.paths).1.is_none();
+    let Some(settings) = recorded.filter(|_| is_wiped) else {
+        return outcome;
+    };
+    crate::commands::ensure::unlink_kubeconfig(&layout);
+    outcome.and(crate::phases::store_log::remove_separate(settings))
 }
 
 #[cfg(test)]

@@ -166,12 +166,8 @@ impl Procedure<Machine> for Resetting<'_> {
             Step::CloseFirewall => self.note(firewall::close(layout, false)),
             Step::Delete { directory, except } => mounts::remove_dir_except(directory, except)?,
             Step::RemoveConfiguration => {
-                if let Some(settings) = self.settings.filter(|_| !self.reset.keep_data) {
-                    crate::phases::store_log::remove_separate(settings)?;
-                }
                 super::report_kept_data(layout);
                 super::remove_files(self.reset)?;
-                crate::commands::ensure::unlink_kubeconfig(layout);
                 ensure!(self.failures == 0, "{} steps failed, see above", self.failures);
                 println!(
                     "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
