@@ -16,7 +16,7 @@ mod firewall;
 mod holds;
 mod images;
 mod lost_endpoints;
-mod manifests;
+pub(crate) mod manifests;
 mod network_switch;
 mod orders;
 mod owned;

@@ -4,6 +4,7 @@
 //! checksum stays on the node, in no backup. A record that is forged, restored, or newer than the node's disk does not
 //! match that, and permits no pruning.
 
+pub(crate) mod host;
 pub(crate) mod rejection;
 
 use std::collections::BTreeMap;
@@ -20,10 +21,10 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::io::files;
+use self::host::ManifestHost;
+use crate::model::layout::Layout;
 use crate::model::manifests::{Applied, Key, Object, Record};
-use crate::model::settings::Settings;
-use crate::operations::{api, registries::secrets};
+use crate::operations::api;
 
 const FIELD_MANAGER: &str = "keelson-manifests";
 const RECORD_KEY: &str = "record.json.zst";
@@ -36,13 +37,17 @@ fn record_name(node: &str) -> String {
     format!("keelson-manifests-{node}")
 }
 
-pub(crate) async fn load_record(client: &Client, settings: &Settings) -> anyhow::Result<Record> {
-    let name = record_name(&settings.node.name);
-    let found = secrets(client)
-        .get_opt(&name)
+pub(crate) async fn load_record(
+    host: &impl ManifestHost,
+    node: &str,
+    layout: &Layout,
+) -> anyhow::Result<Record> {
+    let name = record_name(node);
+    let found = host
+        .fetch_secret(&name)
         .await
         .context("read the record of applied manifests")?;
-    let own = files::read(&settings.layout.manifests_checksum()).unwrap_or_default();
+    let own = host.read_file(&layout.manifests_checksum()).unwrap_or_default();
     open_record(found.unwrap_or_default(), &own).with_context(|| {
         format!("the Secret kube-system/{name} is damaged: delete it to apply every file again")
     })
@@ -65,15 +70,20 @@ fn checksum(bytes: &[u8]) -> String {
 }
 
 /// A Secret, because it has the hashes of files that may hold passwords.
-pub(crate) async fn save_record(client: &Client, settings: &Settings, record: &Record) -> anyhow::Result<()> {
+pub(crate) async fn save_record(
+    host: &mut impl ManifestHost,
+    node: &str,
+    layout: &Layout,
+    record: &Record,
+) -> anyhow::Result<()> {
     let bytes = ByteString(zstd::bulk::compress(&serde_json::to_vec(record)?, 1)?);
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret",
-        "metadata": {"name": record_name(&settings.node.name), "namespace": "kube-system"},
+        "metadata": {"name": record_name(node), "namespace": "kube-system"},
         "data": {RECORD_KEY: bytes},
     });
-    api::ensure(client, &secret).await?;
-    files::write_secret(&settings.layout.manifests_checksum(), &checksum(&bytes.0))
+    host.ensure_secret(&secret).await?;
+    host.write_secret_file(&layout.manifests_checksum(), &checksum(&bytes.0))
 }
 
 /// Writes objects of any kind. It remembers discovery, so each pass over the directory uses a new one.

@@ -4,25 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::ObjectReference;
-use keelson_client::{EventType, Recorder};
+use keelson_client::EventType;
 use kube::Client;
 use sha2::{Digest, Sha256};
 
 use super::findings::Findings;
 use crate::io::files;
-use crate::io::text::{describe, printable};
+use crate::io::text::describe;
 use crate::io::watch::Listing;
 use crate::model::layout::Layout;
-use crate::model::manifests::{Applied, Mistake, Object, Record, is_manifest, parse, read};
+use crate::model::manifests::{Applied, Mistake, Object, Record, is_manifest, parse};
 use crate::model::settings::Settings;
-use crate::operations::manifests::{Writer, load_record, rejection, save_record};
-use crate::render::units;
+use crate::operations::manifests::host::{ControlNode, ManifestHost};
+use crate::operations::manifests::{load_record, rejection, save_record};
 
 const TASK: &str = "manifests";
 /// The changed files of one pass. The rest follow in the next.
 const PASS_BYTES_MAX: usize = 64 << 20;
-const MESSAGE_BYTES_MAX: usize = 1000;
 /// A rejected object may only lack something that arrives later, such as a webhook's server.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -38,12 +36,20 @@ struct Changed {
     applied: Vec<Applied>,
 }
 
-struct Directory<'a> {
-    client: &'a Client,
-    settings: &'a Settings,
+/// The name and message of each file or object that has failed.
+type Failures = Vec<(String, String)>;
+
+/// What a [`Listing`] has found.
+pub(crate) struct Contents<'a> {
+    pub files: &'a [PathBuf],
+    pub directories: &'a BTreeMap<PathBuf, String>,
+}
+
+pub(crate) struct Directory<'a, H> {
+    host: H,
+    node: &'a str,
+    layout: &'a Layout,
     dir: PathBuf,
-    /// Created with the first event, as most nodes have no manifests.
-    recorder: Option<Recorder>,
     record: Record,
     saved: Record,
     /// The first mistake of each file in this pass.
@@ -64,30 +70,27 @@ pub(super) async fn follow(client: &Client, settings: &Settings, findings: &Find
 }
 
 async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
-    let dir = settings.layout.cluster_manifests();
-    files::create_private_dir(&dir)?;
-    let record = load_record(client, settings).await?;
-    let mut directory = Directory {
-        client,
-        settings,
-        dir,
-        recorder: None,
-        saved: record.clone(),
-        record,
-        mistakes: BTreeMap::new(),
-    };
+    files::create_private_dir(&settings.layout.cluster_manifests())?;
+    let host = ControlNode::new(client, settings);
+    let mut directory = Directory::open(host, &settings.node.name, &settings.layout).await?;
     let (mut delay, mut reported) = (RETRY_DELAY_MIN, Vec::new());
     loop {
         let listing = Listing::of(&directory.dir)?;
-        let mut failures = directory.apply(&listing).await?;
-        if failures.is_empty() && !directory.record.removed.is_empty() {
-            if listing.changes_within(PRUNE_DELAY).await? || listing.is_displaced() {
-                continue;
-            }
-            failures = directory.prune().await?;
-        }
+        let contents = Contents {
+            files: &listing.files,
+            directories: &listing.directories,
+        };
+        let is_changing = async {
+            let has_changed = listing.changes_within(PRUNE_DELAY).await;
+            has_changed.map(|has_changed| has_changed || listing.is_displaced())
+        };
+        let Some(failures) = directory.pass(&contents, is_changing).await? else {
+            continue;
+        };
         for (_, message) in failures.iter().filter(|failure| !reported.contains(*failure)) {
-            directory.event(EventType::Warning, "ManifestFailed", message);
+            directory
+                .host
+                .event(EventType::Warning, "ManifestFailed", message);
         }
         findings.replace(TASK, failures.clone());
         reported = failures;
@@ -102,13 +105,43 @@ async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyho
     }
 }
 
-impl Directory<'_> {
-    /// Applies the changed files. Returns the name and message of each that has failed.
-    async fn apply(&mut self, listing: &Listing) -> anyhow::Result<Vec<(String, String)>> {
+impl<'a, H: ManifestHost> Directory<'a, H> {
+    pub(crate) async fn open(host: H, node: &'a str, layout: &'a Layout) -> anyhow::Result<Self> {
+        let record = load_record(&host, node, layout).await?;
+        Ok(Self {
+            host,
+            node,
+            layout,
+            dir: layout.cluster_manifests(),
+            saved: record.clone(),
+            record,
+            mistakes: BTreeMap::new(),
+        })
+    }
+
+    /// Applies the changed files, and then prunes. It awaits `is_changing` only if there is something to prune, and
+    /// returns `None` if the directory has to be listed again first.
+    pub(crate) async fn pass(
+        &mut self,
+        listing: &Contents<'_>,
+        is_changing: impl Future<Output = std::io::Result<bool>>,
+    ) -> anyhow::Result<Option<Failures>> {
+        let mut failures = self.apply(listing).await?;
+        if failures.is_empty() && !self.record.removed.is_empty() {
+            if is_changing.await? {
+                return Ok(None);
+            }
+            failures = self.prune().await?;
+        }
+        Ok(Some(failures))
+    }
+
+    /// Applies the changed files.
+    async fn apply(&mut self, listing: &Contents<'_>) -> anyhow::Result<Failures> {
         let paths = listing.files.iter().filter(|path| is_manifest(path));
         let name = |path: &PathBuf| path.strip_prefix(&self.dir).unwrap_or(path).display().to_string();
         let present: BTreeSet<String> = paths.map(name).collect();
-        let (mut unread, mut writer) = (present.iter().peekable(), Writer::new(self.client));
+        let (mut unread, mut writer) = (present.iter().peekable(), self.host.writer());
         while unread.peek().is_some() {
             let mut changed = self.read_changed(listing, &mut unread).await?;
             self.write(&mut writer, &mut changed).await;
@@ -123,7 +156,7 @@ impl Directory<'_> {
                         self.dir.join(&file.name).display(),
                         file.applied.len()
                     );
-                    self.event(EventType::Normal, "ManifestApplied", &message);
+                    self.host.event(EventType::Normal, "ManifestApplied", &message);
                 }
                 self.record
                     .update(&file.name, is_complete.then_some(file.sha256), file.applied);
@@ -146,7 +179,7 @@ impl Directory<'_> {
     }
 
     /// The identity of the directory that holds a file.
-    fn identity<'l>(&self, listing: &'l Listing, file: &str) -> Option<&'l str> {
+    fn identity<'l>(&self, listing: &'l Contents<'_>, file: &str) -> Option<&'l str> {
         listing
             .directories
             .get(self.dir.join(file).parent()?)
@@ -158,13 +191,13 @@ impl Directory<'_> {
             let names = Vec::from_iter(kept.iter().rev().map(|object| object.key.to_string())).join(", ");
             let message =
                 format!("Not pruned, because this node did not see them leave the directory: {names}");
-            self.event(EventType::Warning, "ManifestKept", &message);
+            self.host.event(EventType::Warning, "ManifestKept", &message);
         }
     }
 
     async fn read_changed(
         &mut self,
-        listing: &Listing,
+        listing: &Contents<'_>,
         names: &mut impl Iterator<Item = &String>,
     ) -> anyhow::Result<Vec<Changed>> {
         let (mut changed, mut total) = (Vec::new(), 0);
@@ -177,10 +210,10 @@ impl Directory<'_> {
                 .as_ref()
                 .filter(|file| file.is_from(directory))
                 .map(|file| file.sha256.clone());
-            let (layout, own) = (self.settings.layout.clone(), name.clone());
-            // A large file must not delay the agent's other tasks, such as holding the virtual IP.
-            match tokio::task::spawn_blocking(move || read_if_changed(&layout, own, known.as_deref())).await?
-            {
+            let own = name.clone();
+            let examine =
+                move |bytes: anyhow::Result<Vec<u8>>| parse_if_changed(own, bytes, known.as_deref());
+            match self.host.read_manifest(self.dir.join(name), examine).await? {
                 Ok(None) => {}
                 Ok(Some(file)) => match recorded.filter(|old| old.sha256 == file.sha256) {
                     Some(unchanged) => unchanged.confirm(directory, &file.objects),
@@ -196,7 +229,7 @@ impl Directory<'_> {
     }
 
     /// Applies the objects of all files by rank. One that is rejected does not hold the others back.
-    async fn write(&mut self, writer: &mut Writer<'_>, changed: &mut [Changed]) {
+    async fn write(&mut self, writer: &mut H::Writer, changed: &mut [Changed]) {
         let numbered = changed.iter_mut().enumerate();
         let mut all = Vec::from_iter(
             numbered.flat_map(|(index, file)| file.objects.drain(..).map(move |object| (index, object))),
@@ -204,7 +237,7 @@ impl Directory<'_> {
         all.sort_by_key(|(_, object)| object.key.rank());
         for (index, object) in all {
             let file = &mut changed[index];
-            match writer.apply(&object).await {
+            match self.host.apply(writer, &object).await {
                 Ok(applied) => file.applied.push(applied),
                 Err(error) => {
                     let mistake = Mistake::at(
@@ -217,11 +250,11 @@ impl Directory<'_> {
         }
     }
 
-    async fn prune(&mut self) -> anyhow::Result<Vec<(String, String)>> {
-        let (mut writer, mut failures) = (Writer::new(self.client), Vec::new());
+    async fn prune(&mut self) -> anyhow::Result<Failures> {
+        let (mut writer, mut failures) = (self.host.writer(), Vec::new());
         for object in std::mem::take(&mut self.record.removed) {
-            match writer.delete(&object).await {
-                Ok(true) => self.event(
+            match self.host.delete(&mut writer, &object).await {
+                Ok(true) => self.host.event(
                     EventType::Normal,
                     "ManifestPruned",
                     &format!("Deleted {}", object.key),
@@ -241,35 +274,19 @@ impl Directory<'_> {
 
     async fn save(&mut self) -> anyhow::Result<()> {
         if self.record != self.saved {
-            save_record(self.client, self.settings, &self.record).await?;
+            save_record(&mut self.host, self.node, self.layout, &self.record).await?;
             self.saved.clone_from(&self.record);
         }
         Ok(())
     }
-
-    fn event(&mut self, kind: EventType, reason: &str, message: &str) {
-        // As in the kubelet's events, the name stands for the UID, which 'kubectl describe node' relies on.
-        let name = &self.settings.node.name;
-        let node = ObjectReference {
-            kind: Some("Node".to_owned()),
-            api_version: Some("v1".to_owned()),
-            name: Some(name.clone()),
-            uid: Some(name.clone()),
-            ..ObjectReference::default()
-        };
-        let new = || Recorder::new(self.client.clone(), units::AGENT, Some(name.as_str()));
-        self.recorder.get_or_insert_with(new).event_on(
-            node,
-            kind,
-            reason,
-            printable(message, MESSAGE_BYTES_MAX),
-        );
-    }
 }
 
-fn read_if_changed(layout: &Layout, name: String, known: Option<&str>) -> Result<Option<Changed>, Mistake> {
-    let bytes = read(&layout.cluster_manifests().join(&name), layout)
-        .map_err(|error| Mistake::at(0, describe(&error)))?;
+fn parse_if_changed(
+    name: String,
+    bytes: anyhow::Result<Vec<u8>>,
+    known: Option<&str>,
+) -> Result<Option<Changed>, Mistake> {
+    let bytes = bytes.map_err(|error| Mistake::at(0, describe(&error)))?;
     let sha256 = format!("{:x}", Sha256::digest(&bytes));
     if known == Some(&sha256) {
         return Ok(None);
