@@ -1,12 +1,27 @@
-//! One pass of the agent over its manifests directory. The product's `Record` decides what is pruned.
+//! Runs the agent's pass over its manifests directory. Each pass is that of a newly started agent.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use futures::FutureExt;
+use k8s_openapi::api::core::v1::Secret;
+use keelson_client::EventType;
+use serde_json::Value;
 
 use super::world::World;
-use crate::io::files;
+use crate::daemons::agent::manifests::{Contents, Directory};
 use crate::model::layout::Layout;
-use crate::model::manifests::{Applied, parse};
+use crate::model::manifests::{Applied, Object};
+use crate::operations::manifests::host::ManifestHost;
 use crate::render::units;
+
+/// A node, and the store cluster behind its API server. An object's name is also its UID.
+struct Agent<'a> {
+    world: &'a mut World,
+    node: usize,
+    store: u32,
+}
 
 impl World {
     pub fn apply_manifests(&mut self, node: usize) {
@@ -14,53 +29,82 @@ impl World {
         let (Ok(store), true) = (self.api(node), machine.running.contains_key(units::AGENT)) else {
             return;
         };
-        let (name, directory) = (machine.name.clone(), machine.manifests_id.to_string());
-        let stored = self.stores[&store]
-            .manifests
-            .get(&name)
-            .cloned()
-            .unwrap_or_default();
-        let mut record = stored.clone();
-        if machine.read(&layout.manifests_checksum()) != Some(&serde_json::to_string(&record).unwrap()) {
-            record.distrust();
-        }
-        let (mut present, mut created) = (BTreeSet::new(), Vec::new());
-        for path in machine.below(&layout.cluster_manifests()) {
-            let (file, text) = (files::name(&path), machine.read(&path).unwrap());
-            present.insert(file.to_owned());
-            let objects = || parse::objects(text.as_bytes()).unwrap();
-            match record.files.get_mut(file).filter(|old| old.sha256 == text) {
-                Some(old) if old.is_from(Some(&directory)) => {}
-                Some(old) => old.confirm(Some(&directory), &objects()),
-                None => {
-                    let applied = Vec::from_iter(objects().into_iter().map(|object| Applied {
-                        uid: object.key.name.clone(),
-                        key: object.key,
-                        seen_in: Some(directory.clone()),
-                    }));
-                    created.extend(applied.iter().map(|object| object.uid.clone()));
-                    record.update(file, Some(text.to_owned()), applied);
-                }
-            }
-        }
-        record.settle(&present, &[directory.as_str()].into());
-        let pruned = std::mem::take(&mut record.removed);
-        if record == stored {
-            return;
-        }
-        self.outcomes
-            .extend(pruned.iter().map(|_| "manifest: pruned".to_owned()));
-        self.machines[node].write(
-            &layout.manifests_checksum(),
-            &serde_json::to_string(&record).unwrap(),
-            0o600,
-        );
-        self.expected.objects.extend(created.clone());
-        self.commit(store, |data| {
-            data.objects.extend(created);
-            data.objects
-                .retain(|name| pruned.iter().all(|object| object.uid != *name));
-            data.manifests.insert(name, record);
-        });
+        let (name, files) = (machine.name.clone(), machine.below(&layout.cluster_manifests()));
+        let directories = BTreeMap::from([(layout.cluster_manifests(), machine.manifests_id.to_string())]);
+        let contents = Contents {
+            files: &files,
+            directories: &directories,
+        };
+        let agent = Agent {
+            world: self,
+            node,
+            store,
+        };
+        let opened = Directory::open(agent, &name, &layout).now_or_never();
+        let mut directory = opened.unwrap().unwrap();
+        let outcome = directory
+            .pass(&contents, std::future::ready(Ok(false)))
+            .now_or_never();
+        assert_eq!(outcome.unwrap().unwrap(), Some(Vec::new()));
+    }
+}
+
+impl ManifestHost for Agent<'_> {
+    type Writer = ();
+
+    fn read_file(&self, path: &Path) -> Result<String> {
+        let machine = &self.world.machines[self.node];
+        Ok(machine.read(path).context("no such file")?.to_owned())
+    }
+
+    fn write_secret_file(&mut self, path: &Path, text: &str) -> Result<()> {
+        self.world.machines[self.node].write(path, text, 0o600);
+        Ok(())
+    }
+
+    async fn read_manifest<T: Send + 'static>(
+        &self,
+        path: PathBuf,
+        examine: impl FnOnce(Result<Vec<u8>>) -> T + Send + 'static,
+    ) -> Result<T> {
+        Ok(examine(self.read_file(&path).map(String::into_bytes)))
+    }
+
+    async fn fetch_secret(&self, name: &str) -> Result<Option<Secret>> {
+        Ok(self.world.stores[&self.store].secrets.get(name).cloned())
+    }
+
+    async fn ensure_secret(&mut self, secret: &Value) -> Result<()> {
+        let secret: Secret = serde_json::from_value(secret.clone())?;
+        let name = secret.metadata.name.clone().unwrap();
+        self.world
+            .commit(self.store, |data| _ = data.secrets.insert(name, secret));
+        Ok(())
+    }
+
+    fn writer(&self) -> Self::Writer {}
+
+    async fn apply(&mut self, _: &mut Self::Writer, object: &Object) -> Result<Applied> {
+        let name = &object.key.name;
+        self.world.expected.objects.insert(name.clone());
+        self.world
+            .commit(self.store, |data| _ = data.objects.insert(name.clone()));
+        Ok(Applied {
+            key: object.key.clone(),
+            uid: name.clone(),
+            seen_in: None,
+        })
+    }
+
+    async fn delete(&mut self, _: &mut Self::Writer, object: &Applied) -> Result<bool> {
+        let mut was_there = false;
+        self.world
+            .commit(self.store, |data| was_there = data.objects.remove(&object.uid));
+        Ok(was_there)
+    }
+
+    fn event(&mut self, _: EventType, reason: &str, message: &str) {
+        self.world.log.push(format!("    [agent] {message}"));
+        self.world.outcomes.push(format!("manifest: {reason}"));
     }
 }

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::Secret;
 
 use super::service::Service;
 use super::world::World;
 use crate::host::store_client::{self, Probe, Store};
 use crate::model::cluster::ControlNodes;
 use crate::model::layout::Layout;
-use crate::model::manifests::Record;
 use crate::model::store;
 
 /// It holds the ID of the member whose data the machine has.
@@ -26,7 +26,8 @@ pub(super) struct Data {
     /// The documents of `kubeadm-config` and `kubelet-config`.
     pub documents: Rc<BTreeMap<String, String>>,
     pub control_nodes: ControlNodes,
-    pub manifests: BTreeMap<String, Record>,
+    /// The records of applied manifests.
+    pub secrets: BTreeMap<String, Secret>,
     pub admins: super::withdrawals::Admins,
 }
 
