@@ -57,3 +57,30 @@ fn histories_keep_the_invariants() {
     assert!(!counts.is_empty(), "no command ran");
     assert!(failed.is_empty(), "{} seeds have violations", failed.len());
 }
+
+/// The operator deletes a manifest by mistake, and restores the backup from before. Few seeds draw this history.
+#[test]
+fn histories_prune_nothing_that_a_restore_brings_back() {
+    let mut before = setup::Starts::default().get(setup::Kind::Plain, 1);
+    // The first file keeps a reset from removing the directory.
+    before.add_manifest(0, "bank");
+    before.add_manifest(0, "shop");
+    before.run_agents();
+    for (with_files, reuses) in [(false, true), (false, false), (true, true)] {
+        let mut world = before.clone();
+        let backup = std::rc::Rc::new(world.back_up(0, with_files).unwrap().1);
+        world.delete_last_manifest(0);
+        world.run_agents();
+        assert!(!world.stores[&world.store_id].objects.contains("shop"));
+        world.restore(&backup, reuses, host::Fault::None);
+        world.run_agents();
+        world.check_data();
+        let problem = world.problem(world.control_nodes()[0]);
+        assert_eq!(
+            (world.violation, problem),
+            (None, None),
+            "{}",
+            world.log.join("\n")
+        );
+    }
+}

@@ -15,7 +15,6 @@ use super::world::World;
 use crate::commands::repair::Goal;
 use crate::commands::upgrade::target::Scope;
 use crate::engine::journal;
-use crate::io::files;
 use crate::model::layout::Layout;
 use crate::model::rotation::Phase;
 
@@ -250,28 +249,15 @@ impl History {
     }
 
     fn change_manifests(&mut self, event: Event, node: usize, number: u8) {
-        let (dir, id) = (Layout::default().cluster_manifests(), self.world.next_id());
-        let machine = &mut self.world.machines[node];
+        let world = &mut self.world;
         match event {
-            Event::AddManifest => {
-                let name = format!("shop-{number}");
-                let text = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}");
-                machine.write(&dir.join(format!("{name}.prune.yaml")), &text, 0o600);
-                self.world.note("add_manifest", node, name);
-            }
-            Event::DeleteManifest => {
-                let Some(path) = machine.below(&dir).pop() else {
-                    return;
-                };
-                machine.files.remove(key(&path));
-                let name = files::name(&path).replace(".prune.yaml", "");
-                self.world.note("delete_manifest", node, &name);
-                self.world.expected.released.insert(name);
-            }
+            Event::AddManifest => world.add_manifest(node, &format!("shop-{number}")),
+            Event::DeleteManifest => world.delete_last_manifest(node),
             _ => {
-                machine.remove_dir(&dir);
-                machine.manifests_id = id;
-                self.world.note("replace_manifests_directory", node, "");
+                let id = world.next_id();
+                world.machines[node].remove_dir(&Layout::default().cluster_manifests());
+                world.machines[node].manifests_id = id;
+                world.note("replace_manifests_directory", node, "");
             }
         }
     }

@@ -16,7 +16,7 @@ pub(super) type Leaves = BTreeMap<String, Value>;
 #[derive(Clone, Default)]
 pub(super) struct Expected {
     pub objects: BTreeSet<String>,
-    /// The objects whose manifests the operator has deleted.
+    /// The objects whose manifests the operator has deleted since the last restore.
     pub released: BTreeSet<String>,
     /// The backup files of each node.
     pub backups: Vec<(usize, String)>,

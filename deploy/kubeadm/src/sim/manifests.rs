@@ -9,8 +9,10 @@ use k8s_openapi::api::core::v1::Secret;
 use keelson_client::EventType;
 use serde_json::Value;
 
+use super::machine::key;
 use super::world::World;
 use crate::daemons::agent::manifests::{Contents, Directory};
+use crate::io::files;
 use crate::model::layout::Layout;
 use crate::model::manifests::{Applied, Object};
 use crate::operations::manifests::host::ManifestHost;
@@ -24,15 +26,35 @@ struct Agent<'a> {
 }
 
 impl World {
+    pub fn add_manifest(&mut self, node: usize, name: &str) {
+        let path = Layout::default()
+            .cluster_manifests()
+            .join(format!("{name}.prune.yaml"));
+        let text = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}");
+        self.machines[node].write(&path, &text, 0o600);
+        self.note("add_manifest", node, name);
+    }
+
+    pub fn delete_last_manifest(&mut self, node: usize) {
+        let machine = &mut self.machines[node];
+        let Some(path) = machine.below(&Layout::default().cluster_manifests()).pop() else {
+            return;
+        };
+        machine.files.remove(key(&path));
+        let name = files::name(&path).replace(".prune.yaml", "");
+        self.note("delete_manifest", node, &name);
+        self.expected.released.insert(name);
+    }
+
     pub fn apply_manifests(&mut self, node: usize) {
         let (layout, machine) = (Layout::default(), &self.machines[node]);
         let (Ok(store), true) = (self.api(node), machine.running.contains_key(units::AGENT)) else {
             return;
         };
-        let (name, files) = (machine.name.clone(), machine.below(&layout.cluster_manifests()));
+        let (name, paths) = (machine.name.clone(), machine.below(&layout.cluster_manifests()));
         let directories = BTreeMap::from([(layout.cluster_manifests(), machine.manifests_id.to_string())]);
         let contents = Contents {
-            files: &files,
+            files: &paths,
             directories: &directories,
         };
         let agent = Agent {

@@ -324,6 +324,8 @@ impl World {
         for &name in &backup.holds {
             self.expect_hold(node, name);
         }
+        // The operator restores a backup to get its objects back, including those whose manifests are gone.
+        self.expected.released.clear();
         for worker in self.nodes() {
             if !self.machines[worker].keys.works_with(&self.machines[node].keys) {
                 self.rejoin(worker, Fault::None, Fault::None);
