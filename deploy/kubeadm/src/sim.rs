@@ -16,6 +16,8 @@ mod membership;
 mod operator;
 mod recovery;
 mod repair_host;
+mod reset;
+mod restore;
 mod rollout;
 mod rotation;
 mod script;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::host::{Fault, SimHost};
 use super::invariants::leaves;
 use super::machine::Machine;
-use super::recovery::Restore;
+use super::restore::Restore;
 use super::rotation::Keys;
 use super::store::Data;
 use super::world::World;
