@@ -1,6 +1,7 @@
 //! `kubeadm restore` and `reconnect`: a new control plane from a backup, and workers finding it.
 
 mod contents;
+pub(crate) mod host;
 mod isolation;
 mod live;
 pub(crate) mod plan;
@@ -11,21 +12,24 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use self::host::RestoreHost;
 use self::plan::{Facts, Step};
 use crate::commands::init;
 use crate::engine::{Engine, Plan, Procedure, Resume, journal};
 use crate::host::{services, store_client};
 use crate::io::output::{say, warn};
-use crate::io::{files, process};
+use crate::io::process;
 use crate::model::cluster::Cluster;
 use crate::model::servers::Servers;
 use crate::model::settings::{Node, Settings};
 use crate::model::store;
+use crate::operations::api;
 use crate::operations::backup::Manifest;
 use crate::operations::machine::Machine;
-use crate::operations::{api, cluster, shared_keys};
 use crate::phases::{self, Run};
 use crate::render::units;
+
+const NAME: &str = "restore";
 
 /// The backed-up cluster, without what was tied to the lost machines.
 pub fn cluster_of(manifest: &Manifest) -> Cluster {
@@ -87,7 +91,17 @@ pub(crate) fn warn_about_gaps(manifest: &Manifest) {
 
 /// Makes this blank machine the only control node.
 pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &str) -> anyhow::Result<()> {
-    let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
+    run_on(&Machine, run, manifest, snapshot, command).await
+}
+
+pub(crate) async fn run_on(
+    host: &impl RestoreHost,
+    run: &mut Run,
+    manifest: &Manifest,
+    snapshot: &Path,
+    command: &str,
+) -> anyhow::Result<()> {
+    let engine = Engine::without_lock(host, &run.settings.layout, run.options.dry_run);
     engine
         .run(&mut Restore {
             run,
@@ -106,8 +120,8 @@ struct Restore<'a> {
     mark: &'a str,
 }
 
-impl Procedure<Machine> for Restore<'_> {
-    const NAME: &'static str = "restore";
+impl<H: RestoreHost> Procedure<H> for Restore<'_> {
+    const NAME: &'static str = NAME;
     const RESUME: Resume = Resume::Replan;
     const BACK: Option<&'static str> = Some("kubeadm reset");
 
@@ -118,7 +132,7 @@ impl Procedure<Machine> for Restore<'_> {
         "kubeadm restore".to_owned()
     }
 
-    async fn observe(&mut self, host: &Machine) -> anyhow::Result<Facts> {
+    async fn observe(&mut self, host: &H) -> anyhow::Result<Facts> {
         Ok(Facts::observe(
             host,
             &self.run.settings,
@@ -130,48 +144,50 @@ impl Procedure<Machine> for Restore<'_> {
         Ok(plan::plan(facts)?)
     }
 
-    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
+    async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
         let (run, manifest) = (&mut *self.run, self.manifest);
         let skipped = ["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned);
         let selected = phases::select(init::PHASES, &[], &skipped)?;
         let (checks, rest) = phases::split_preflight(&selected);
         match step {
             Step::Check => {
-                live::refuse(manifest, &run.settings, &run.options.ignore_preflight_errors).await?;
-                run.execute(checks).await
+                host.refuse_live_cluster(manifest, run).await?;
+                host.run_phases(run, checks).await
             }
             Step::WriteKeys => {
-                run.record(Some(self.mark))?;
-                files::remove_file(&run.settings.layout.manifests_checksum())?;
-                shared_keys::write(&run.settings, &manifest.keys)
+                run.settings.unfinished = Some(self.mark.to_owned());
+                host.save_settings(&run.settings)?;
+                // Without its checksum, the restored record of manifests permits no pruning.
+                host.remove(&run.settings.layout.manifests_checksum())?;
+                host.write_keys(&run.settings, &manifest.keys)
             }
-            Step::RestoreStore => restore_store(&run.settings, self.snapshot),
-            Step::WriteFiles => manifest
-                .files
-                .as_ref()
-                .map_or(Ok(()), |files| files.restore(&manifest.settings, &run.settings)),
+            Step::RestoreStore => host.restore_store(&run.settings, self.snapshot),
+            Step::WriteFiles => manifest.files.as_ref().map_or(Ok(()), |files| {
+                host.restore_files(files, &manifest.settings, &run.settings)
+            }),
             Step::StartNode => {
                 run.keeps_marks = true;
-                run.execute(rest).await
+                host.run_phases(run, rest).await
             }
-            Step::ForgetOtherControlNodes => forget_other_control_nodes(run).await,
+            Step::ForgetOtherControlNodes => forget_other_control_nodes(host, run).await,
             Step::Finish => {
-                reinstate_registries(run, manifest).await;
-                finish(run, manifest)
+                reinstate_registries(host, run, manifest).await;
+                finish(host, run, manifest)
             }
         }
     }
 }
 
-async fn forget_other_control_nodes(run: &Run) -> anyhow::Result<()> {
-    let client = api::admin(&run.settings).await?;
-    for name in cluster::control_nodes(&client)
+async fn forget_other_control_nodes(host: &impl RestoreHost, run: &Run) -> anyhow::Result<()> {
+    let client = host.connect(&run.settings).await?;
+    for name in host
+        .list_control_nodes(&client)
         .await?
         .keys()
         .filter(|name| **name != run.settings.node.name)
     {
-        cluster::unregister(&client, name).await?;
-        say(
+        host.forget_control_node(&client, name).await?;
+        host.say(
             "restore",
             format!("{name} is no longer a control node; remove its Node with 'kubectl delete node {name}'"),
         );
@@ -180,31 +196,33 @@ async fn forget_other_control_nodes(run: &Run) -> anyhow::Result<()> {
 }
 
 /// A failure does not stop the restore. Nodes report a setting that they refuse.
-async fn reinstate_registries(run: &Run, manifest: &Manifest) {
+async fn reinstate_registries(host: &impl RestoreHost, run: &Run, manifest: &Manifest) {
     let predates_signatures = manifest.files.is_none();
     let is_vouched_for =
         |digest: &str| predates_signatures || manifest.registries_digest.as_deref() == Some(digest);
-    if let Err(error) = crate::operations::registries::reinstate(&run.settings, is_vouched_for).await {
-        crate::io::output::warn(format!("cannot sign the restored registry setting: {error:#}"));
+    if let Err(error) = host.reinstate_registries(&run.settings, is_vouched_for).await {
+        host.warn(format!("cannot sign the restored registry setting: {error:#}"));
     }
 }
 
-fn finish(run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {
-    crate::operations::compression::enable(&run.settings);
+fn finish(host: &impl RestoreHost, run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {
+    host.enable_compression(&run.settings);
     // A finished restore refuses to run again, so it could not remove its journal later.
-    files::remove_file(&journal::path(&run.settings.layout, Restore::NAME))?;
-    run.record(None)?;
+    journal::remove(host, &run.settings.layout, NAME)?;
+    run.settings.unfinished = None;
+    host.save_settings(&run.settings)?;
     let endpoint = run.settings.endpoint();
-    say(
+    host.say(
         "restore",
         format!("The cluster is restored and serves {endpoint}"),
     );
-    say(
+    host.say(
         "restore",
-        "Rights are as in the backup: repeat any later withdrawal, such as that of a leaked admin.conf",
+        "Rights are as in the backup: repeat any later withdrawal, such as that of a leaked admin.conf"
+            .to_owned(),
     );
     if endpoint != manifest.settings.endpoint() {
-        say(
+        host.say(
             "restore",
             format!("The endpoint has changed. On each worker, run 'kubeadm reconnect {endpoint}'"),
         );
