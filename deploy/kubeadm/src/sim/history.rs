@@ -171,7 +171,7 @@ impl History {
                     .clone()
                     .filter(|_| !self.world.has_external_etcd)
                 {
-                    let fault = self.fault(25);
+                    let fault = self.fault(60);
                     self.world.restore(&backup, self.random.random(), fault);
                 }
             }

@@ -98,7 +98,7 @@ fn start(host: &SimHost<'_>, settings: &Settings, names: &[&str]) -> Result<()> 
     Ok(())
 }
 
-fn run_phase(host: &SimHost<'_>, settings: &mut Settings, name: &str) -> Result<()> {
+pub(super) fn run_phase(host: &SimHost<'_>, settings: &mut Settings, name: &str) -> Result<()> {
     match name {
         "certs/ca" | "control-plane-prepare/certs" => {
             host.change_machine(|machine| write_credentials(machine, settings, 0o644))
@@ -132,7 +132,7 @@ fn run_phase(host: &SimHost<'_>, settings: &mut Settings, name: &str) -> Result<
             start(host, settings, &[units::BALANCER, "kubelet"])
         }
         "upload-config/kubeadm" => host.write_to_api(|data| data.upload(settings)),
-        "addon/optional" | "kubelet-wait-bootstrap" => {
+        "addon/network" | "kubelet-wait-bootstrap" => {
             start(host, settings, &addons::ALL.map(|addon| addon.unit))?;
             start(host, settings, &[units::AGENT])
         }

@@ -10,12 +10,10 @@ use serde_json::json;
 use super::host::{Fault, SimHost};
 use super::invariants::leaves;
 use super::machine::Machine;
-use super::restore::Restore;
 use super::rotation::Keys;
 use super::store::Data;
 use super::world::World;
 use crate::certificates::{kubeconfig, pki};
-use crate::commands::restore;
 use crate::commands::upgrade::host::UpgradeHost;
 use crate::engine::{Host, UnitAction};
 use crate::model::adoption::Adoption;
@@ -25,7 +23,6 @@ use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::model::{encryption, hardening};
-use crate::operations::backup::Manifest;
 use crate::render::{objects, units};
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -43,8 +40,8 @@ pub(super) enum Kind {
 pub(super) struct Starts(BTreeMap<(Kind, u8), World>);
 
 pub(super) struct Backup {
-    settings: Settings,
-    servers: Servers,
+    pub settings: Settings,
+    pub servers: Servers,
     pub keys: Keys,
     pub data: Rc<Data>,
     pub manifests: Vec<(PathBuf, String)>,
@@ -287,7 +284,7 @@ impl World {
 
     /// Restores a backup under the name of the node that took it, and loses the other control nodes. The machine is
     /// a blank one, or that node after a reset if `reuses` is set and it is still there.
-    pub fn restore(&mut self, backup: &Backup, reuses: bool, fault: Fault) {
+    pub fn restore(&mut self, backup: &Rc<Backup>, reuses: bool, fault: Fault) {
         let is_reusable = |node: &usize| {
             let machine = &self.machines[*node];
             reuses && machine.is_on && machine.address == backup.settings.node.address
@@ -296,14 +293,7 @@ impl World {
         self.lose(&lost);
         // Nothing is left of the state before.
         self.script.is_predictable = true;
-        let mut settings = backup.settings.clone();
-        let manifest: Manifest = serde_json::from_value(json!({
-            "format": 1, "settings": settings, "servers": backup.servers, "keys": {},
-        }))
-        .unwrap();
-        settings.cluster = restore::cluster_of(&manifest);
-        settings.node.initial_cluster = None;
-        settings.bin_dir = settings.layout.releases().join("first");
+        let settings = &backup.settings;
         let (node, id) = (
             reused.first().copied().unwrap_or(self.machines.len()),
             self.next_id(),
@@ -319,7 +309,7 @@ impl World {
         } else {
             self.reset(node, fault);
         }
-        self.complete(node, &mut Restore { settings, backup }, fault);
+        self.run_restore(node, backup, fault);
         self.note_command("restore", node, fault, true, "");
         for &name in &backup.holds {
             self.expect_hold(node, name);
