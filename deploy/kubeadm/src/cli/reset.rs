@@ -124,13 +124,7 @@ pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
         cri_socket: &socket.unwrap_or_else(|| runtime::detect_socket(&layout)),
         bin_dir: &bin_dir().context("locate kubeadm")?,
         cgroup_root: std::path::Path::new("/sys/fs/cgroup"),
-        store_dir: match recorded {
-            Some(settings) => settings.has_store().then(|| settings.store_dir()),
-            // Without any sign of a stacked member, the directory may belong to an external etcd.
-            None => {
-                (layout.is_local() || layout.pki_file("etcd/server.crt").exists()).then(|| layout.store())
-            }
-        },
+        store_dir: reset::store_dir(&Machine, &layout, recorded),
         keep_data: args.keep_data,
     };
     if !args.force && !args.dry_run {

@@ -2,6 +2,7 @@
 //!
 //! Pods go first, then kernel state, then files. A failed step is reported and the others still run.
 
+pub(crate) mod host;
 pub(crate) mod kept;
 pub mod membership;
 mod mounts;
@@ -16,10 +17,10 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use mounts::unmount_below;
 
-use crate::engine::Engine;
-use crate::host::{cri, plugin_link, precious, scratch, services};
+use self::host::ResetHost;
+use crate::engine::{Engine, Host};
+use crate::host::{cri, plugin_link, precious, services};
 use crate::io::files::remove_file;
-use crate::io::output::say;
 use crate::io::process;
 use crate::model::addons::optional;
 use crate::model::adoption;
@@ -84,6 +85,17 @@ impl Reset<'_> {
     }
 }
 
+/// The data directory of this node's store member, if it has one.
+pub(crate) fn store_dir(host: &impl Host, layout: &Layout, recorded: Option<&Settings>) -> Option<PathBuf> {
+    match recorded {
+        Some(settings) => settings.has_store().then(|| settings.store_dir()),
+        // Without any sign of a stacked member, the directory may belong to an external etcd.
+        None => {
+            (layout.is_local() || host.exists(&layout.pki_file("etcd/server.crt"))).then(|| layout.store())
+        }
+    }
+}
+
 /// The kubelet's directories outside its standard root directory.
 fn moved_kubelet_directories(layout: &Layout, settings: Option<&Settings>) -> Vec<PathBuf> {
     let roots = crate::phases::paths::other_kubelet_roots(layout, settings);
@@ -101,7 +113,7 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
 }
 
 /// Names the directories with users' data, and removes those that are empty.
-fn report_kept_data(layout: &Layout) {
+fn report_kept_data(host: &impl ResetHost, layout: &Layout) {
     for (what, dir) in [
         (
             "persistent volumes",
@@ -110,9 +122,9 @@ fn report_kept_data(layout: &Layout) {
         ("image archives", layout.image_archives()),
         ("manifests", layout.cluster_manifests()),
     ] {
-        remove_if_empty(&dir);
-        if dir.exists() {
-            say("reset", format!("Keeping the {what} in {}", dir.display()));
+        host.remove_if_empty(&dir);
+        if host.exists(&dir) {
+            host.say("reset", format!("Keeping the {what} in {}", dir.display()));
         }
     }
 }
@@ -190,16 +202,16 @@ fn remove_empty(dir: &Path) {
     _ = std::fs::remove_dir(dir);
 }
 
-fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
+fn remove_files(host: &impl ResetHost, reset: &Reset<'_>) -> anyhow::Result<()> {
     let layout = reset.layout;
-    remove_container_logs(&layout.pod_logs())?;
-    scratch::remove_abandoned(&layout.store())?;
+    host.remove_leftovers(layout)?;
     if reset.keep_data {
-        kept::save(layout)?;
+        host.keep_settings(layout)?;
     } else {
-        remove_file(&kept::path(layout))?;
+        host.remove(&kept::path(layout))?;
     }
     remove_configuration(
+        host,
         layout,
         if reset.keep_data {
             &["kubelet", "bootstrap-kubelet"]
@@ -210,11 +222,11 @@ fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
 }
 
 /// The record goes last, so that a repeated reset still knows the node's directories.
-fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
-    remove_dir(&adoption::directory(layout))?;
-    for file in crate::io::files::entries(&layout.kubelet_drop_ins()) {
-        if crate::io::files::read(&file).is_ok_and(|text| text == adoption::DROP_IN_MASK) {
-            remove_file(&file)?;
+fn remove_configuration(host: &impl ResetHost, layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
+    host.remove_dir_except(&adoption::directory(layout), &[])?;
+    for file in host.entries(&layout.kubelet_drop_ins()) {
+        if host.read(&file).is_ok_and(|text| text == adoption::DROP_IN_MASK) {
+            host.remove(&file)?;
         }
     }
     // These belong to the cluster, like the administrator's kubeconfig.
@@ -225,7 +237,7 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .filter(|_| kubeconfigs.contains(&"admin"))
         .map(|name| layout.conf(name));
     // A kept member needs to find the others.
-    let servers = (!kept::path(layout).exists()).then(|| layout.api_servers());
+    let servers = (!host.exists(&kept::path(layout))).then(|| layout.api_servers());
     let others = [
         layout.proxy_config(),
         layout.rollback(),
@@ -237,13 +249,13 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .map(|name| layout.conf(name))
         .chain(addons)
         .chain(servers)
-        .chain(crate::engine::journal::paths(&Machine, layout))
+        .chain(crate::engine::journal::paths(host, layout))
         .chain(others)
-        .try_for_each(|file| remove_file(&file))?;
-    crate::model::firewall::peers::forget(layout)?;
-    remove_if_empty(&crate::model::holds::directory(layout));
+        .try_for_each(|file| host.remove(&file))?;
+    host.forget_firewall_peers(layout)?;
+    host.remove_if_empty(&crate::model::holds::directory(layout));
     if !layout.is_local() {
-        remove_if_empty(&layout.conf_dir());
+        host.remove_if_empty(&layout.conf_dir());
     }
     Ok(())
 }
@@ -276,7 +288,7 @@ pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]
         .chain(&[layout.kubelet(), layout.releases()])
         .try_for_each(|dir| mounts::remove_dir_except(dir, &precious::below(dir, layout, None)))?;
     let closed = firewall::is_managed(layout).then(|| firewall::close(layout, false));
-    remove_configuration(layout, &CONFS).and(closed.unwrap_or(Ok(())))
+    remove_configuration(&Machine, layout, &CONFS).and(closed.unwrap_or(Ok(())))
 }
 
 fn remove_if_empty(dir: &Path) {

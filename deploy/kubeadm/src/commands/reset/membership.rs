@@ -4,46 +4,49 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use super::host::ResetHost;
 use crate::host::store_client::Store;
-use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::QUORUM_ADVICE;
-use crate::operations::rollout::turn;
+use crate::operations::machine::Machine;
 use crate::operations::{api, cluster};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Removes this node, through the other control nodes. The last control node has nothing to leave.
 pub async fn leave(settings: &Settings) -> anyhow::Result<()> {
+    leave_on(&Machine, settings).await
+}
+
+pub(crate) async fn leave_on(host: &impl ResetHost, settings: &Settings) -> anyhow::Result<()> {
     // The agent's list may be stale, so prefer the cluster's.
-    let listed = async { cluster::all_control_nodes(&api::admin(settings).await?, settings).await };
-    if let Ok(Ok(nodes)) = tokio::time::timeout(Duration::from_secs(5), listed).await {
-        Servers::new(settings, &nodes).write(&settings.layout)?;
+    if let Some(nodes) = host.current_control_nodes(settings).await {
+        host.save_servers(&settings.layout, &Servers::new(settings, &nodes))?;
     }
-    let mut nodes = Servers::other_control_nodes(settings);
+    let mut nodes = host.other_control_nodes(settings);
     if nodes.is_empty() {
         return Ok(());
     }
     if settings.has_store() {
-        let _turn = turn::take(settings).await?;
-        say("reset", "Removing this node's store member");
+        let _turn = host.take_turn(settings).await?;
+        host.say("reset", "Removing this node's store member".to_owned());
         nodes.push(settings.api_address());
         let store = Store::on(settings, &nodes);
-        api::retry(LIMIT, async || store.remove(settings.node.address)).await?;
+        host.retry(LIMIT, async || host.remove_own_member(&store, settings))
+            .await?;
     }
     let name = &settings.node.name;
-    if let Err(error) = api::retry(LIMIT, async || {
-        cluster::unregister(&api::admin_of_other_node(settings).await?, name).await
-    })
-    .await
+    if let Err(error) = host
+        .retry(LIMIT, async || host.unregister_self(settings).await)
+        .await
     {
-        warn(format!(
+        host.warn(format!(
             "{error:#}; run 'kubeadm remove-control-node {name}' on another control node"
         ));
     }
     // A repeated reset may no longer have the keys to ask anyone.
-    crate::io::files::remove_file(&settings.layout.api_servers())
+    host.remove(&settings.layout.api_servers())
 }
 
 /// Removes another control node, which can no longer do so itself.

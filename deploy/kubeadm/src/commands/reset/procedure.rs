@@ -4,16 +4,14 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
+use super::host::ResetHost;
 use super::plan::{self, Facts, Step};
-use super::{Reset, kept, membership, mounts, neighbours};
+use super::{Reset, kept, membership};
 use crate::engine::{Plan, Procedure, Resume};
-use crate::host::{cri, plugin_link, precious, registries, services};
-use crate::io::output::{say, warn};
+use crate::host::cri;
 use crate::io::{files, text};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
-use crate::operations::firewall;
-use crate::operations::machine::Machine;
 use crate::render::units;
 
 pub(crate) struct Resetting<'a> {
@@ -39,24 +37,24 @@ impl<'a> Resetting<'a> {
     }
 
     /// Reports a failure that does not hold the other steps back.
-    fn note(&mut self, outcome: anyhow::Result<()>) {
+    fn note(&mut self, host: &impl ResetHost, outcome: anyhow::Result<()>) {
         if let Err(error) = outcome {
-            eprintln!("[reset] {}", text::describe(&error));
+            host.print_error(&format!("[reset] {}", text::describe(&error)));
             self.failures += 1;
         }
     }
 
-    fn remove_network(&mut self) {
+    fn remove_network(&mut self, host: &impl ResetHost) {
         let layout = self.reset.layout;
         for unit in units::ALL {
-            self.note(super::clean_up_after(unit, self.reset.bin_dir, layout));
+            self.note(host, host.remove_rules_of(self.reset, unit));
         }
-        for file in files::entries(&layout.cni_conf()) {
+        for file in host.entries(&layout.cni_conf()) {
             if file
                 .extension()
                 .is_some_and(|end| end == "conflist" || end == "conf")
             {
-                warn(format!(
+                host.warn(format!(
                     "another pod network's {} stays, with its interfaces, routes and rules: delete it and reboot \
                      before this machine is used without that network",
                     file.display()
@@ -65,21 +63,20 @@ impl<'a> Resetting<'a> {
         }
     }
 
-    fn remove_cgroups(&mut self) {
+    fn remove_cgroups(&mut self, host: &impl ResetHost) {
         if self.reset.manager == ServiceManager::Systemd && !self.reset.layout.is_local() {
-            // Fails if the kubelet did not use the systemd cgroup driver.
-            _ = services::systemctl(&["stop", "kubepods.slice"]);
-            for dir in files::entries(Path::new("/run/systemd/system.control")) {
+            host.stop_pod_slice();
+            for dir in host.entries(Path::new("/run/systemd/system.control")) {
                 if files::name(&dir).starts_with("kubepods") {
-                    self.note(mounts::remove_dir(&dir));
+                    self.note(host, host.remove_dir_except(&dir, &[]));
                 }
             }
         }
-        self.note(super::remove_cgroups(self.reset.cgroup_root, &self.pods));
+        self.note(host, host.remove_cgroups(self.reset, &self.pods));
     }
 }
 
-impl Procedure<Machine> for Resetting<'_> {
+impl<H: ResetHost> Procedure<H> for Resetting<'_> {
     const NAME: &'static str = "reset";
     const RESUME: Resume = Resume::Replan;
 
@@ -96,22 +93,23 @@ impl Procedure<Machine> for Resetting<'_> {
         format!("kubeadm reset{keep}{}", dir.unwrap_or_default())
     }
 
-    async fn observe(&mut self, _: &Machine) -> anyhow::Result<Facts> {
+    async fn observe(&mut self, host: &H) -> anyhow::Result<Facts> {
         let (layout, mut directories) = (self.reset.layout, self.reset.directories());
-        directories.extend(super::moved_kubelet_directories(layout, self.settings));
+        directories.extend(host.moved_kubelet_directories(layout, self.settings));
         // The system's directories are a node's by definition; a state directory can be any.
         let has_started = !layout.is_local()
-            || layout.record().exists()
-            || !services::present(layout, units::ALL).is_empty()
-            || !files::entries(&layout.cni_conf()).is_empty();
-        let is_node = has_started || kept::path(layout).exists() || layout.pki_file("ca.crt").exists();
-        let has_neighbour = neighbours::share_network(layout);
+            || host.exists(&layout.record())
+            || !host.installed(layout, units::ALL).is_empty()
+            || !host.entries(&layout.cni_conf()).is_empty();
+        let is_node =
+            has_started || host.exists(&kept::path(layout)) || host.exists(&layout.pki_file("ca.crt"));
+        let has_neighbour = host.has_neighbour(layout);
         if !is_node {
-            say("reset", format!("{} holds no node", layout.conf_dir().display()));
+            host.say("reset", format!("{} holds no node", layout.conf_dir().display()));
         } else if has_neighbour {
-            say(
+            host.say(
                 "reset",
-                "Another node runs on this machine, so the rules, routes and bridge stay",
+                "Another node runs on this machine, so the rules, routes and bridge stay".to_owned(),
             );
         }
         Ok(Facts {
@@ -121,10 +119,10 @@ impl Procedure<Machine> for Resetting<'_> {
             cleans_up: self.cleans_up && is_node,
             has_started,
             has_neighbour,
-            has_opened_firewall: firewall::is_managed(layout),
+            has_opened_firewall: host.has_opened_firewall(layout),
             precious: directories
                 .iter()
-                .flat_map(|dir| precious::below(dir, layout, self.settings))
+                .flat_map(|dir| host.precious_below(dir, layout, self.settings))
                 .collect(),
             directories,
         })
@@ -134,44 +132,44 @@ impl Procedure<Machine> for Resetting<'_> {
         Ok(plan::plan(facts))
     }
 
-    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
-        let Reset { manager, layout, .. } = *self.reset;
+    async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
+        let (reset, layout) = (self.reset, self.reset.layout);
         match step {
-            Step::LeaveStore => membership::leave(self.settings.context("the node has no record")?)
+            Step::LeaveStore => membership::leave_on(host, self.settings.context("the node has no record")?)
                 .await
                 .context(
                     "cannot remove this node's store member, so nothing was deleted; \
                  to reset anyway, pass --skip-phases=remove-etcd-member",
                 )?,
-            Step::StopKubelet => self.note(services::stop(manager, layout, &[units::AGENT, "kubelet"])),
-            Step::StopUnits => self.note(services::stop(manager, layout, units::ALL)),
-            Step::RemovePods => match super::remove_pods(self.reset).await {
+            Step::StopKubelet => self.note(host, host.stop_units(reset, &[units::AGENT, "kubelet"])),
+            Step::StopUnits => self.note(host, host.stop_units(reset, units::ALL)),
+            Step::RemovePods => match host.remove_pods(reset).await {
                 Ok(uids) => self.pods = uids,
-                Err(error) if error.is::<cri::SandboxesLeft>() => warn(error),
-                Err(error) => self.note(Err(error)),
+                Err(error) if error.is::<cri::SandboxesLeft>() => host.warn(error.to_string()),
+                Err(error) => self.note(host, Err(error)),
             },
             Step::RemoveUnits => {
-                self.note(services::remove(manager, layout, units::ALL));
-                self.note(plugin_link::remove(layout).map_err(Into::into));
-                self.note(registries::remove(manager, layout, self.reset.cri_socket));
+                self.note(host, host.uninstall_units(reset, units::ALL));
+                self.note(host, host.remove_plugin_link(layout));
+                self.note(host, host.remove_registries(reset));
             }
             Step::Unmount => {
-                self.note(mounts::unmount_below(&layout.kubelet()));
-                for dir in super::moved_kubelet_directories(layout, self.settings) {
-                    self.note(mounts::unmount_below(&dir));
+                self.note(host, host.unmount_below(&layout.kubelet()));
+                for dir in host.moved_kubelet_directories(layout, self.settings) {
+                    self.note(host, host.unmount_below(&dir));
                 }
             }
-            Step::RemoveNetwork => self.remove_network(),
-            Step::RemoveCgroups => self.remove_cgroups(),
-            Step::CloseFirewall => self.note(firewall::close(layout, false)),
-            Step::Delete { directory, except } => mounts::remove_dir_except(directory, except)?,
+            Step::RemoveNetwork => self.remove_network(host),
+            Step::RemoveCgroups => self.remove_cgroups(host),
+            Step::CloseFirewall => self.note(host, host.close_firewall(layout)),
+            Step::Delete { directory, except } => host.remove_dir_except(directory, except)?,
             Step::RemoveConfiguration => {
-                super::report_kept_data(layout);
-                super::remove_files(self.reset)?;
+                super::report_kept_data(host, layout);
+                super::remove_files(host, reset)?;
                 ensure!(self.failures == 0, "{} steps failed, see above", self.failures);
-                println!(
+                host.print(
                     "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
-                     Please, check the contents of the $HOME/.kube/config file."
+                     Please, check the contents of the $HOME/.kube/config file.",
                 );
             }
         }
