@@ -219,7 +219,7 @@ impl History {
         let (edit, phase) = (self.pick(&EDITS), self.pick(&Phase::ALL));
         let world = &mut self.world;
         match event {
-            Event::Rejoin if !is_alone => world.rejoin(node, middle, late),
+            Event::Rejoin if !is_alone => world.rejoin(node, late, late),
             Event::AddControlNodes if is_alone => {
                 for fault in [middle, late] {
                     let added = world.add_machine(true);

@@ -84,10 +84,9 @@ impl World {
         self.note(if has_file { "hold_unit" } else { "disable_unit" }, node, UNIT);
     }
 
-    /// A reset removes the units and the firewall's rules, but not the directory of holds.
+    /// A reset removes the units, but not the directory of holds.
     pub fn forget_disabled_unit(&mut self, node: usize) {
         self.holds.retain(|hold| hold.node != node || hold.has_file);
-        self.firewalls.remove(&node);
         self.note("forget_disabled_units", node, "");
     }
 

@@ -189,8 +189,10 @@ impl Host for SimHost<'_> {
     }
 
     fn other_control_nodes(&self, settings: &Settings) -> Vec<SocketAddr> {
-        let servers: Servers =
-            serde_json::from_str(&self.read(&settings.layout.api_servers()).unwrap()).unwrap();
+        let Ok(text) = self.read(&settings.layout.api_servers()) else {
+            return Vec::new();
+        };
+        let servers: Servers = serde_json::from_str(&text).unwrap();
         servers
             .control_nodes
             .into_iter()

@@ -65,7 +65,7 @@ fn peers(host: &SimHost<'_>, settings: &Settings) -> Store {
     )
 }
 
-pub(super) fn leave(host: &SimHost<'_>, settings: &Settings) -> Result<()> {
+fn leave(host: &SimHost<'_>, settings: &Settings) -> Result<()> {
     if settings.has_store() {
         host.remove_member(&peers(host, settings), &settings.node)?;
     }
