@@ -59,7 +59,7 @@ run_suite() {
 
         clippy) lint_rust ;;
         kubectl-choice) deploy/kubectl/test.sh ;;
-        runner) tests/harness/test.sh ;;
+        runner) tests/harness/test.sh && $machines/test-steps.sh ;;
         release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;

@@ -18,7 +18,7 @@ base=$state/base work=$state/accidents programs=$state/accidents-programs poll=1
 # shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
 # shellcheck source=/dev/null
-. "$here/steps.sh"
+. "$here/two-steps.sh"
 
 finish() {
     local code=$?

@@ -10,16 +10,8 @@ key=$(printf '%064d' 7)
 . "$here/machine.sh"
 # shellcheck source=tests/system/machines/assert.sh
 . "$here/assert.sh"
-
-run_steps() {
-    local step
-    trap finish EXIT
-    for step in ${STEPS:-$*}; do
-        say "== $step"
-        "$step"
-    done
-    say "$suite: passed"
-}
+# shellcheck source=tests/system/machines/steps.sh
+. "$here/steps.sh"
 
 # configure_systemd_cgroups NAME: takes effect at containerd's next start.
 configure_systemd_cgroups() {
@@ -27,22 +19,41 @@ configure_systemd_cgroups() {
         'options = {SystemdCgroup = true}' >> "$work/$1/etc/containerd/config.toml"
 }
 
-finish() {
-    local code=$? file
+show_state() {
+    local file name journalctl=(timeout 5 journalctl --no-pager -o short-precise -n 30)
+    for file in "$work"/*.pid; do
+        [ -e "$file" ] || continue
+        name=$(basename "$file" .pid)
+        printf '\n--- %s\n' "$name"
+        machine "$name" "${journalctl[@]}"
+        machine "$name" "${journalctl[@]}" -p warning
+        machine "$name" "${journalctl[@]}" -u kubelet -u kube-apiserver
+        machine "$name" "${journalctl[@]}" -u containerd -u keelson-network
+        machine "$name" timeout 5 ps -eo pid,stat,etimes,wchan:20,comm
+        machine "$name" timeout 10 kubeadm status
+    done
+    [ -e "$work/admin.conf" ] || return 0
+    outside timeout 10 kubectl --kubeconfig "$work/admin.conf" events -A --types Warning
+    outside timeout 10 kubectl --kubeconfig "$work/admin.conf" get nodes,pods -A -o wide
+}
+
+# end_jobs PID...: loops end when the file `load` goes. A job that still runs after 30 s is killed.
+end_jobs() {
+    local pid end=$((SECONDS + 30))
     rm -f "$work/load"
-    wait
-    [ -z "${STEPS:-}" ] || exit $code
-    if [ $code != 0 ]; then
-        for file in "$work"/*.pid; do
-            machine "$(basename "$file" .pid)" timeout 5 journalctl --no-pager -o short-precise -n 40 || true
-        done
-    fi
-    machines_down
-    exit $code
+    for pid; do
+        while [ -e "/proc/$pid" ] && [ "$SECONDS" -lt "$end" ]; do sleep 0.1; done
+        [ ! -e "/proc/$pid" ] || kill "$pid" || true
+    done
+}
+
+tear_down() {
+    end_jobs "$@"
+    [ -n "${STEPS:-}" ] || machines_down
 }
 
 # quietly COMMAND...: shows the output only on failure.
-quietly() { "$@" > "$work/output" 2>&1 || { tail -n 20 "$work/output" >&2; return 1; }; }
+quietly() { "$@" > "$work/output" 2>&1 || { report_failure "failed: $*" "$(tail -n 20 "$work/output")"; return 1; }; }
 
 # milliseconds_since TIME, which is in microseconds.
 milliseconds_since() { echo $(((${EPOCHREALTIME/./} - $1) / 1000)); }

@@ -1,333 +1,102 @@
-# The steps of two.sh, in order; sourced, not run.
+# shellcheck shell=bash disable=SC2154,SC2034
+# Runs the steps of a machine test; sourced after assert.sh, not run. Expects: suite, and `set -e`.
+# STEPS="a b" runs only those steps. The last lines of a failed run are its report: the step, and the check's message.
+# The report also goes to $report_file, if that is set.
 
-show_machines() {
-    local name
-    for name in one two; do
-        printf '\n--- %s\n' "$name"
-        machine "$name" journalctl --no-pager -o short-precise -p warning -n 30 || true
-        machine "$name" journalctl --no-pager -o short-precise -u kubelet -u kube-apiserver -n 30 || true
-        machine "$name" journalctl --no-pager -o short-precise -u containerd -u keelson-network -n 30 || true
-        machine "$name" ps -eo pid,stat,etimes,wchan:20,comm || true
+# Tests replace these. The first prints what helps to explain a failure.
+show_state() { :; }
+# tear_down PID...: gets the background jobs that still run. `code` is the test's exit status.
+tear_down() { :; }
+
+# run_steps STEP...: each is a function's name, and may have arguments. The test is torn down when the shell exits.
+run_steps() {
+    local step_words
+    failure_log=$(mktemp) failure_stream=$(error_stream)
+    set -E
+    trap note_failure ERR
+    trap end_steps EXIT
+    # shellcheck disable=SC2086
+    [ -z "${STEPS:-}" ] || set -- $STEPS
+    for current_step; do
+        read -ra step_words <<< "$current_step"
+        [ ${#step_words[@]} != 0 ] || continue
+        : > "$failure_log"
+        say "== $current_step"
+        "${step_words[@]}"
     done
-    k events -A --types Warning || true
-    k get nodes,pods -A -o wide || true
+    say "$suite: passed"
 }
 
-collect_programs() {
-    local name
-    rm -rf "$programs" && mkdir -p "$programs"
-    for name in kubeadm kubelet kube-proxy keelson-network cluster-dns kube-store kube-apiserver kube-scheduler \
-        kube-controller-manager keelson-local-storage; do
-        ln "$bin/$name" "$programs/" 2> /dev/null || cp "$bin/$name" "$programs/"
-    done
+# try_steps STEP...: the same in a subshell, so that the script goes on after a failure. Sets `report`, which is empty
+# after a success, and adds it to `reports`. It must not be part of a condition, in which no step would fail.
+try_steps() {
+    local - report_file status
+    report_file=$(mktemp) report=''
+    set +e
+    (
+        set -e
+        run_steps "$@"
+    )
+    status=$?
+    [ $status = 0 ] || report=$(grep '' "$report_file" || echo "$suite ended with status $status")
+    reports+=${report:+$report$'\n'}
+    rm "$report_file"
 }
 
-import_images() {
-    local image
-    for image in pause web; do
-        machine "$1" ctr -n k8s.io images import --base-name keelson.local - < "$work/images/$image.tar" > /dev/null
-    done
+# Ends a script that has tried steps.
+exit_with_reports() {
+    printf %s "${reports:-}" >&2
+    [ -z "${reports:-}" ] || exit 1
+    exit 0
 }
 
-ready_nodes() { k get nodes --no-headers | awk '$2 == "Ready"' | wc -l; }
-
-control_plane_comes_up() {
-    machine one kubeadm init > "$work/init.log" 2>&1 || { tail -20 "$work/init.log"; return 1; }
-    grep -qF 'Your Kubernetes control-plane has initialized successfully!' "$work/init.log"
-    say "kubeadm init is done"
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
-    until_true 60 "the first node is Ready" equals 1 ready_nodes
-    fails_with 'already a node (control node one)' machine one kubeadm init
-}
-
-secrets_are_private() {
-    local open
-    open=$(machine one find /etc/kubernetes /var/lib/kubelet/pki \( -name '*.key' -o -name '*.conf' -o -name 'kubelet-client-*.pem' \) -type f -perm /077)
-    [ -z "$open" ] || { echo "others may read: $open" >&2; return 1; }
-    say "keys and kubeconfigs are private"
-}
-
-signatures() { k get configmap cluster-info -n kube-public -o jsonpath='{.data}'; }
-unsigned() { local all; all=$(signatures) && ! grep -qF "jws-kubeconfig-${1%%.*}" <<< "$all"; }
-
-tokens_are_managed() {
-    local token
-    read -r _ _ endpoint _ token _ pin <<< "$(machine one kubeadm token create --print-join-command)"
-    join=(kubeadm join "$endpoint" --token "$token" --discovery-token-ca-cert-hash "$pin")
-    known=$token
-    shows 'system:bootstrappers:kubeadm:default-node-token' machine one kubeadm token list
-    shows "$token" machine one kubeadm token list
-    equals 23 machine one bash -c 'kubeadm token generate | tr -d "\n" | wc -c'
-    gone=$(machine one kubeadm token create --description 'for nobody')
-    shows 'for nobody' machine one kubeadm token list
-    shows "bootstrap token \"${gone%%.*}\" deleted" machine one kubeadm token delete "$gone"
-    short=$(machine one kubeadm token create --ttl 1s)
-    fails_with 'already exists' machine one kubeadm token create "$known"
-    say "tokens are made, listed and deleted"
-}
-
-# refused WHAT TEXT ARGUMENTS...: a join that must fail with a text and leave nothing behind.
-refused() {
-    fails_with "$2" machine two kubeadm join "$endpoint" "${@:3}"
-    inventory two > "$work/two.after"
-    same "refused: $1" "$work/two.before" "$work/two.after"
-}
-
-wrong_tokens_are_refused() {
-    refused "a wrong CA pin" "none of the public keys" --token "$known" \
-        --discovery-token-ca-cert-hash sha256:0000000000000000000000000000000000000000000000000000000000000000
-    refused "an unknown token" "could not find a JWS signature" --token zzzzzz.0123456789abcdef --discovery-token-ca-cert-hash "$pin"
-    refused "a wrong secret" "failed to verify JWS signature" --token "${known%%.*}.0123456789abcdef" --discovery-token-ca-cert-hash "$pin"
-    until_true 30 "a deleted token is no longer signed" unsigned "$gone"
-    refused "a deleted token" "could not find a JWS signature" --token "$gone" --discovery-token-ca-cert-hash "$pin"
-    until_true 60 "an expired token is no longer signed" unsigned "$short"
-    refused "an expired token" "could not find a JWS signature" --token "$short" --discovery-token-ca-cert-hash "$pin"
-}
-
-machine_joins() {
-    machine two "${join[@]}" > "$work/join.log" 2>&1 || { tail -20 "$work/join.log"; return 1; }
-    grep -qF 'This node has joined the cluster:' "$work/join.log"
-    say "kubeadm join is done"
-    until_true 60 "both nodes are Ready" equals 2 ready_nodes
-    fails_with 'already a node (worker two)' machine two "${join[@]}"
-}
-
-# Only one optional add-on's program is installed.
-addons_are_switched() {
-    grep -qF 'skipping the ingress add-on' "$work/init.log"
-    fails_with 'keelson-ingress is not installed' machine one kubeadm addon enable ingress
-    until_true 60 "the default add-on runs on both machines" shows 2/2 machine one kubeadm addon list
-    machine one kubeadm addon disable local-storage
-    fails_with NotFound k get storageclass local-path
-    test ! -e "$work/two/etc/systemd/system/keelson-local-storage.service"
-    machine one kubeadm addon enable local-storage
-    until_true 60 "it runs again, as its own user" machine two pgrep -u keelson-local-storage
-}
-
-stopped_agent_shows_in_the_status() {
-    until_true 60 "all components are healthy" machine one kubeadm status
-    machine two systemctl stop keelson-agent
-    fails_with Unknown machine one kubeadm status
-    machine two systemctl start keelson-agent
-    until_true 60 "the restarted agent reports again" machine one kubeadm status
-}
-
-pods_on() { k get pods -l "app=$2" --field-selector "spec.nodeName=$1,status.phase=Running" -o name; }
-running_on() { pods_on "$1" "$2" | wc -l; }
-ip_of() { k get "$1" -o jsonpath='{.status.podIP}'; }
-
-pods_run_on_both() {
-    k taint nodes one node-role.kubernetes.io/control-plane- > /dev/null
-    k apply -f "$repo/deploy/sample/web.yaml" > /dev/null
-    k patch service web -p '{"spec":{"type":"NodePort"}}' > /dev/null
-    k scale deployment/web --replicas=4 > /dev/null
-    k rollout status deployment/web --timeout=120s > /dev/null
-    # These pods leave a lost node after two seconds instead of upstream's five minutes.
-    k cordon one > /dev/null
-    k apply -f "$here/quick.yaml" > /dev/null
-    k rollout status deployment/quick --timeout=60s > /dev/null
-    k uncordon one > /dev/null
-    on_one=$(pods_on one web | sed -n 1p) on_two=$(pods_on two web | sed -n 1p)
-    [ -n "$on_one" ] && [ -n "$on_two" ] || { echo "not on both machines: $(k get pods -o wide)" >&2; return 1; }
-    equals 2 running_on two quick
-    say "pods run on both machines"
-}
-
-fetch_from() { k exec "$1" -- fetch "$2"; }
-page='exec 3<>/dev/tcp/$0/$1; printf "GET / HTTP/1.0\r\n\r\n" >&3; cat <&3'
-# From a machine itself, and from outside: neither has curl.
-fetch_on() { machine "$1" timeout 3 bash -c "$page" "$2" "$3"; }
-fetch_outside() { outside timeout 3 bash -c "$page" "$1" "$2"; }
-
-traffic_flows() {
-    local name address port
-    until_true 30 "from the first machine's pod to the second's" equals "Hello from ${on_two#pod/}" fetch_from "$on_one" "$(ip_of "$on_two")"
-    until_true 30 "from the second machine's pod to the first's" equals "Hello from ${on_one#pod/}" fetch_from "$on_two" "$(ip_of "$on_one")"
-    address=$(k get service web -o jsonpath='{.spec.clusterIP}') port=$(k get service web -o jsonpath='{.spec.ports[0].nodePort}')
-    for name in one two; do
-        until_true 30 "the Service answers on machine $name" shows "Hello from web" fetch_on $name "$address" 80
-    done
-    for name in 1 2; do
-        until_true 30 "its node port answers from outside at machine $name" shows "Hello from web" fetch_outside 10.98.7.$name "$port"
-    done
-    for name in "$on_one" "$on_two"; do
-        until_true 30 "its names resolve in $name" shows "Hello from web" fetch_from "$name" web.default.svc.cluster.local
-        shows "Hello from web" fetch_from "$name" web
-        # The other machine's endpoints too: every pod answers sooner or later.
-        until_true 30 "it reaches the other machine's pods" shows "Hello from $([ "$name" = "$on_one" ] && echo "${on_two#pod/}" || echo "${on_one#pod/}")" fetch_from "$name" web
+# The calls are gone by the time that the shell exits. This keeps those from the failed command up to the step.
+note_failure() {
+    local frame
+    failed_calls=''
+    for ((frame = 1; frame < ${#FUNCNAME[@]}; frame++)); do
+        [ "${FUNCNAME[frame]}" != run_steps ] || break
+        failed_file=${BASH_SOURCE[frame]} failed_line=${BASH_LINENO[frame - 1]}
+        failed_calls+=${failed_calls:+ < }${failed_file##*/}:$failed_line
     done
 }
 
-streams_reach_the_joined_machine() {
-    local forward
-    equals "${on_two#pod/}" k exec "$on_two" -- hostname
-    equals inside k exec -i "$on_two" -- cat <<< inside
-    k exec "$on_two" -- sh -c 'echo told > /proc/1/fd/1'
-    until_true 10 "logs come from the joined machine" equals told k logs "$on_two"
-    k cp "$here/../../harness/inventory.sh" "${on_two#pod/}:/tmp/inventory.sh" > /dev/null
-    k exec "$on_two" -- cat /tmp/inventory.sh | cmp - "$here/../../harness/inventory.sh"
-    k port-forward "$on_two" :80 > "$work/forward" 2>&1 & forward=$!
-    until_true 10 "port-forward listens" grep -q 'Forwarding from 127.0.0.1' "$work/forward"
-    shows "Hello from ${on_two#pod/}" fetch_outside 127.0.0.1 "$(sed -n 's/Forwarding from 127.0.0.1:\([0-9]*\) .*/\1/p' "$work/forward")"
-    kill $forward
-    say "exec, cp and port-forward reach the joined machine"
+# describe_failure STATUS: at most 11 lines, because CI shows the last 12.
+describe_failure() {
+    echo "$suite failed in step ${current_step:-}, after $SECONDS s, with status $1"
+    [ -z "${failed_calls:-}" ] || echo "at $failed_calls: $(sed -n "${failed_line}s/^ *//p" "$failed_file")"
+    if [ -s "$failure_log" ]; then
+        head -n 1 "$failure_log"
+        tail -n +2 "$failure_log" | tail -n 5
+    elif [ -f /dev/stderr ]; then
+        # A plain command has failed, so its message is at the end of the log.
+        tail -n 9 /dev/stderr
+    fi
 }
 
-component() { k get pod -n kube-system "$1" -o jsonpath="$2"; }
-
-components_show_as_pods() {
-    local forward count uid status='.status.containerStatuses[0]'
-    k wait -n kube-system --for=condition=Ready --timeout=30s \
-        pod/{etcd,kube-{apiserver,controller-manager,scheduler}}-one pod/{kube-proxy,coredns}-{one,two} > /dev/null
-    test -n "$(k logs -n kube-system etcd-one --tail 1)"
-    fails_with 'stands for the systemd unit' k exec -n kube-system etcd-one -- true
-    k port-forward -n kube-system etcd-one :2381 > "$work/unit-forward" 2>&1 & forward=$!
-    until_true 10 "port-forward listens" grep -q 'Forwarding from 127.0.0.1' "$work/unit-forward"
-    shows HTTP/1. fetch_outside 127.0.0.1 "$(sed -n 's/Forwarding from 127.0.0.1:\([0-9]*\) .*/\1/p' "$work/unit-forward")"
-    kill $forward
-    count=$(component kube-proxy-two "{$status.restartCount}") uid=$(component kube-proxy-two '{.metadata.uid}')
-    machine two systemctl kill --signal KILL kube-proxy
-    until_true 30 "a unit's crash is a restart of its pod" equals "$((count + 1)) 137 true" \
-        component kube-proxy-two "{$status.restartCount} {$status.lastState.terminated.exitCode} {$status.ready}"
-    k logs -n kube-system kube-proxy-two --previous > /dev/null
-    k delete pod -n kube-system kube-proxy-two --timeout=30s > /dev/null
-    until_true 30 "a deleted component's pod returns" omits "$uid" component kube-proxy-two '{.metadata.uid}'
-}
-
-# The pods of short toleration, on the second machine.
-quick_moves_to_two() {
-    k cordon one > /dev/null
-    k rollout restart deployment/quick > /dev/null
-    k rollout status deployment/quick --timeout=60s > /dev/null
-    k uncordon one > /dev/null
-    # A rollout is complete while the old pods still terminate.
-    until_true 30 "only the new pods run on the second machine" equals 2 running_on two quick
-}
-
-ready_addresses() { k get endpoints web -o jsonpath='{.subsets[*].addresses[*].ip}' | wc -w; }
-
-condition_of_two() { k get node two -o jsonpath='{.status.conditions[?(@.type=="Ready")].status}'; }
-
-# The agent also annotates the Lease, but too seldom for every run to meet it.
-annotate_lease_and_show_condition() {
-    k annotate lease two -n kube-node-lease --overwrite "example.com/time=$SECONDS" > /dev/null && condition_of_two
-}
-
-# A paused kubelet is silent while its pods run on, as one behind a network that is cut for a while.
-node_is_silent_for_a_while() {
-    machine two systemctl service-watchdogs no
-    machine two bash -c 'kill -STOP $(pidof kubelet)'
-    say "the second machine's kubelet is paused"
-    poll=1 until_true 90 "its node is given up" equals Unknown annotate_lease_and_show_condition
-    until_true 30 "the Service does without its pods" equals "$(running_on one web)" ready_addresses
-    machine two bash -c 'kill -CONT $(pidof kubelet)'
-    until_true 20 "the node is Ready as soon as it speaks again" equals True condition_of_two
-    until_true 20 "the Service has its pods again" equals 4 ready_addresses
-    # Those of short toleration left meanwhile.
-    quick_moves_to_two
-}
-
-power_is_cut() {
-    machine_off two
-    say "the second machine's power is cut"
-    until_true 90 "its node is not Ready" equals Unknown condition_of_two
-    until_true 30 "it is tainted" shows NoExecute k get node two -o jsonpath='{.spec.taints[?(@.key=="node.kubernetes.io/unreachable")].effect}'
-    until_true 60 "its pods of short toleration are replaced" equals 2 running_on one quick
-    # Others tolerate a lost node for five minutes; the operator need not wait.
-    k delete node two > /dev/null
-}
-
-certificates_are_renewed() {
-    local before after
-    shows 'RESIDUAL TIME' machine one kubeadm certs check-expiration
-    before=$(machine one sha256sum /etc/kubernetes/pki/apiserver.crt /etc/kubernetes/admin.conf)
-    shows 'certificate for serving the Kubernetes API renewed' machine one kubeadm certs renew all
-    after=$(machine one sha256sum /etc/kubernetes/pki/apiserver.crt /etc/kubernetes/admin.conf)
-    [ "$before" != "$after" ] || { echo "no certificate was renewed" >&2; return 1; }
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
-    until_true 30 "certificates are renewed, and used" shows one k get node one
-    until_true 120 "all pods of the removed node are replaced" equals 4 running_on one web
-}
-
-reaches_second_machine() { equals "Hello from ${on_two#pod/}" fetch_from "$(pods_on one web | sed -n 1p)" "$(ip_of "$on_two")"; }
-
-machine_comes_back() {
-    machine_boot two
-    say "the second machine is switched on"
-    until_true 60 "it is Ready by itself" equals 2 ready_nodes
-    quick_moves_to_two
-    on_two=$(pods_on two quick | sed -n 1p)
-    until_true 30 "its pods answer again" reaches_second_machine
-}
-
-control_plane_reboots() {
-    local address
-    address=$(ip_of "$on_two")
-    machine_shutdown one
-    say "the first machine is shut down"
-    shows "Hello from ${on_two#pod/}" fetch_on two "$address" 80
-    machine_boot one
-    until_true 60 "its API server is back" equals ok k get --raw /readyz
-    until_true 60 "both nodes are Ready" equals 2 ready_nodes
-    k rollout status deployment/web --timeout=60s > /dev/null
-    say "its pods are available"
-    until_true 60 "they answer on the other machine" shows "Hello from web" fetch_on two "$(k get service web -o jsonpath='{.spec.clusterIP}')" 80
-    until_true 60 "they reach the other machine's pods" reaches_second_machine
-}
-
-# Machines that were reset make a cluster again, this time from files.
-cluster_is_made_from_files() {
-    cp "$here/init.yaml" "$work/one/root/init.yaml"
-    cp "$here/join.yaml" "$work/two/root/join.yaml"
-    equals ok machine one kubeadm config validate --config /root/init.yaml
-    machine one kubeadm init --config /root/init.yaml > "$work/init.log" 2>&1 || { tail -20 "$work/init.log"; return 1; }
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
-    machine two kubeadm join --config /root/join.yaml > "$work/join.log" 2>&1 || { tail -20 "$work/join.log"; return 1; }
-    until_true 60 "machines that were reset are a cluster again" equals 2 ready_nodes
-    equals "17 17" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
-    equals file k get node one -o jsonpath='{.metadata.labels.made-by}'
-    shows node-monitor-grace-period=20s machine one bash -c 'tr "\0" "\n" < /proc/$(pidof kube-controller-manager)/cmdline'
-}
-
-# The replacement is the ptp plugin with static routes between the nodes.
-pod_network_is_replaced() {
-    local name own=0 conflist=etc/cni/net.d/20-other.conflist
-    # Such routes need a network that carries pod addresses.
-    outside nft flush ruleset bridge
-    machine one kubeadm init --token abcdef.0123456789abcdef --addons none --skip-phases addon/network \
-        --pod-network-cidr 10.250.0.0/16 > "$work/init.log"
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
-    machine two kubeadm join --config /root/join.yaml > "$work/join.log"
-    until_true 60 "pods can be created" k get serviceaccount default
-    equals 0 ready_nodes
-    k run early --image keelson.local/web:1 --overrides '{"spec": {"nodeName": "two"}}' > /dev/null
-    until_true 60 "a pod waits for the network" shows NetworkNotReady k events --for pod/early
-    until_true 10 "the kubelet logs why" shows NetworkNotReady machine two journalctl -u kubelet
-    for name in one two; do
-        test ! -e "$work/$name/etc/systemd/system/keelson-network.service"
-        test ! -e "$work/$name/etc/cni/net.d/10-keelson.conflist"
-        own=$((own + 1))
-        mkdir -p "$work/$name/${conflist%/*}"
-        jq -n --arg subnet "10.250.$own.0/24" '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
-            ipam: {type: "host-local", subnet: $subnet, routes: [{dst: "0.0.0.0/0"}]}}]}' > "$work/$name/$conflist"
-        machine $name ip route add "10.250.$((3 - own)).0/24" via "10.98.7.$((3 - own))"
-        k run "on-$name" --image keelson.local/web:1 --overrides "{\"spec\": {\"nodeName\": \"$name\"}}" > /dev/null
-    done
-    until_true 60 "another pod network makes both nodes Ready" equals 2 ready_nodes
-    k expose pod on-two --port 80 > /dev/null
-    until_true 60 "its pods reach a Service on the other node by name" equals "Hello from on-two" fetch_from on-one on-two
-    until_true 60 "the waiting pod gets an address of that network" shows 10.250.2. ip_of pod/early
-    until_true 120 "DNS pods replace the nodes' endpoints" equals endpointslice-controller.k8s.io k get endpointslices \
-        -n kube-system -l kubernetes.io/service-name=kube-dns \
-        -o 'jsonpath={.items[*].metadata.labels.endpointslice\.kubernetes\.io/managed-by}'
-    until_true 60 "the DNS pods resolve names" equals "Hello from on-two" fetch_from on-one on-two
-}
-
-machines_are_reset() {
-    local name
-    for name in two one; do
-        machine $name kubeadm reset --force > "$work/reset.log" 2>&1 || { tail -20 "$work/reset.log"; return 1; }
-        inventory $name > "$work/$name.after"
-        same "kubeadm reset left nothing on machine $name" "$work/$name.before" "$work/$name.after"
-    done
+# The hooks run in subshells, so that no failure of theirs can lose the report.
+end_steps() {
+    local code=$? text='' background status
+    set +e
+    trap - ERR
+    if [ $code != 0 ]; then
+        text=$(describe_failure $code)
+        (show_state)
+    fi
+    background=$(jobs -rp)
+    # Otherwise the shell may announce a killed job below the report.
+    disown -a
+    : > "$failure_log"
+    (
+        set -e
+        # shellcheck disable=SC2086
+        tear_down $background
+    )
+    status=$?
+    if [ $code = 0 ] && [ $status != 0 ]; then
+        code=$status text=$(current_step=tear_down failed_calls='' describe_failure $status)
+    fi
+    rm -f "$failure_log"
+    [ -z "$text" ] || tee "${report_file:-/dev/null}" <<< "$text" >&2
+    exit $code
 }

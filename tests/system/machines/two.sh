@@ -14,7 +14,7 @@ export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
 base=$state/base work=$state/two programs=$state/programs
 . "$here/machine.sh"
 . "$here/assert.sh"
-. "$here/steps.sh"
+. "$here/two-steps.sh"
 
 finish() {
     code=$?

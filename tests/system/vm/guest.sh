@@ -114,7 +114,7 @@ guest_off() {
 
 no_guest_unit_crashed() { absent guest journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1; }
 
-# machines_down removes the emulated machines too. After a failure, which `finish` has in `code`, it prints their logs first.
+# machines_down removes the emulated machines too. After a failure, which steps.sh has in `code`, it prints their logs first.
 eval "nspawn_$(declare -f machines_down)"
 machines_down() {
     local file guest_name
