@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# What the tests that install packages share; sourced, not run. Expects: here, suite, bin.
+# Builds the machines and the cluster of a test, and removes them; sourced, not run. Expects: here, suite, bin.
 # STEPS="a b" runs only those steps and leaves the machines running; STEPS=machines_down removes them.
 repo=$here/../../..
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
@@ -85,14 +85,60 @@ new_machine() {
     import_image "$1" web
 }
 
+# new_machines NAME...: machines 1, 2 and so on.
+new_machines() {
+    local name number=0
+    for name; do new_machine "$name" $((++number)); done
+}
+
+# machines_with_package NAME...: prepares everything, and installs the Debian package on those new machines.
+machines_with_package() {
+    local name
+    prepare deb
+    new_machines "$@"
+    for name; do install_deb "$name"; done
+}
+
+# add_programs FROM TO [NAME...]: the programs that every cluster needs, and those named.
+add_programs() {
+    local names=(kubeadm kubelet keelson-network cluster-dns kube-{proxy,store,apiserver,scheduler,controller-manager} "${@:3}")
+    local sources=("${names[@]/#/"$1"/}")
+    mkdir -p "$2"
+    cp -Lfl "${sources[@]}" "$2" 2> /dev/null || cp -L --preserve=links --remove-destination "${sources[@]}" "$2"
+}
+
+# add_curl NAME: this host's, because the base system has none.
+add_curl() {
+    local file
+    install "$(command -v curl)" "$work/$1/usr/bin/"
+    ldd "$(command -v curl)" | grep -o '/[^ ]*' | while read -r file; do
+        [ -e "$work/$1$file" ] || install -D "$file" "$work/$1$file"
+    done
+}
+
 import_image() { machine "$1" ctr -n k8s.io images import - < "$work/images/$2.tar" > /dev/null; }
 install_deb() { quietly machine "$1" sh -c 'dpkg -i /usr/local/bin/packages/*.deb'; }
+install_tarball() { quietly machine "$1" sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'; }
 use_admin_of() { cp "$work/$1/etc/kubernetes/admin.conf" "$work/admin.conf"; }
 
 # join NAME ADDRESS [FLAG...]
-join() { machine "$1" kubeadm join "$2:6443" --token $token --discovery-token-unsafe-skip-ca-verification "${@:3}"; }
+join() { machine "$1" "${kubeadm_path:-kubeadm}" join "$2:6443" --token $token --discovery-token-unsafe-skip-ca-verification "${@:3}"; }
 join_control() { join "$1" "$2" --control-plane --certificate-key "$key" "${@:3}"; }
 upload_keys() { quietly machine "$1" kubeadm init phase upload-certs --upload-certs --certificate-key "$key"; }
+
+# form_cluster "NAME..." [FLAG...]: the first machine runs init with the flags. The others join it, as control nodes if
+# their names begin with c. Optional: join_address, kubeadm_path.
+form_cluster() {
+    local names name role
+    read -ra names <<< "$1"
+    quietly machine "${names[0]}" "${kubeadm_path:-kubeadm}" init "${@:2}"
+    for name in "${names[@]:1}"; do
+        role=()
+        [[ $name != c* ]] || role=(--control-plane --certificate-key "$key")
+        quietly join "$name" "${join_address:-10.98.7.1}" "${role[@]}"
+    done
+    use_admin_of "${names[0]}"
+}
 
 healthy() { until_true 180 "kubeadm status on $1 reports a healthy cluster" machine "$1" kubeadm status; }
 

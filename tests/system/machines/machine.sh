@@ -31,7 +31,7 @@ machines_up() {
     outside bash -ec "$(profile network)"
 }
 
-# Removes the machines and their network, also those of a run that was killed.
+# Removes the machines, their network and the programs beside them, also those of a run that was killed.
 machines_down() {
     local pid
     for pid in "$work"/*.pid; do
@@ -39,7 +39,7 @@ machines_down() {
     done
     [ ! -e "/run/netns/$machines_netns" ] || ip netns del "$machines_netns"
     ! mountpoint -q "$work" || umount -R -l "$work"
-    rm -rf "$work"
+    rm -rf "$work" "$work.programs"
 }
 
 # machine_create NAME N: a new machine, switched off.
@@ -110,7 +110,7 @@ machine_boot() {
     disown
     end=$((SECONDS + 60))
     until machine "$name" systemctl is-active containerd.service > /dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || { tail -20 "$work/$name.console" >&2; echo "machine $name did not boot" >&2; return 1; }
+        [ "$SECONDS" -lt "$end" ] || { report_failure "machine $name did not boot" "$(tail -20 "$work/$name.console")"; return 1; }
         sleep 0.2
     done
     outside env name="$name" bash -ec "$(profile link)"
@@ -181,7 +181,7 @@ machine_ended() {
         left=$(for dir in $dirs; do find "$dir" -depth -type d ! -exec rmdir {} \; -print 2> /dev/null || true; done)
         [ -n "$left" ] || ! kill -0 "$(cat "$work/$1.pid")" 2> /dev/null || left=its-process
         [ -n "$left" ] || return 0
-        [ "$SECONDS" -lt "$end" ] || { echo "machine $1 did not end: ${left:0:300}" >&2; return 1; }
+        [ "$SECONDS" -lt "$end" ] || { report_failure "machine $1 did not end: ${left:0:300}"; return 1; }
         sleep 0.1
     done
 }
