@@ -3,33 +3,16 @@
 # a taken port, a full disk, an exceeded quota, a stopped store, a changed address, a deleted Node, expired and damaged
 # certificates, lost units, a frozen agent, a dead node, and a control node with an external etcd.
 #   accidents.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# STEPS="a b" runs only those steps and leaves the machines running; STEPS=machines_down removes them.
 # shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
-repo=$here/../../..
-bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release}
-state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
-base=$state/base work=$state/accidents programs=$state/accidents-programs poll=1
-# shellcheck source=tests/system/machines/machine.sh
-. "$here/machine.sh"
-# shellcheck source=tests/system/machines/assert.sh
-. "$here/assert.sh"
+suite=accidents bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
 # shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
-# shellcheck source=/dev/null
-. "$here/two-steps.sh"
-
-finish() {
-    local code=$?
-    [ -z "${STEPS:-}" ] || exit $code
-    [ $code = 0 ] || { show_machines; machine one kubeadm status || true; }
-    machines_down
-    rm -rf "$programs"
-    exit $code
-}
-
-healthy() { until_true 180 "the cluster is healthy" machine one kubeadm status; }
+# Links on the disk take no memory.
+programs=$work.programs
 
 write_config() {
     cat > "$work/one/root/cluster.yaml" <<YAML
@@ -55,11 +38,11 @@ cluster_comes_up() {
     machine one sh -c 'mkdir /var/lib/etcd && mount -t tmpfs -o size=512m,mode=700 store /var/lib/etcd'
     write_config 16
     shows 'kubeadm status' machine one kubeadm init --config /root/cluster.yaml --addons ingress
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
+    use_admin_of one
     test -d "$work/one/etc/kubernetes/manifests"
     machine one test -x /opt/cni/bin/bridge
     shows KubeDNS k cluster-info
-    healthy
+    healthy one
 }
 
 address_of_two() { k get node two -o jsonpath='{.status.addresses[?(@.type=="InternalIP")].address}'; }
@@ -74,11 +57,11 @@ worker_with_nat_and_a_web_server_joins() {
         systemd-run --quiet --unit web systemd-socket-activate --listen 80 --accept true'
     shows 'port 80 is in use' machine two "${join[@]}"
     equals 10.98.7.2 address_of_two
-    healthy
+    healthy one
     quietly k create ingress first --rule 'first.test/=absent:80'
     status_shows one '^two +keelson-ingress +Unhealthy .*port'
     machine two systemctl stop web
-    healthy
+    healthy one
     quietly k delete ingress first
     machine two kubeadm status
     machine two kubeadm certs check-expiration | tee "$work/expiration"
@@ -90,7 +73,7 @@ full_disk_shows() {
     fails_with 'No space left' machine one dd if=/dev/zero of=/var/lib/etcd/filler bs=1M
     status_shows one '^one +kube-store +Unhealthy .*disk is full'
     machine one rm /var/lib/etcd/filler
-    healthy
+    healthy one
 }
 
 damaged_member_on_a_full_disk() {
@@ -104,7 +87,7 @@ damaged_member_on_a_full_disk() {
     machine one rm /var/lib/etcd/filler
     machine one kubeadm repair member
     k get configmap before-the-damage
-    healthy
+    healthy one
 }
 
 # fill_store NAMESPACE
@@ -120,7 +103,7 @@ compaction_ends_the_alarm() {
     fill_store first
     k -n first delete configmaps --all --wait=false > /dev/null
     machine one kube-store compact
-    healthy
+    healthy one
 }
 
 quota_is_raised_under_the_alarm() {
@@ -128,7 +111,7 @@ quota_is_raised_under_the_alarm() {
     write_config 256
     machine one kubeadm upgrade apply --config /root/cluster.yaml --force
     k create configmap after --from-file "$work/large"
-    healthy
+    healthy one
     shows 'kubeadm upgrade node' machine one kubeadm status
     machine one kubeadm upgrade plan | grep -E '^two .* old$'
     machine two kubeadm upgrade node
@@ -149,7 +132,7 @@ status_and_bundle_work_without_the_api() {
     shows 'fix kube-store first' tar -xzOf "$work/one/root/bundle.tar.gz" keelson-one/status.txt
     absent grep -e 'PRIVATE KEY' -e 'not collected' -e "${token#*.}" "$work/bundle"
     machine one systemctl start kube-store
-    healthy
+    healthy one
 }
 
 worker_changes_its_address() {
@@ -160,7 +143,7 @@ worker_changes_its_address() {
     kill_at two 'Kept the old files' kubeadm repair address
     machine two kubeadm repair address
     equals 10.98.7.12 address_of_two
-    healthy
+    healthy one
 }
 
 pod_range_of() { k get node "$1" -o jsonpath='{.spec.podCIDR}'; }
@@ -188,7 +171,7 @@ deleted_node_returns_with_another_range() {
     until_true 180 "the old pod serves from $new" serves_from old "$new"
     k delete node other
     k delete pod old new --grace-period=1
-    healthy
+    healthy one
 }
 
 # expired_kubeconfig USER GROUP
@@ -207,14 +190,14 @@ expired_nodes_return() {
     local token
     expire_kubelet one
     machine one systemctl start --no-block kubelet keelson-agent
-    healthy
+    healthy one
 
     expired_kubeconfig kubernetes-admin kubeadm:cluster-admins > "$work/one/etc/kubernetes/admin.conf.new"
     expire_kubelet one
     mv "$work/one/etc/kubernetes/admin.conf"{.new,}
     kill_at one 'Kept the old files' kubeadm repair certificates
     machine one kubeadm repair certificates
-    healthy
+    healthy one
 
     expired_kubeconfig keelson:kube-proxy:two keelson:kube-proxy > "$work/two/etc/kubernetes/kube-proxy.conf"
     expire_kubelet two
@@ -226,7 +209,7 @@ expired_nodes_return() {
     kill_at two 'TLS Bootstrap' kubeadm repair certificates --token "$token"
     machine two kubeadm repair certificates --token "$token"
     shows 'are valid' machine two kubeadm repair certificates
-    healthy
+    healthy one
 }
 
 damaged_credentials_are_replaced() {
@@ -234,16 +217,16 @@ damaged_credentials_are_replaced() {
         systemctl restart --no-block kube-store kube-scheduler'
     status_shows one '^one +certificates +Unhealthy .*damaged.*kubeadm repair certificates'
     machine one kubeadm repair certificates
-    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
+    use_admin_of one
     machine two truncate -s 0 /etc/kubernetes/network.conf
     status_shows one '^two +certificates +Unhealthy .*network.conf'
     machine two kubeadm repair certificates
-    healthy
+    healthy one
 
     # What a power cut leaves between the two renames of a renewal.
     machine one sh -ec 'cd /etc/kubernetes/pki; cp apiserver.crt /root; kubeadm certs renew apiserver; cp /root/apiserver.crt .
         systemctl restart --no-block kube-apiserver keelson-agent'
-    healthy
+    healthy one
 }
 
 lost_units_are_rewritten() {
@@ -253,7 +236,7 @@ lost_units_are_rewritten() {
     machine two truncate -s 0 /etc/systemd/system/kube-proxy.service
     status_shows one '^two +kube-proxy +Unhealthy .*unit file.*kubeadm upgrade node'
     machine two kubeadm upgrade node
-    healthy
+    healthy one
 }
 
 frozen_agent_shows() {
@@ -261,7 +244,7 @@ frozen_agent_shows() {
     status_shows two '^two +keelson-agent +Unhealthy .*signal'
     poll=10 status_shows one '^two +keelson-agent +Unknown'
     machine two systemctl kill --kill-whom main --signal CONT keelson-agent
-    healthy
+    healthy one
 }
 
 dead_node_shows_at_once() {
@@ -284,31 +267,20 @@ external_etcd_is_reported_and_survives_a_move() {
     machine one sh -ec 'sed -i s,10.98.7.1/,10.98.7.11/, /etc/systemd/network/10-host0.network; networkctl reload'
     status_shows one '^one +address +Unhealthy .*kubeadm repair address'
     machine one kubeadm repair address
-    healthy
+    healthy one
     machine two systemctl stop etcd
     status_shows one '^one +etcd:.* +Unhealthy .*repair the external etcd'
 }
 
 create_machines() {
-    "$here/base.sh" "$base"
-    collect_programs
-    ln "$bin/keelson-ingress" "$programs/" 2> /dev/null || cp "$bin/keelson-ingress" "$programs/"
-    machines_up
-    "$repo/deploy/images/build.sh" "$work/images"
-    machine_create one 1
-    machine_create two 2
-    machine_boot one
-    machine_boot two
-    import_images two
+    prepare_machines
+    add_programs "$bin" "$programs" keelson-{local-storage,ingress}
+    new_machines one two
+    import_image two pause
 }
 
-trap finish EXIT
-for step in ${STEPS:-create_machines overlapping_ranges_are_refused missing_default_route_is_reported cluster_comes_up \
+run_steps create_machines overlapping_ranges_are_refused missing_default_route_is_reported cluster_comes_up \
     worker_with_nat_and_a_web_server_joins full_disk_shows damaged_member_on_a_full_disk compaction_ends_the_alarm \
     quota_is_raised_under_the_alarm status_and_bundle_work_without_the_api worker_changes_its_address deleted_node_returns_with_another_range \
     expired_nodes_return damaged_credentials_are_replaced lost_units_are_rewritten frozen_agent_shows \
-    dead_node_shows_at_once external_etcd_is_reported_and_survives_a_move}; do
-    say "== $step"
-    "$step"
-done
-say "accidents: passed"
+    dead_node_shows_at_once external_etcd_is_reported_and_survives_a_move
