@@ -173,7 +173,7 @@ deploy_application() {
 }
 
 # unchanged NAME WHAT: a machine's inventory is the one saved in NAME.before.
-unchanged() { same "$2" "$work/$1.before" <(inventory "$1"); }
+unchanged() { inventory "$1" > "$work/$1.after" && same "$2" "$work/$1".{before,after}; }
 
 containers() { machine "$1" ctr -n k8s.io tasks list | sort; }
 
