@@ -37,7 +37,7 @@ install_package() {
 set_up() {
     local flags='' refusal
     while read -r refusal <&3; do
-        if shell "$1" "$2" > "$work/refusal" 2>&1; then echo "preflight did not stop" >&2; return 1; fi
+        if shell "$1" "$2" > "$work/refusal" 2>&1; then report_failure "preflight did not stop"; return 1; fi
         shows "$refusal" cat "$work/refusal"
         test ! -e "$work/$1/etc/kubernetes/keelson-node.json"
         quietly shell "$1" "$(sed -En "s/^\t\t((ip6?tables|nft).*)/\1/p; s/.*ERROR.*run '(.*)'$/\1/p" "$work/refusal")"
@@ -160,7 +160,7 @@ reset_both() {
     done
 }
 
-selected=("${@:2}") table=$'| Profile | Result |\n|---|---|' status=0
+selected=("${@:2}") table=$'| Profile | Result |\n|---|---|'
 [ ${#selected[@]} != 0 ] || mapfile -t selected < <(sed -n 's/^\[\(.*\)\]$/\1/p' "$here/profiles.txt")
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
@@ -169,15 +169,9 @@ programs=${KEELSON_PACKAGES:-$scratch/packages}
 for KEELSON_PROFILES in "${selected[@]}"; do
     suite=hosts-${KEELSON_PROFILES//,/-} result=Passed
     work=$state/$suite machines_netns=keelson-$suite
-    # A subshell that is part of a condition would not stop at a failure.
-    set +e
-    (
-        set -e
-        run_steps install_package init join_worker image traffic claim later_addon reload reboot_both reset_both
-    ) | tee "$scratch/log"
-    [ "${PIPESTATUS[0]}" = 0 ] || result="Failed at $(sed -n 's/^\[ *[0-9]*s\] == //p' "$scratch/log" | tail -n 1)" status=1
-    set -e
+    try_steps install_package init join_worker image traffic claim later_addon reload reboot_both reset_both
+    [ -z "$report" ] || result="Failed at $(sed -n '1s/.* in step \([^,]*\),.*/\1/p' <<< "$report")"
     table+=$'\n'"| \`$KEELSON_PROFILES\` | $result |"
 done
 echo "$table"
-exit $status
+exit_with_reports
