@@ -9,7 +9,10 @@ out=$(realpath -m "${CARGO_TARGET_DIR:-target}/histories")
 mkdir -p "$out"
 KEELSON_SIM_SCRIPTS=$out KEELSON_SIM_SEEDS=$first..=$last tests/harness/unit-test.sh kubeadm sim::histories
 "$here/histories/layer.sh" "$bin" "$out/layer"
+: > "$out/reports"
 # shellcheck disable=SC2016
 seq "$first" "$last" | xargs -P "${JOBS:-2}" -I SEED sh -c '
-    "$0" "$1/layer" "$1/SEED.history" > "$1/SEED.log" 2>&1 || { echo "seed SEED failed: see $1/SEED.log"; exit 1; }
-    tail -n 1 "$1/SEED.log"' "$here/histories/replay.sh" "$out"
+    rm -f "$1/SEED.report"
+    "$0" "$1/layer" "$1/SEED.history" > "$1/SEED.log" 2>&1 && exec tail -n 1 "$1/SEED.log"
+    { echo "seed SEED failed: see $1/SEED.log"; cat "$1/SEED.report"; } | tee -a "$1/reports"
+    exit 1' "$here/histories/replay.sh" "$out" || { cat "$out/reports" >&2; exit 1; }

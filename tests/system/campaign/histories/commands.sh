@@ -50,7 +50,7 @@ run() {
     [ "$2" != any ] || needs_operator=yes
     attempt "$1" "${@:3}" ${broken:+--health-timeout=30s} || result=fails
     mend_release
-    [ "$2" = any ] || [ "$2" = $result ] || { echo "the command $result, but in the simulation it $2" >&2; return 1; }
+    [ "$2" = any ] || [ "$2" = $result ] || { report_failure "the command $result, but in the simulation it $2"; return 1; }
 }
 
 # Whether the node's record says that init, join or restore has finished.

@@ -26,7 +26,7 @@ follow_advice() {
     # Advice on a machine that is still starting would be premature.
     kubeadm "$(first_control_node)" status --wait 20s > /dev/null 2>&1 || true
     until has_no_journals && [ ${#lost[@]} = 0 ] && "$1" > /dev/null; do
-        [ $SECONDS -lt $end ] || { echo "the product's advice does not mend the cluster" >&2; is_healthy; return 1; }
+        [ $SECONDS -lt $end ] || { report_failure "the product's advice does not mend the cluster" "$(is_healthy)"; return 1; }
         for name in $(nodes); do
             while read -ra command && [ ${#command[@]} != 0 ]; do
                 say "advice for $name: ${command[*]}"

@@ -13,6 +13,7 @@ declare -A address=() off=()
 lost=()
 # Set while the operator may have to follow the product's advice. Otherwise the cluster must heal by itself.
 needs_operator=''
+report_file=${history%.*}.report
 # shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 # shellcheck source=tests/system/machines/upstream.sh
@@ -22,26 +23,19 @@ for part in nodes start commands accidents holds checks operator; do
     . "$own/$part.sh"
 done
 
-clean_up() {
-    local code=$? name
-    rm -f "$work/load"
-    if [ $code != 0 ]; then
-        for name in $(nodes); do
-            chroot "$work/$name" journalctl --directory /var/log/journal --no-pager -o short-precise > "${history%.*}.$name.log" || true
-        done
-        [ -z "${KEEP:-}" ] || exit $code
-    fi
-    machines_down
-    wait
-    exit $code
+# Also for machines that are off.
+show_state() {
+    local name
+    for name in $(nodes); do
+        chroot "$work/$name" journalctl --directory /var/log/journal --no-pager -o short-precise > "${history%.*}.$name.log"
+    done
 }
 
-trap clean_up EXIT
+tear_down() {
+    end_jobs "$@"
+    [[ $code != 0 && -n ${KEEP:-} ]] || machines_down
+}
+
 mapfile -t lines < <(sed 's/192\.0\.2\./10.98.7./g' "$history" | uniq)
-for line in "${lines[@]}"; do
-    say "== $line"
-    read -ra words <<< "$line"
-    "${words[@]}" < /dev/null
-done
-new_pod_reads_the_volume
+STEPS='' run_steps "${lines[@]}" new_pod_reads_the_volume < /dev/null
 say "$suite passed: $(grep -cE '^\S+ \S+ (succeeds|fails|any) ' "$history") commands, $(wc -l < "$work/answered") requests answered"
