@@ -15,14 +15,10 @@ declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfi
 units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]?/var/lib/kubelet/config.yaml | sha256sum; }
 
 make_cluster() {
-    local name number=0
-    prepare deb
-    for name in c1 w1 w2; do
-        new_machine $name $((++number))
-        install_deb $name
-        # Its flag would override the eviction thresholds.
-        : > "$work/$name/etc/default/kubelet"
-    done
+    local name
+    machines_with_package c1 w1 w2
+    # Its flag would override the eviction thresholds.
+    for name in c1 w1 w2; do : > "$work/$name/etc/default/kubelet"; done
     # The machines see this machine's disk, which others fill.
     cat > "$programs/init.yaml" << END
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -34,9 +30,7 @@ kind: KubeletConfiguration
 evictionHard: {nodefs.available: "0%"}
 imageGCHighThresholdPercent: 100
 END
-    quietly machine c1 kubeadm init --config $shared/init.yaml
-    for name in w1 w2; do quietly join $name 10.98.7.1; done
-    use_admin_of c1
+    form_cluster 'c1 w1 w2' --config $shared/init.yaml
     quietly k taint nodes c1 node-role.kubernetes.io/control-plane-
     healthy c1
     deploy_application
@@ -76,7 +70,7 @@ mistake() {
     local before
     before=$(units)
     if roll_out "$1" "$2" > "$work/output" 2>&1 || grep -q 'Starting on w2' "$work/output"; then
-        cat "$work/output" >&2
+        report_failure "it was not stopped" "$(< "$work/output")"
         return 1
     fi
     tail -n 2 "$work/output"
@@ -87,7 +81,7 @@ mistake() {
         machine w1 sh -ec "$3"
         quietly machine c1 kubeadm maintain --yes --node w1 --hook $shared/nothing
     elif grep -q 'Starting on w1' "$work/output"; then
-        echo "it passed the first node" >&2
+        report_failure "it passed the first node"
         return 1
     fi
 }
