@@ -61,14 +61,8 @@ add_machine() {
 }
 
 create_first_machine() {
-    local name number=0
-    prepare deb
-    for name in c1 c2 c3; do
-        new_machine $name $((++number))
-        install_deb $name
-    done
-    quietly machine c1 kubeadm init --control-plane-endpoint $vip --virtual-ip $vip --token $token --addons none
-    use_admin_of c1
+    machines_with_package c1 c2 c3
+    form_cluster c1 --control-plane-endpoint $vip --virtual-ip $vip --token $token --addons none
     quietly openssl req -newkey rsa:2048 -nodes -subj /CN=cluster-api.x-k8s.io -keyout "$work/provider.key" -out "$work/provider.csr"
     quietly openssl x509 -req -in "$work/provider.csr" -CA "$pki/etcd/ca.crt" -CAkey "$pki/etcd/ca.key" -set_serial 0 \
         -extfile <(printf '%s\n' keyUsage=critical,digitalSignature extendedKeyUsage=clientAuth) -out "$work/provider.crt"
