@@ -29,15 +29,12 @@ start_cluster() {
     prepare_machines
     mkdir -p "$programs"
     cp -a "$bin"/{kube*,keelson-*,cluster-dns} "$programs/"
-    new_machine one 1
-    new_machine worker 2
+    new_machines one worker
     import_image worker pause
     mkdir -p "$work/one$manifests"
     namespaces shop > "$work/one$manifests/shop.prune.yaml"
-    quietly machine one kubeadm init --token $token --virtual-ip $vip --addons local-storage --hardened
+    join_address=$vip form_cluster 'one worker' --token $token --virtual-ip $vip --addons local-storage --hardened
     echo '# edited' >> "$work/one/etc/kubernetes/hardened/audit-policy.yaml"
-    use_admin_of one
-    quietly join worker $vip
     until_true 120 "the namespace exists" k apply -n shop -f "$here/claim.yaml"
     until_true 180 "a pod has written to its volume" volume_has_data
 }
