@@ -24,12 +24,10 @@ all_objects_exist() { diff "$work/objects" <(objects); }
 create_cluster() {
     prepare_machines
     mkdir -p "$programs/old"
-    cp -L --preserve=links "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,local-storage},kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/"
+    add_programs "$bin" "$programs" keelson-local-storage
     cp -L "$old"/{kubeadm,kube-store} "$programs/old/"
-    new_machine one 1
-    new_machine two 2
-    quietly machine one kubeadm init --token $token --addons local-storage
-    use_admin_of one
+    new_machines one two
+    form_cluster one --token $token --addons local-storage
     fails_with --node-name join two $first --node-name one
     quietly join two $first
     healthy one
