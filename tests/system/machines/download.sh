@@ -38,13 +38,9 @@ serve_site() {
 
 # blank_machine NAME N: with curl, and without the distribution's repositories, which the test network cannot reach.
 blank_machine() {
-    local root=$work/$1 file
     machine_create "$1" "$2"
-    : > "$root/etc/apt/sources.list"
-    install "$(command -v curl)" "$root/usr/bin/"
-    ldd "$(command -v curl)" | grep -o '/[^ ]*' | while read -r file; do
-        [ -e "$root$file" ] || install -D "$file" "$root$file"
-    done
+    : > "$work/$1/etc/apt/sources.list"
+    add_curl "$1"
     machine_boot "$1"
     machine "$1" umount /usr/local/bin
     until_true 60 "$1 reaches the site" machine "$1" curl -fsS "http://$address/INDEX"
