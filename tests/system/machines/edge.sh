@@ -35,13 +35,10 @@ END
 
 make_old_cluster() {
     prepare_machines
-    mkdir -p "$programs/old"
-    cp -a "$old"/{kubeadm,kubelet,cluster-dns,cloud-controller-manager,keelson-{network,ingress}} \
-        "$old"/kube-{proxy,store,apiserver,scheduler,controller-manager} "$programs/old/"
+    add_programs "$old" "$programs/old" cloud-controller-manager keelson-ingress
     new_machine e1 1
     import_image e1 pause
-    quietly machine e1 /usr/local/bin/old/kubeadm init --addons ingress,load-balancer
-    use_admin_of e1
+    kubeadm_path=/usr/local/bin/old/kubeadm form_cluster e1 --addons ingress,load-balancer
     quietly k taint nodes e1 node-role.kubernetes.io/control-plane-
     quietly k create configmap -n kube-system keelson-load-balancer --from-literal=default=$ingress-$gateway
     quietly k create -f "$crds"/*_gatewayclasses.yaml -f "$crds"/*_gateways.yaml -f "$crds"/*_httproutes.yaml
