@@ -46,8 +46,7 @@ start_cluster() {
     cp -a "$bin"/{kube*,keelson-*,cluster-dns,cloud-controller-manager} "$here"/examples/*.yaml "$programs/"
     new_machine one 1
     import_image one pause
-    quietly machine one kubeadm init --config $shared/cluster.yaml
-    use_admin_of one
+    form_cluster one --config $shared/cluster.yaml
     extract_examples
     quietly machine one kubeadm registry apply --no-check $shared/registries.yaml
     quietly machine one kubeadm backup-target set --no-check $shared/target.yaml
