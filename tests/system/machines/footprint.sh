@@ -11,11 +11,9 @@ on_disk=yes
 . "$here/cluster.sh"
 
 install_cluster() {
-    prepare deb
-    new_machine idle 1
-    install_deb idle
+    machines_with_package idle
     sync --file-system "$work"
-    quietly machine idle kubeadm init
+    form_cluster idle
     healthy idle
 }
 
