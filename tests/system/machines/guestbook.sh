@@ -16,16 +16,8 @@ page() { client --fail "$@" https://guestbook.test/; }
 replicas() { k get deployment guestbook -o jsonpath='{.status.readyReplicas}'; }
 
 create_cluster() {
-    local number
-    prepare deb
-    for number in 1 2 3; do
-        new_machine g$number $number
-        install_deb g$number
-    done
-    quietly machine g1 kubeadm init --token $token
-    use_admin_of g1
-    quietly join g2 10.98.7.1
-    quietly join g3 10.98.7.1
+    machines_with_package g1 g2 g3
+    form_cluster 'g1 g2 g3' --token $token
     healthy g1
 }
 
