@@ -13,13 +13,9 @@ suite=ha bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 vip=10.98.7.100
 
 install_machines() {
-    local name number=0
-    prepare deb
-    for name in c1 c2 c3 w1 w2; do
-        new_machine $name $((++number))
-        install_deb $name
-        inventory $name > "$work/$name.before"
-    done
+    local name
+    machines_with_package c1 c2 c3 w1 w2
+    for name in c1 c2 c3 w1 w2; do inventory $name > "$work/$name.before"; done
 }
 
 init_cluster() {
