@@ -10,12 +10,7 @@ suite=hardened bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 audit_log=/var/log/kubernetes/audit/audit.log
 
 install_cluster() {
-    local name number=0
-    prepare deb
-    for name in hard1 hard2; do
-        new_machine $name $((++number))
-        install_deb $name
-    done
+    machines_with_package hard1 hard2
     timed "init --hardened" machine hard1 kubeadm init --hardened --token $token
     timed join join hard2 10.98.7.1
     use_admin_of hard1
