@@ -33,8 +33,7 @@ create_cluster() {
     done
     cp "$work/two/etc/containerd/config.toml" "$work/config.toml"
     inventory two > "$work/two.before"
-    quietly on_one init --token $token --addons none
-    use_admin_of one
+    form_cluster one --token $token --addons none
     healthy one
 }
 
