@@ -9,7 +9,7 @@ old=${1:?usage: minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 suite=minor-upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 # shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-first=10.98.7.1 nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
+nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
 new_api=/apis/storagemigration.k8s.io/v1
 
 version_of() { "$1/kubeadm" version -o short | cut -d+ -f1; }
@@ -28,20 +28,15 @@ package() {
 }
 
 make_old_cluster() {
-    local name number=0
+    local name
     prepare_machines
     mount -o remount,size=14g "$work"
     mkdir -p "$programs"
     package old "$old"
     package new "$bin"
-    for name in "${nodes[@]}"; do
-        new_machine "$name" $((++number))
-        quietly machine "$name" dpkg -i $shared/old.deb
-    done
-    quietly machine c1 kubeadm init --token $token --upload-certs --certificate-key "$key" --addons metrics
-    for name in c2 c3; do quietly join_control $name $first; done
-    for name in w1 w2; do quietly join $name $first; done
-    use_admin_of c1
+    new_machines "${nodes[@]}"
+    for name in "${nodes[@]}"; do quietly machine "$name" dpkg -i $shared/old.deb; done
+    form_cluster "${nodes[*]}" --token $token --upload-certs --certificate-key "$key" --addons metrics
     sed 's/^\( *\)periodSeconds:.*/&\n\1timeoutSeconds: 10/' "$repo/deploy/sample/web.yaml" | quietly k apply -f -
     quietly k rollout status deployment/web --timeout=180s
     healthy c1
