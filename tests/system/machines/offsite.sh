@@ -24,7 +24,8 @@ use_admin_at() { sed "s|//api.test:|//$2:|" "$work/$1/etc/kubernetes/admin.conf"
 start_bucket() {
     prepare_machines
     mkdir -p "$files"
-    cp -L "$bin"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}} "$weed" "$programs/"
+    add_programs "$bin" "$programs"
+    cp -L "$weed" "$programs/"
     quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 -keyout "$files/s3.key" \
         -out "$files/s3.crt" -addext "subjectAltName=IP:$server" -addext basicConstraints=CA:FALSE
     jq -n --arg secret $secret '{identities: [{name: "test", actions: ["Read", "Write", "List"],
