@@ -17,20 +17,12 @@ units() { cat "$work"/c1/etc/systemd/system/{k*,cluster-dns}.service; }
 is_finished() { equals "" find "$work/$1/etc/kubernetes" -name 'keelson-journal-*' -o -name keelson-rollback.json; }
 has_data() { use_admin_of "$1"; until_true 120 "$1 serves the data" k --server "https://$2:6443" get configmap kept; }
 
-copy_programs() {
-    local files=("$1"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}})
-    mkdir -p "$2"
-    cp -Lfl "${files[@]}" "$2" 2> /dev/null || cp -Lf "${files[@]}" "$2"
-}
-
 create_old_cluster() {
     prepare_machines
-    copy_programs "$old_bin" "$programs/old"
-    copy_programs "$bin" "$programs"
-    new_machine c1 1
-    new_machine c2 2
-    quietly machine c1 $old "${init[@]}"
-    use_admin_of c1
+    add_programs "$old_bin" "$programs/old"
+    add_programs "$bin" "$programs"
+    new_machines c1 c2
+    kubeadm_path=$old form_cluster c1 "${init[@]:1}"
     quietly k create configmap kept
 }
 
