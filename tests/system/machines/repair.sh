@@ -38,16 +38,10 @@ readdress() {
 }
 
 create_cluster() {
-    local name number=0
-    prepare deb
-    for name in c1 c2 c3 w1; do
-        new_machine $name $((++number))
-        install_deb $name
-    done
+    machines_with_package c1 c2 c3 w1
     write_config c1 8
     fails_with 'another host answers at 10.98.7.4' machine c1 kubeadm init --virtual-ip 10.98.7.4
-    quietly machine c1 kubeadm init --config /root/cluster.yaml --addons none --token $token --upload-certs --certificate-key "$key"
-    for name in c2 c3; do quietly join_control $name 10.98.7.1; done
+    form_cluster 'c1 c2 c3' --config /root/cluster.yaml --addons none --token $token --upload-certs --certificate-key "$key"
     fails_with 'kubeadm remove-control-node c3' join_control w1 10.98.7.1 --node-name c3
     quietly join w1 10.98.7.1
     write c1 first
