@@ -21,18 +21,13 @@ follow() {
 is_revoked() { fails_with Forbidden outside kubectl --kubeconfig "$work/leaked.conf" get nodes; }
 
 create_cluster() {
-    local name number=0
+    local name
     prepare deb
     cp -L "$(command -v kubectl)" "$programs/"
-    for name in c1 c2 c3 w1; do
-        new_machine $name $((++number))
-        install_deb $name
-    done
-    quietly machine c1 kubeadm init --control-plane-endpoint $vip --virtual-ip $vip --token $token --addons none \
+    new_machines c1 c2 c3 w1
+    for name in c1 c2 c3 w1; do install_deb $name; done
+    join_address=$vip form_cluster 'c1 c2 c3 w1' --control-plane-endpoint $vip --virtual-ip $vip --token $token --addons none \
         --upload-certs --certificate-key "$key"
-    for name in c2 c3; do quietly join_control $name $vip; done
-    quietly join w1 $vip
-    use_admin_of c1
     cp "$work/admin.conf" "$work/leaked.conf"
     deploy_application
     healthy c1
