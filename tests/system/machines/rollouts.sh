@@ -10,7 +10,7 @@ old=${1:?usage: rollouts.sh OLD_BIN_DIR [BIN_DIR]}
 suite=rollouts bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 # shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-first=10.98.7.1 nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
+nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
 journal=etc/kubernetes/keelson-rollback.json
 
 upgrade() { machine c1 kubeadm upgrade cluster --yes "$@"; }
@@ -23,19 +23,13 @@ status() { machine c1 kubeadm status || true; }
 cordoned() { k get nodes -o jsonpath='{.items[?(@.spec.unschedulable)].metadata.name}'; }
 
 make_old_cluster() {
-    local name number=0 join=("$shared/old/kubeadm" join "$first:6443" --token "$token" --discovery-token-unsafe-skip-ca-verification)
+    local name
     prepare all
     mount -o remount,size=14g "$work"
-    mkdir "$programs/old"
-    cp -L --preserve=links "$old"/{kubeadm,kubelet,cluster-dns,keelson-{network,metrics,dashboard},kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/old/"
-    for name in "${nodes[@]}"; do
-        new_machine "$name" $((++number))
-        import_image "$name" pause
-    done
-    quietly machine c1 $shared/old/kubeadm init --token $token --upload-certs --certificate-key "$key" --addons metrics,dashboard
-    for name in c2 c3; do quietly machine $name "${join[@]}" --control-plane --certificate-key "$key"; done
-    for name in w1 w2; do quietly machine $name "${join[@]}"; done
-    use_admin_of c1
+    add_programs "$old" "$programs/old" keelson-{metrics,dashboard}
+    new_machines "${nodes[@]}"
+    for name in "${nodes[@]}"; do import_image "$name" pause; done
+    kubeadm_path=$shared/old/kubeadm form_cluster "${nodes[*]}" --token $token --upload-certs --certificate-key "$key" --addons metrics,dashboard
     quietly k taint nodes c1 c2 c3 node-role.kubernetes.io/control-plane-
     # w2 will lose power, so it gets no pods.
     quietly k cordon w2
@@ -49,7 +43,7 @@ one_manual_step_per_node() {
     local name
     start_load w1
     for name in c1 c2 c3 w1; do install_deb $name; done
-    quietly machine w2 sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'
+    install_tarball w2
     timed "upgrade of c1" machine c1 kubeadm upgrade apply --yes
     for name in "${nodes[@]:1}"; do timed "upgrade of $name" machine "$name" kubeadm upgrade node; done
     healthy c1
