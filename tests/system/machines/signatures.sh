@@ -40,13 +40,9 @@ blank_node_gets() {
 
 create_cluster() {
     prepare_machines
-    mkdir -p "$programs"
-    cp -L --preserve=links "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,ingress,dashboard},kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/"
-    new_machine one 1
-    new_machine two 2
-    quietly on_one init --token $token --addons ingress,dashboard
-    use_admin_of one
-    quietly join two 10.98.7.1
+    add_programs "$bin" "$programs" keelson-{ingress,dashboard}
+    new_machines one two
+    form_cluster 'one two' --token $token --addons ingress,dashboard
     healthy one
 }
 
