@@ -14,18 +14,12 @@ real=10.98.7.2 simulated=10.98.7.254
 idle_seconds=330
 
 install_cluster() {
-    prepare deb
-    new_machine c1 1
-    new_machine w1 2
-    install_deb c1
-    install_deb w1
+    machines_with_package c1 w1
     mkdir -p "$work/c1/etc/kubernetes"
     echo '{"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]}' \
         > "$work/c1/etc/kubernetes/audit-policy.yaml"
     cp "$here/simulated-worker.yaml" "$work/c1/root/cluster.yaml"
-    quietly machine c1 kubeadm init --config /root/cluster.yaml
-    quietly join w1 10.98.7.1
-    use_admin_of c1
+    form_cluster 'c1 w1' --config /root/cluster.yaml
     healthy c1
 }
 
