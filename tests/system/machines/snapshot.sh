@@ -10,14 +10,8 @@ suite=snapshot bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 . "$here/cluster.sh"
 
 install_cluster() {
-    prepare deb
-    new_machine c1 1
-    new_machine w1 2
-    install_deb c1
-    install_deb w1
-    quietly machine c1 kubeadm init --token $token
-    quietly join w1 10.98.7.1
-    use_admin_of c1
+    machines_with_package c1 w1
+    form_cluster 'c1 w1' --token $token
     healthy c1
 }
 
