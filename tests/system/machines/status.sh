@@ -29,13 +29,11 @@ firewall() {
 no_firewall() { machine two nft delete table inet fault; }
 
 make_cluster() {
-    local name number=0
+    local name
     prepare_machines
-    mkdir "$programs"
-    cp -L --preserve=links "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,ingress}} \
-        "$bin"/kube-{proxy,store,apiserver,scheduler,controller-manager} "$programs/"
+    add_programs "$bin" "$programs" keelson-ingress
+    new_machines one two
     for name in one two; do
-        new_machine $name $((++number))
         import_image $name pause
         until_true 60 "$name has a default route" shows default machine $name ip route
         inventory $name > "$work/$name.before"
@@ -45,10 +43,8 @@ make_cluster() {
         meta pkttype host ether daddr '"$(outside ip -json link show "$machines_bridge" | jq -r '.[0].address')"' \
         ip daddr { 10.244.0.0/16, 10.96.0.0/16 } counter; }; }'
     machine one ip address add $endpoint/32 dev lo
-    quietly machine one kubeadm init --token $token --addons ingress --control-plane-endpoint $endpoint \
+    join_address=$endpoint form_cluster 'one two' --token $token --addons ingress --control-plane-endpoint $endpoint \
         --pod-network-cidr 10.244.0.0/16,fd00:244::/56 --service-cidr 10.96.0.0/16,fd00:96::/112
-    quietly join two $endpoint
-    use_admin_of one
     # The ingress opens its ports for the first Ingress.
     quietly k create ingress first --rule 'first.test/=kubernetes:443'
 }
