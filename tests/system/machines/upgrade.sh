@@ -26,8 +26,7 @@ dashboard_is_signed_by() { openssl verify -CAfile "$pki/$1.crt" "$pki/keelson-da
 make_old_cluster() {
     local name
     prepare all
-    mkdir "$programs/old"
-    cp "$old"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/old/"
+    add_programs "$old" "$programs/old"
     for name in keelson-{metrics,local-storage,ingress,dashboard} cloud-controller-manager; do
         is_from_first_release || cp "$old/$name" "$programs/old/"
     done
@@ -37,9 +36,8 @@ make_old_cluster() {
     import_image worker pause
     cp "$here/init.yaml" "$work/u1/root/"
     cp "$here/join.yaml" "$work/worker/root/"
-    quietly machine u1 /usr/local/bin/old/kubeadm init --config /root/init.yaml
+    kubeadm_path=/usr/local/bin/old/kubeadm form_cluster u1 --config /root/init.yaml
     quietly machine worker /usr/local/bin/old/kubeadm join --config /root/join.yaml
-    use_admin_of u1
     if ! is_from_first_release; then
         quietly machine u1 /usr/local/bin/old/kubeadm addon enable dashboard
         if has_weak_certificates; then name=ca; else name=dashboard-ca; fi
@@ -116,7 +114,7 @@ nodes_are_upgraded() {
     local before
     before=$(stored_version)
     install_deb u1
-    quietly machine worker sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'
+    install_tarball worker
     ! is_from_first_release || fails_with 'on the control node first' machine worker kubeadm upgrade node
     shows 'Units to restart on u1: kube-store' machine u1 kubeadm upgrade plan
     timed "upgrade apply" machine u1 kubeadm upgrade apply v1.36.0 --yes
