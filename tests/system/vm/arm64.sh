@@ -11,11 +11,8 @@ suite=arm64 bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 . "$here/cluster.sh"
 
 make_control_node() {
-    prepare deb
-    new_machine c1 1
-    install_deb c1
-    quietly machine c1 kubeadm init --config /dev/stdin --token $token < "$repo/tests/system/vm/init.yaml"
-    use_admin_of c1
+    machines_with_package c1
+    form_cluster c1 --config /dev/stdin --token $token < "$repo/tests/system/vm/init.yaml"
     deploy_application
     outside ip tuntap add tap0 mode tap
     outside ip link set tap0 master $machines_bridge up
