@@ -31,10 +31,7 @@ make_machines() {
     quietly machine c1 sh -c 'dpkg -i /keelson.deb && rm /keelson.deb'
 }
 
-init() {
-    quietly machine c1 kubeadm init --config /dev/stdin < "$vm/init.yaml"
-    use_admin_of c1
-}
+init() { form_cluster c1 --config /dev/stdin < "$vm/init.yaml"; }
 
 join_worker() {
     quietly guest sh -ec "$(trait check)"
