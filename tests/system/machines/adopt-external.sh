@@ -35,12 +35,9 @@ make_upstream_cluster() {
         machine $name sh -ec "mkdir -p /etc/kubernetes/admission $dir; cd $ssl; cp ca.pem $dir
             cp node.pem $dir/node-$name.pem; cp node-key.pem $dir/node-$name-key.pem"
     done
-    sed "s|^etcd: .*|etcd: {external: {endpoints: ['$etcd'], caFile: $dir/ca.pem, certFile: $dir/node-c1.pem, keyFile: $dir/node-c1-key.pem}}|
-        s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/cgroupfs/; s/@VERSION@/$("$reference/kubeadm" version -o short)/
+    init_upstream "s|^etcd: .*|etcd: {external: {endpoints: ['$etcd'], caFile: $dir/ca.pem, certFile: $dir/node-c1.pem, keyFile: $dir/node-c1-key.pem}}|
         /^apiServer:/,/extraVolumes/c apiServer: {extraVolumes: [{name: admission, hostPath: /etc/kubernetes/admission, mountPath: /etc/kubernetes}]}" \
-        "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
-    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --upload-certs
-    use_admin_of c1
+        --upload-certs
     quietly k scale -n kube-system deployment/coredns --replicas 0
     quietly join_control c2 10.98.7.1 --skip-phases preflight
     machine c2 sh -ec "cd /etc/kubernetes; sed s/node-c1/node-c2/ manifests/kube-apiserver.yaml > edited

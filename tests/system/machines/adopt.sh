@@ -57,10 +57,7 @@ make_machines() {
 
 make_upstream_cluster() {
     local name
-    sed "s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/$driver/; s/@VERSION@/$("$reference/kubeadm" version -o short)/" \
-        "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
-    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --upload-certs
-    use_admin_of c1
+    init_upstream '' --upload-certs
     quietly k patch configmap -n kube-system coredns \
         -p '{"data": {"Corefile": ".:53 {\n health\n ready\n rewrite name shop.test web.default.svc.cluster.local\n kubernetes cluster.local\n}\n"}}'
     quietly k delete pods -n kube-system -l k8s-app=kube-dns --wait=false

@@ -18,11 +18,7 @@ is_healthy() { until_true 240 "$1 is healthy" machine "$1" $ours status; }
 permissions() { machine c1 find /etc/kubernetes /var/lib/etcd -name member -prune -o ! -name apiserver.crt -printf '%p %U %m\n' | sort; }
 reads() { machine own setpriv --reuid "$1" --regid nogroup --clear-groups head -c 0 "$2"; }
 
-copy_programs() {
-    mkdir -p "$programs/ours"
-    cp -L --preserve=links --remove-destination "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,metrics,local-storage}} \
-        "$bin"/kube-{store,apiserver,controller-manager,scheduler,proxy} "$programs/ours/"
-}
+copy_programs() { add_programs "$bin" "$programs/ours" keelson-{metrics,local-storage}; }
 
 # The remaining settings are those that a container without a registry needs.
 make_upstream_cluster() {
@@ -30,10 +26,7 @@ make_upstream_cluster() {
     build_upstream_package
     upstream_machine c1 1
     bridge_network c1 1
-    sed "/^apiServer:/,/extraVolumes/d; /@TOKEN@\|@KEY@\|^controlPlaneEndpoint/d; s/@DRIVER@/cgroupfs/
-        s/@VERSION@/$("$reference/kubeadm" version -o short)/" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
-    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml
-    use_admin_of c1
+    init_upstream "/^apiServer:/,/extraVolumes/d; /$token\|$key\|^controlPlaneEndpoint/d"
     quietly k wait --for=condition=Ready node/c1 --timeout=120s
     quietly k create configmap kept --from-literal a=b
 }

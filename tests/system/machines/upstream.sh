@@ -75,6 +75,13 @@ upstream_machine() {
     quietly machine "$1" sh -c 'dpkg -i /usr/local/bin/upstream/kubelet.deb && systemctl enable kubelet'
 }
 
+# init_upstream EDITS [FLAG...]: upstream's init on c1, with adopt/kubeadm.yaml after those commands of sed. Optional: driver.
+init_upstream() {
+    sed -e "s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/${driver:-cgroupfs}/; s/@VERSION@/$("$reference/kubeadm" version -o short)/" \
+        -e "$1" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
+    form_cluster c1 --config /usr/local/bin/kubeadm.yaml "${@:2}"
+}
+
 use_systemd_cgroups() {
     configure_systemd_cgroups "$1"
     machine "$1" sh -c 'systemctl daemon-reexec && systemctl restart containerd'

@@ -47,12 +47,9 @@ make_machines() {
 make_upstream_cluster() {
     local dir=/etc/ssl/etcd
     machine c1 sh -ec "mkdir -p $dir; cp $ssl/ca.pem $ssl/node*.pem $dir"
-    sed "s|^etcd: .*|etcd: {external: {endpoints: ['$etcd'], caFile: $dir/ca.pem, certFile: $dir/node.pem, keyFile: $dir/node-key.pem}}|
-        s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/cgroupfs/; s/@VERSION@/$("$reference/kubeadm" version -o short)/
+    init_upstream "s|^etcd: .*|etcd: {external: {endpoints: ['$etcd'], caFile: $dir/ca.pem, certFile: $dir/node.pem, keyFile: $dir/node-key.pem}}|
         /^apiServer:/,/extraVolumes/c controllerManager: {extraArgs: [{name: node-monitor-grace-period, value: 10m}]}
-        \$a mode: ipvs\nipvs: {excludeCIDRs: [${foreign%:*}/32]}" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
-    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --skip-phases preflight,addon/coredns
-    use_admin_of c1
+        \$a mode: ipvs\nipvs: {excludeCIDRs: [${foreign%:*}/32]}" --skip-phases preflight,addon/coredns
     quietly guest systemctl --no-reload enable kubelet
     guest install -D /dev/stdin patches/kubeletconfiguration.yaml <<< 'cgroupDriver: systemd'
     quietly guest kubeadm join 10.98.7.1:6443 --token $token --discovery-token-unsafe-skip-ca-verification \

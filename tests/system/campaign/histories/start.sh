@@ -51,9 +51,7 @@ run_etcd() {
 # Upstream's kubeadm gets only the settings that containers without a registry need.
 adopt_cluster() {
     local name
-    sed "/^apiServer:/,/extraVolumes/d; /^nodeRegistration/d; s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/cgroupfs/
-        s/@VERSION@/$("$reference/kubeadm" version -o short)/" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
-    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --upload-certs
+    init_upstream '/^apiServer:/,/extraVolumes/d; /^nodeRegistration/d' --upload-certs
     # The reference CoreDNS does not start with kubeadm's Corefile.
     api patch configmap -n kube-system coredns -p '{"data": {"Corefile": ".:53 {\n health\n ready\n kubernetes cluster.local\n}\n"}}'
     api delete pods -n kube-system -l k8s-app=kube-dns --wait=false
