@@ -46,7 +46,7 @@ elif [ "$arch" = amd64 ]; then
     install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
 fi
 install "$script" "$root/test/script"
-install -m 644 "$here/../machines/assert.sh" "$here/init.yaml" "$root/test/"
+install -m 644 "$here"/../machines/{assert,steps}.sh "$here/init.yaml" "$root/test/"
 sed "s/ttyS1/$port/" "$here/test.service" > "$root/etc/systemd/system/test.service"
 [ -z "${KEELSON_VM_FILES:-}" ] || cp -r "$KEELSON_VM_FILES/." "$root/test/"
 rm -f "$root/etc/hostname"

@@ -7,6 +7,8 @@ set -uo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/run.sh" >&2; exit 2; }
 # shellcheck source=tests/system/machines/assert.sh
 . /test/assert.sh
+# shellcheck source=tests/system/machines/steps.sh
+. /test/steps.sh
 export KUBECONFIG=/etc/kubernetes/admin.conf
 poll=3 config=/etc/containerd/config.toml
 
@@ -160,14 +162,12 @@ reset_and_remove() {
     dpkg -r keelson > /dev/null
 }
 
-failed=0
-for step in install_package preflight_names_disabled_cri init_with_systemd_cgroups pod_and_service_work \
+show_state() { journalctl --no-pager -n 40; journalctl --no-pager -n 20 -u kubelet; }
+
+for suite in install_package preflight_names_disabled_cri init_with_systemd_cgroups pod_and_service_work \
     pods_work_beside_docker_and_resolved out_of_memory_ends_the_container units_are_protected \
     rules_survive_firewall_reload pod_cgroup_follows_the_pod volumes_have_quotas_on_{ext4,xfs} \
     oversized_volume_is_reported_without_quotas no_unit_crashed reset_and_remove; do
-    (set -e; $step)
-    code=$?
-    say "$step: exit status $code"
-    [ $code = 0 ] || { failed=1; journalctl --no-pager -n 40; journalctl --no-pager -n 20 -u kubelet; }
+    try_steps "$suite"
 done
-exit $failed
+exit_with_reports
