@@ -11,21 +11,17 @@ suite=first-steps bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 . "$here/manual.sh"
 
 first_steps() {
-    local root=$work/blank file
+    local root=$work/blank
     prepare deb
     machine_create blank 1
-    install -D -t "$root/test" "$here"/{assert,manual}.sh "$repo/README.md"
+    install -D -t "$root/test" "$here"/{assert,manual,steps}.sh "$repo/README.md"
     install "$here/../vm/first-steps.sh" "$root/test/script"
     mv "$programs"/packages/*.deb "$root/test/"
     own_image "$work/images/web.tar" app:1 > "$root/test/app.tar"
-    # The base system has no curl.
-    install "$(command -v curl)" "$root/usr/bin/"
-    ldd "$(command -v curl)" | grep -o '/[^ ]*' | while read -r file; do
-        [ -e "$root$file" ] || install -D "$file" "$root$file"
-    done
+    add_curl blank
     machine_boot blank
     machine blank umount /usr/local/bin
-    machine blank timeout 900 /test/script
+    machine blank timeout 900 /test/script || { report_failure "$(head -n 6 "$root/test/report" 2>&1)"; return 1; }
 }
 
 run_steps first_steps
