@@ -4,12 +4,13 @@
 #   power-cuts.sh [BIN_DIR]      programs from BIN_DIR (default target/release); debug builds work too
 # A cut kills qemu, which drops the guest's page cache. Between cuts, copies of the disk are checked as well.
 # KEELSON_SEED chooses the cuts. Needs root, debootstrap, e2fsprogs and qemu-system-x86.
+# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$here/../../..
 bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release}
 base=${KEELSON_VM:-/var/lib/keelson/vm-power}
-seed=${KEELSON_SEED:-1} qemu='' clock_days=0 cuts=0 copies=0 failed=0
+suite=power-cuts seed=${KEELSON_SEED:-1} qemu='' clock_days=0 cuts=0 copies=0 failed=()
 # How long the guest may print nothing, in seconds.
 silence_max=1800
 # noauto_da_alloc turns off ext4's protection for programs that rename a file without syncing it.
@@ -17,8 +18,10 @@ ext4_options=noauto_da_alloc,noinit_itable
 RANDOM=$seed
 # shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
+# shellcheck source=tests/system/machines/steps.sh
+. "$here/../machines/steps.sh"
 
-fail() { echo "error: $*" >&2; exit 1; }
+fail() { report_failure "error: $*"; exit 1; }
 
 # The programs get a disk of their own, so that the one with /etc and /var is quick to copy.
 make_disks() {
@@ -47,6 +50,7 @@ make_disks() {
     mkfs.ext4 -q -d "$work/usr" "$work/usr.img" 4G > /dev/null
     rm -rf "${work:?}/usr" "$root"
     mkfifo "$work"/serial.{in,out}
+    exec 3<> "$work/serial.in" 4<> "$work/serial.out"
 }
 
 # With -icount, the guest's clock follows the instructions it executes, so slow emulation trips no timeout.
@@ -83,7 +87,7 @@ follow() {
         [[ $line == *'"write-'* ]] || echo "    | $line"
         case $line in
             *"${1:-exit status 0}"*) return 0 ;;
-            *'exit status '*) return 1 ;;
+            *'exit status '*) report_failure "the command in the guest failed" "$(tail -n 5 "$work/output")"; return 1 ;;
         esac
         [ $# = 0 ] || check_running_disk
     done
@@ -145,7 +149,8 @@ acknowledged() { grep -oE 'write-[a-z0-9]+"' "$work/acknowledged" | sort; }
 has_acknowledged() { [ "$(acknowledged | wc -l)" -ge "$1" ]; }
 
 # A boot is expensive, so a failed check is reported and the run goes on.
-check() { guest "$@" || { echo "error: failed: $*" >&2; failed=1; }; }
+check() { guest "$@" || failed+=("$* in step $current_step"); }
+all_checks_passed() { [ ${#failed[@]} = 0 ] || { report_failure "checks have failed; see above" "${failed[@]}"; return 1; }; }
 
 boot_and_check() {
     boot
@@ -202,27 +207,16 @@ cut_during_automatic_renewal() {
     check upgrade_is_complete
 }
 
-finish() {
-    local code=$?
-    if [ -n "$qemu" ]; then
-        kill -CONT "$qemu"
-        [ $code = 0 ] || (silence_max=180 guest 'journalctl --no-pager -n 60') || true
-        kill -KILL "$qemu"
-    fi
-    if [ $code = 0 ]; then rm -rf "$work"; else echo "the disks are kept in $work" >&2; fi
-    exit $code
+show_state() { [ -z "$qemu" ] || { kill -CONT "$qemu" && silence_max=180 guest 'journalctl --no-pager -n 60'; }; }
+
+tear_down() {
+    [ -z "$qemu" ] || kill -KILL "$qemu" || true
+    if [ "$code" = 0 ]; then rm -rf "$work"; else echo "the disks are kept in $work" >&2; fi
 }
 
 command -v qemu-system-x86_64 > /dev/null || fail "qemu-system-x86_64 is missing"
 mkdir -p "${base%/*}"
 work=$(mktemp -d "$base.XXXXXX")
-trap finish EXIT
-make_disks
-exec 3<> "$work/serial.in" 4<> "$work/serial.out"
-cuts_during_init
-cut_during_writes
-cut_during_renewal
-cut_during_upgrade
-cut_during_automatic_renewal
-[ $failed = 0 ] || fail "checks have failed; see above"
-say "power-cuts: passed with seed $seed: $cuts cuts, $copies more copies of the disk, $(acknowledged | wc -l) writes"
+run_steps make_disks cuts_during_init cut_during_writes cut_during_renewal cut_during_upgrade cut_during_automatic_renewal \
+    all_checks_passed
+say "seed $seed: $cuts cuts, $copies more copies of the disk, $(acknowledged | wc -l) writes"
