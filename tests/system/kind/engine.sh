@@ -39,7 +39,7 @@ start_engine() {
     $engine image inspect "$image" > /dev/null 2>&1 || $engine load --quiet --input "$kept"/packages/*.tar
 }
 
-stop_engine() { [ "$engine" = podman ] || { kill "$dockerd" && wait "$dockerd"; } || true; }
+stop_engine() { [ "$engine" = podman ] || { kill "$dockerd" && tail --pid "$dockerd" -f /dev/null; } || true; }
 
 remove_containers() {
     $engine ps --all --quiet | xargs -r "$engine" kill > /dev/null 2>&1 || true

@@ -4,6 +4,7 @@
 # STEPS="a b" runs only those steps; each makes its own cluster. They reuse the image of an earlier run: STEPS=image rebuilds it.
 # ENGINE=docker uses the dockerd on the PATH instead of podman; Docker 20.10 needs a host with every capability.
 # KIND names kind's program, and POLL the seconds between two looks at a condition.
+# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../../..")
@@ -11,9 +12,11 @@ bin=$(realpath "${1:?usage: run.sh BIN_DIR}")
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=${POLL:-0.5}
 image=keelson.local/node
-steps=(one_node three_nodes configured without_network restart lone_container)
+suite=kind steps=(one_node three_nodes configured without_network restart lone_container)
 # shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
+# shellcheck source=tests/system/machines/steps.sh
+. "$here/../machines/steps.sh"
 # shellcheck source=tests/system/kind/engine.sh
 . "$here/engine.sh"
 # shellcheck source=tests/system/kind/steps.sh
@@ -28,15 +31,15 @@ build_image() {
     rm "$package"
 }
 
-finish() {
-    local code=$? node
-    for node in $($engine ps --quiet); do
-        [ $code = 0 ] || on "$node" journalctl --no-pager -o short-precise -n 60 || true
-    done
-    [ $code = 0 ] || k get nodes,pods -A -o wide --request-timeout=5s || true
+show_state() {
+    local node
+    for node in $($engine ps --quiet); do on "$node" journalctl --no-pager -o short-precise -n 60; done
+    k get nodes,pods -A -o wide --request-timeout=5s
+}
+
+tear_down() {
     remove_containers
     stop_engine
-    exit $code
 }
 
 if [ "${2:-}" != --isolated ]; then
@@ -49,11 +52,6 @@ rm -rf "$work" && mkdir -p "$work"
 export KUBECONFIG=$work/kubeconfig KIND_EXPERIMENTAL_PROVIDER=$engine
 unset {HTTP,HTTPS,NO}_PROXY {http,https,no}_proxy
 start_engine
-trap finish EXIT
-for step in ${STEPS:-${steps[*]}}; do
-    [ "$step" != image ] || continue
-    say "== $step"
-    "$step"
-    remove_containers
-done
-say "kind: passed"
+selected=()
+for step in ${STEPS:-${steps[*]}}; do [ "$step" = image ] || selected+=("$step" remove_containers); done
+STEPS='' run_steps "${selected[@]}"

@@ -11,7 +11,7 @@ rm -rf "$files" && mkdir -p "$files"/{state/kind,tests/system/machines}
 trap 'rm -rf "$files"' EXIT
 cp -al "$kept"/{packages,images} "$files/state/kind/"
 cp -r "$here" "$files/tests/system/"
-cp "$here/../machines/assert.sh" "$files/tests/system/machines/"
+cp "$here"/../machines/{assert,steps}.sh "$files/tests/system/machines/"
 cp "${KIND:-$("$here/../../harness/reference/fetch.sh" kind)/kind}" "$files/kind"
 cat > "$files/guest" << GUEST
 #!/bin/sh -e
