@@ -7,6 +7,8 @@ base=${1:?usage: base.sh DIR}
 "$(dirname "$(realpath "$0")")/debian.sh" "$base" "busybox-static${KEELSON_BASE_PACKAGES:+,$KEELSON_BASE_PACKAGES}"
 command -v systemd-nspawn > /dev/null ||
     { apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends systemd-container > /dev/null; }
+exec 9> "$base.lock"
+flock 9
 made_by=$(sha256sum < "$0")
 [ "$(cat "$base/.done" 2> /dev/null)" != "$made_by" ] || exit 0
 ln -sf /dev/null "$base/etc/systemd/system/systemd-resolved.service"

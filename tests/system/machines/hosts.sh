@@ -168,7 +168,7 @@ programs=${KEELSON_PACKAGES:-$scratch/packages}
 [ -d "$programs" ] || "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs" --no-compress --no-kubectl --portable
 for KEELSON_PROFILES in "${selected[@]}"; do
     suite=hosts-${KEELSON_PROFILES//,/-} result=Passed
-    work=$state/$suite machines_netns=keelson-$suite
+    work=$state/$suite machines_netns=$machines_prefix-$suite
     try_steps install_package init join_worker image traffic claim later_addon reload reboot_both reset_both
     [ -z "$report" ] || result="Failed at $(sed -n '1s/.* in step \([^,]*\),.*/\1/p' <<< "$report")"
     table+=$'\n'"| \`$KEELSON_PROFILES\` | $result |"

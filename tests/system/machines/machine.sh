@@ -3,7 +3,9 @@
 # directory, which every machine has as /usr/local/bin). Optional: overlay_options, on_disk, KEELSON_PROFILES.
 # Nothing of the host's is shared: the machines' bridge lies in a network namespace of its own, where the host's end is
 # 10.98.7.254 and machine N is 10.98.7.N; their files are memory over the base; each has its own cgroups.
-machines_netns=keelson-${work##*/} machines_bridge=machines0
+# Another KEELSON_MACHINES gives a suite other names for its network and cgroups, so that it can run twice at once.
+machines_prefix=keelson${KEELSON_MACHINES:+-$(realpath -ms "$KEELSON_MACHINES" | cksum | cut -d' ' -f1)}
+machines_netns=$machines_prefix-${work##*/} machines_bridge=machines0
 # shellcheck source=tests/system/machines/profile.sh
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/profile.sh"
 # shellcheck source=deploy/lib/cgroups.sh

@@ -16,8 +16,9 @@ guest_apt() {
 }
 
 # The cloud kernel has NVMe and ext4 built in, so it needs no initrd.
-fetch_kernel() {
-    local new=$guest_cache/new
+fetch_kernel() (
+    new=$guest_cache/new
+    flock 9
     [ ! -d "$guest_cache/kernel" ] || return 0
     rm -rf "$new"
     mkdir -p "$guest_cache/lists/partial"
@@ -26,7 +27,7 @@ fetch_kernel() {
     dpkg --extract "$new"/*.deb "$new"
     depmod --basedir "$new" "$(basename "$new"/lib/modules/*)"
     mv "$new" "$guest_cache/kernel"
-}
+) 9> "$guest_cache.lock"
 
 # guest_layers [PACKAGE...]: the value of `base` with which to create the machine. `release` names another than Debian 12.
 guest_layers() {
