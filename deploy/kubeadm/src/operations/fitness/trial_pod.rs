@@ -92,7 +92,8 @@ pub(super) async fn try_once(
     outcome?
 }
 
-/// Why a failed trial says nothing about its node: a policy or quota refuses it, or its image has another name there.
+/// Why a failed trial says nothing about its node: a policy or quota refuses it, its image has another name there, or
+/// the kubelet is set to serve no logs.
 pub(super) async fn why_impossible(
     client: &Client,
     node: &str,
@@ -117,7 +118,11 @@ pub(super) async fn why_impossible(
             let refusal = anyhow::Error::new(refusal);
             is_refusal(&refusal).then(|| describe(&refusal))
         }
-        _ => is_refusal(error).then(|| describe(error)),
+        _ => {
+            let answer = error.downcast_ref::<conditions::Unreached>();
+            let is_by_choice = answer.is_some_and(conditions::Unreached::is_by_choice);
+            (is_by_choice || is_refusal(error)).then(|| describe(error))
+        }
     }
 }
 

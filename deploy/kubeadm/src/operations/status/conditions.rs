@@ -38,11 +38,15 @@ pub(crate) struct Unreached {
 }
 
 impl Unreached {
+    /// Whether the operator has switched the kubelet's debugging handlers off.
+    pub(crate) fn is_by_choice(&self) -> bool {
+        self.status == http::StatusCode::METHOD_NOT_ALLOWED
+    }
+
     /// Whether every user is affected. Other refusals may concern only this client or this path.
     pub(super) fn is_general(&self) -> bool {
         match self.status.as_u16() {
-            // A kubelet without debugging handlers answers with 405.
-            401 | 405 | 500.. => true,
+            401 | 500.. => true,
             // In these words, a kubelet refuses the API server itself.
             403 => self.text.starts_with("Forbidden (user="),
             _ => false,
@@ -169,16 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn tells_a_kubelet_that_serves_no_logs_from_a_missing_pod() {
+    fn tells_an_unreachable_kubelet_from_a_missing_pod_and_a_setting() {
         for (code, text, expected) in [
             (404, "pod does not exist", false),
             (403, "nodes is forbidden", false),
             (403, "Forbidden (user=api, verb=get)", true),
-            (405, "Debug endpoints are disabled.", true),
+            (405, "Debug endpoints are disabled.", false),
             (503, "connection refused", true),
         ] {
             let (status, text) = (http::StatusCode::from_u16(code).unwrap(), text.to_owned());
-            assert_eq!(Unreached { status, text }.is_general(), expected, "{code}");
+            let answer = Unreached { status, text };
+            assert_eq!(answer.is_general(), expected, "{code}");
+            assert_eq!(answer.is_by_choice(), code == 405);
         }
     }
 
