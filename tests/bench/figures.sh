@@ -16,7 +16,7 @@ export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$built}
 . deploy/lib/build.sh
 # shellcheck source=deploy/lib/pgo.sh
 . deploy/lib/pgo.sh
-parts=(requests http1 selectors watchers crds idle store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest)
+parts=(requests http1 selectors watchers crds idle store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest kind)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
 requests() { sides requests --route-crd "$(find_route_crd)" "$@"; }
@@ -50,6 +50,7 @@ measure() {
         kubelet) tests/bench/kubelet.sh 110 60 ;;
         ingress) RIVALS=nginx ROUNDS=3 DURATION=30s tests/bench/ingress.sh ;;
         envtest) envtest ;;
+        kind) tests/bench/kind.sh "$KEELSON_BIN" ;;
         *) "tests/bench/$1.sh" ;;
     esac
 }
