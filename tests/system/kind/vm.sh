@@ -26,4 +26,4 @@ GUEST
 # kind gives a node 30 s to boot, so the machine's clock counts instructions. The UUID is the one that nodes must not share.
 export KEELSON_VM_OPTIONS="-smp 1 -icount shift=0 -uuid 11111111-2222-4333-8444-555555555555 ${KEELSON_VM_OPTIONS:-}"
 export KEELSON_VM=${KEELSON_VM:-/var/lib/keelson/vm-kind} KEELSON_VM_SECONDS=${KEELSON_VM_SECONDS:-7200}
-KEELSON_VM_PACKAGES='docker.io jq' KEELSON_VM_FILES=$files "$here/../vm/run.sh" "$1" "$files/guest"
+KEELSON_VM_PACKAGES='apparmor docker.io jq' KEELSON_VM_FILES=$files "$here/../vm/run.sh" "$1" "$files/guest"
