@@ -19,7 +19,7 @@ use crate::host::cri;
 use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
 use crate::operations::api;
-use crate::operations::status::conditions;
+use crate::operations::status::{conditions, workloads};
 
 /// The image in the package.
 pub(crate) const PAUSE_IMAGE: &str = "keelson.local/pause:1";
@@ -197,7 +197,10 @@ impl TrialPod {
             "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?limitBytes=1",
             pod.name_any()
         );
-        conditions::reach_kubelet(&self.client, &path).await
+        match conditions::reach_kubelet(&self.client, &path).await {
+            Err(error) if awaits_forced_pull(pod) && has_no_log_yet(&error) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Waits briefly until the pod is gone. What remains is left to the cluster.
@@ -285,6 +288,21 @@ fn job(node: &str, image: &str) -> Value {
     })
 }
 
+/// Whether admission, such as `AlwaysPullImages`, has demanded a pull that fails. The image is in no registry, so the
+/// pod has gone as far as it can: its sandbox runs, from the same image.
+fn awaits_forced_pull(pod: &Pod) -> bool {
+    let (spec, status) = (json!(pod.spec), json!(pod.status));
+    let reason = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
+    spec["containers"][0]["imagePullPolicy"] == "Always"
+        && matches!(reason, Some("ErrImagePull" | "ImagePullBackOff"))
+        && workloads::has_condition(pod, "PodReadyToStartContainers")
+}
+
+fn has_no_log_yet(error: &anyhow::Error) -> bool {
+    let answer = error.downcast_ref::<conditions::Unreached>();
+    answer.is_some_and(conditions::Unreached::is_about_the_container)
+}
+
 /// Why a pod does not run.
 fn obstacle(pod: &Pod) -> Option<Obstacle> {
     let status = json!(pod.status);
@@ -301,6 +319,7 @@ fn obstacle(pod: &Pod) -> Option<Obstacle> {
         "Failed" | "Succeeded" => {
             Obstacle::Refused(text(&status, &text(&state["terminated"], "it has ended")))
         }
+        _ if awaits_forced_pull(pod) => return None,
         _ if !is_bound => {
             Obstacle::NotScheduled(text(unscheduled.unwrap_or(&Value::Null), "see kube-scheduler"))
         }
@@ -336,6 +355,27 @@ mod tests {
         let pod = &typed["spec"]["template"]["spec"];
         assert_eq!(pod["schedulingGates"][0]["name"], UNSCHEDULED);
         assert_eq!(pod["restartPolicy"], "Always");
+    }
+
+    #[test]
+    fn sandbox_suffices_if_admission_demands_a_pull() {
+        for (policy, has_sandbox, passes) in [
+            ("Always", "True", true),
+            ("Always", "False", false),
+            ("Never", "True", false),
+        ] {
+            let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
+            let pod = json!({
+                "metadata": {},
+                "spec": {"nodeName": "one", "containers": [{"imagePullPolicy": policy}]},
+                "status": {
+                    "phase": "Pending", "containerStatuses": [{"state": state}],
+                    "conditions": [{"type": "PodReadyToStartContainers", "status": has_sandbox}],
+                },
+            });
+            let found = obstacle(&serde_json::from_value(pod).unwrap());
+            assert_eq!(found.is_none(), passes, "{policy} {has_sandbox}");
+        }
     }
 
     #[test]

@@ -43,6 +43,11 @@ impl Unreached {
         self.status == http::StatusCode::METHOD_NOT_ALLOWED
     }
 
+    /// Whether the kubelet has answered that the container has not started.
+    pub(crate) fn is_about_the_container(&self) -> bool {
+        self.status == http::StatusCode::BAD_REQUEST
+    }
+
     /// Whether every user is affected. Other refusals may concern only this client or this path.
     pub(super) fn is_general(&self) -> bool {
         match self.status.as_u16() {
