@@ -11,5 +11,5 @@ map([leaves("")] | add) as [$before, $after, $example]
 | map(select(. as $path | $before[$path] == [] and $after[$path] == null and ($after | keys | any(startswith($path))) | not))
 # caFile and passwordFile set ca and password.
 # openMetricsPorts sets the components' addresses.
-| {all: ., unnamed: map(select(($example | has("openMetricsPorts/")) and test("bind-address|BindAddress|listen-metrics-urls") | not))
+| {all: ., unnamed: map(select(($example | has("KeelsonConfiguration/openMetricsPorts/")) and test("bind-address|BindAddress|listen-metrics-urls") | not))
     | map(select(. as $path | $example | keys | any(sub("File/$"; "/") as $named | $path | startswith($named)) | not))}
