@@ -72,10 +72,17 @@ join_workers() {
     deploy_application
 }
 
+# no_process MACHINE PATTERN PS_OPTION...: pgrep would warn about a pattern of more than 15 characters.
+no_process() {
+    local names
+    names=$(machine "$1" ps -o comm= "${@:3}")
+    absent grep -E "$2" <<< "$names"
+}
+
 rights_are_minimal() {
     local node=(--as system:node:w1 --as-group system:nodes -n kube-system)
     local dns=(--as keelson:cluster-dns:w1 --as-group keelson:cluster-dns -n kube-system)
-    absent machine c1 pgrep -u root 'kube-(store|api|contr|sched)|cluster-dns'
+    no_process c1 'kube-(store|api|contr|sched)|cluster-dns' -u root
     fails_with Forbidden k "${node[@]}" get pods
     fails_with Forbidden k "${node[@]}" delete endpointslice kube-dns-w2
     fails_with 'its own node' k "${dns[@]}" delete endpointslice kube-dns-w2
@@ -89,7 +96,7 @@ volumes() { find "$work"/w?/var/lib/keelson/local-storage -name private | wc -l;
 addons_are_switched() {
     local ingress=(--as keelson:ingress:w1 --as-group keelson:ingress)
     timed "enabling two add-ons" machine c2 kubeadm addon enable logs dashboard
-    absent machine c1 pgrep -u root 'keelson-(metr|ingr|lo|dash)|cloud-contr'
+    no_process c1 'keelson-(metr|ingr|lo|dash)|cloud-contr' -u root
     shows keelson-metrics.conf machine c1 kubeadm certs check-expiration
     quietly outside curl --noproxy '*' -sSf --cacert "$work/c1/etc/kubernetes/pki/dashboard-ca.crt" https://$vip:10443
     until_true 120 "kubectl top works" k top node w1
@@ -98,7 +105,7 @@ addons_are_switched() {
     quietly k apply -f "$here/claim.yaml"
     until_true 120 "a pod writes to a local volume" equals 1 volumes
     timed "disabling five" machine c3 kubeadm addon disable logs dashboard metrics local-storage ingress
-    absent machine w1 pgrep 'keelson-(ingr|lo)'
+    no_process w1 'keelson-(ingr|lo)' -e
     equals 1 volumes
     quietly k create service clusterip -n kube-system keelson-metrics --tcp 443
     fails_with 'belongs to another installation' machine c1 kubeadm addon enable metrics
