@@ -116,6 +116,12 @@ add_curl() {
     done
 }
 
+# write_broken_program FILE: it accepts any settings, so that only the health gate finds that it does not start.
+write_broken_program() {
+    # shellcheck disable=SC2016
+    printf '%s\n' '#!/bin/sh' 'case "$KEELSON_CHECK_SETTINGS $*" in 1\ * | *--help) ;; *) exit 1 ;; esac' | install /dev/stdin "$1"
+}
+
 import_image() { machine "$1" ctr -n k8s.io images import - < "$work/images/$2.tar" > /dev/null; }
 install_deb() { quietly machine "$1" sh -c 'dpkg -i /usr/local/bin/packages/*.deb'; }
 install_tarball() { quietly machine "$1" sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'; }

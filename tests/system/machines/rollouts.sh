@@ -75,7 +75,8 @@ bad_releases_harm_no_node() {
     before=$(units)
     machine_off w2
     start_load w1
-    repack bad.deb 'cp --remove-destination /bin/false kube-scheduler'
+    write_broken_program "$work/broken"
+    repack bad.deb "cp --remove-destination $work/broken kube-scheduler"
     fails_with 'rolled back: kube-scheduler is not healthy' upgrade $shared/bad.deb --skip-nodes w2 --health-timeout 30s
     shows 'its last rollout failed' status
     # The served file changes while the command waits for confirmation.
