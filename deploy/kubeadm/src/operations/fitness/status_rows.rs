@@ -7,12 +7,17 @@ use kube::Client;
 use serde::{Deserialize, Serialize};
 
 use super::Regression;
-use crate::model::adoption;
 use crate::model::settings::Settings;
+use crate::model::{adoption, holds};
+use crate::operations::backup::remote;
 use crate::operations::status::verdict::{Observations, Verdict};
 use crate::operations::status::workloads::TRIAL_ROW;
 use crate::operations::status::{Health, Report, observe};
 use crate::render::units;
+
+/// The tasks whose failures come from a bucket or from the operator's files. They can begin at any time, and an
+/// upgrade's own backup is what first meets a bucket that is down.
+const EXTERNAL_TASKS: [&str; 3] = [remote::ROW, holds::MANIFESTS, holds::IMAGES];
 
 /// The rows that were unhealthy before a change.
 #[derive(Deserialize, Serialize)]
@@ -50,7 +55,8 @@ impl Rows {
         let counts = |row: &str| {
             // The gate runs these itself, so it need not wait for a report.
             let is_tried = row == TRIAL_ROW || row.starts_with("check/");
-            let is_excused = is_tried || (awaits_agent && units::optional::is_unit(row));
+            let is_external = EXTERNAL_TASKS.contains(&row.split('/').next().unwrap_or(row));
+            let is_excused = is_tried || is_external || (awaits_agent && units::optional::is_unit(row));
             !is_excused && !self.0.contains(row)
         };
         let status = Verdict::of(seen).nodes.remove(name);
@@ -98,6 +104,13 @@ mod tests {
         before.compare(&seen(CURRENT, "backup"), "one").unwrap();
         let error = before.compare(&seen(CURRENT, "kube-proxy"), "one").unwrap_err();
         assert_eq!(error.to_string(), "the node now reports kube-proxy: it is broken");
+    }
+
+    #[test]
+    fn bucket_or_file_that_fails_does_not_undo_a_change() {
+        for row in ["backup-upload", "manifests/shop.yaml", "images/web.tar"] {
+            Rows(BTreeSet::new()).compare(&seen(CURRENT, row), "one").unwrap();
+        }
     }
 
     #[test]
