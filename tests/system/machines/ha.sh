@@ -91,6 +91,19 @@ rights_are_minimal() {
     new_pod_works
 }
 
+leader_of_controllers() { k get lease -n kube-system kube-controller-manager -o jsonpath='{.spec.holderIdentity}'; }
+
+bad_controllers_stop_at_a_standby() {
+    local standby=c2
+    [[ $(leader_of_controllers) != c2_* ]] || standby=c3
+    jq -n '{apiVersion: "kubeadm.k8s.io/v1beta4", kind: "ClusterConfiguration",
+        controllerManager: {extraArgs: [{name: "controllers", value: "*,-deployment"}]}}' > "$work/$standby/root/controllers.json"
+    fails_with 'rolled back: a new pod worked before, but not now: no controller has created the pod of a Deployment' \
+        machine $standby kubeadm upgrade apply --yes --config /root/controllers.json --health-timeout 40s
+    omits -deployment k get configmap -n kube-system kubeadm-config -o yaml
+    healthy c1
+}
+
 volumes() { find "$work"/w?/var/lib/keelson/local-storage -name private | wc -l; }
 
 addons_are_switched() {
@@ -253,5 +266,6 @@ external_etcd_is_used() {
 }
 
 run_steps install_machines init_cluster refuse_bad_joins join_control_nodes dns_survives_power_loss join_workers \
-    rights_are_minimal addons_are_switched virtual_ip_moves quorum_is_lost key_is_rotated control_node_is_replaced \
+    rights_are_minimal bad_controllers_stop_at_a_standby \
+    addons_are_switched virtual_ip_moves quorum_is_lost key_is_rotated control_node_is_replaced \
     cluster_is_restored failed_join_is_undone external_etcd_is_used

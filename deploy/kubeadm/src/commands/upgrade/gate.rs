@@ -36,7 +36,7 @@ const CRASH_LIMIT: Duration = Duration::from_secs(10);
 /// How long a ready API server may refuse a kubelet. After 50 s, every node and its pods would count as not ready.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
 /// A standby on another node may be quicker to take a free Lease.
-const ELECTIONS_MAX: usize = 3;
+const ELECTIONS_MAX: usize = 5;
 
 pub struct Gate<'a> {
     settings: &'a Settings,
@@ -179,25 +179,31 @@ impl<'a> Gate<'a> {
         let client = connect(self.settings).await?;
         let mut elections = 0;
         while let Some(lease) = lead::held_elsewhere(&client, unit).await {
-            if elections == ELECTIONS_MAX {
-                warn(format!(
-                    "{unit} leads on another node, so the health gate cannot try its new settings"
-                ));
-                break;
-            }
+            ensure!(
+                elections < ELECTIONS_MAX,
+                "{unit} has lost {ELECTIONS_MAX} elections to other nodes, so its new settings are untried; \
+                 run the command again, at best on the node that leads"
+            );
             elections += 1;
             say(
                 self.phase,
                 format!("Moving the lead of {unit} here, to try its new settings"),
             );
-            if let Err(error) = lead::vacate(&client, unit, &lease).await {
-                warn(format!(
-                    "the health gate cannot try the new settings of {unit}: {error:#}"
-                ));
-                break;
-            }
+            let taken = match lead::take(&client, unit, &lease).await {
+                Ok(taken) => taken,
+                Err(error) => {
+                    warn(format!(
+                        "the health gate cannot try the new settings of {unit}: {error:#}"
+                    ));
+                    break;
+                }
+            };
+            // A process that still ran could win, and would give the Lease up again in its restart.
+            services::stop(self.settings.manager, &self.settings.layout, &[unit])?;
+            let released = lead::release(&client, unit, &taken).await;
             self.passed.retain(|(name, _)| *name != unit);
             self.restart_once(unit).await?;
+            released?;
         }
         Ok(())
     }

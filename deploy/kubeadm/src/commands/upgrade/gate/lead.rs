@@ -57,8 +57,8 @@ pub(super) async fn held_elsewhere(client: &Client, unit: &str) -> Option<Lease>
     (!is_on(holder(&lease), host.trim())).then_some(lease)
 }
 
-/// Returns once the leader has given up and the Lease is free. A unit that starts now is the likeliest to get it.
-pub(super) async fn vacate(client: &Client, unit: &str, lease: &Lease) -> anyhow::Result<()> {
+/// Takes the Lease, and returns it once its leader has given up.
+pub(super) async fn take(client: &Client, unit: &str, lease: &Lease) -> anyhow::Result<Lease> {
     let duration = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds);
     let duration_s = u64::from(duration.unwrap_or_default().unsigned_abs());
     ensure!(duration_s <= DURATION_MAX_S, "its Lease lasts {duration_s} s");
@@ -69,12 +69,17 @@ pub(super) async fn vacate(client: &Client, unit: &str, lease: &Lease) -> anyhow
         .await
         .context("take its Lease")?;
     tokio::time::sleep(Duration::from_secs(duration_s)).await;
+    Ok(taken)
+}
+
+/// Frees the Lease. A unit that starts now is the likeliest to get it.
+pub(super) async fn release(client: &Client, unit: &str, taken: &Lease) -> anyhow::Result<()> {
     let free = json!({
         "metadata": {"resourceVersion": taken.metadata.resource_version},
         "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
     });
-    leases
-        .patch(unit, &params, &Patch::Merge(free))
+    leases(client)
+        .patch(unit, &PatchParams::default(), &Patch::Merge(free))
         .await
         .context("release its Lease")?;
     Ok(())
