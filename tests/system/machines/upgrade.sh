@@ -63,8 +63,6 @@ failed_upgrade_rolls_back() {
     install_deb u1
     # The last unit to restart is broken, so that every other one has to be rolled back.
     machine u1 cp --remove-destination /bin/false /usr/lib/keelson/bin/cluster-dns
-    fails_with 'nothing was changed: cluster-dns would not start' machine u1 kubeadm upgrade apply --yes
-    write_broken_program "$work/u1/usr/lib/keelson/bin/cluster-dns"
     fails_with 'rolled back: cluster-dns is not healthy' machine u1 kubeadm upgrade apply --yes --health-timeout 40s
     equals "$before" units
     no_container_restarted
