@@ -199,6 +199,13 @@ mod tests {
     }
 
     #[test]
+    fn omits_hidden_members() {
+        let source = "pub struct S { pub x: u8, #[doc(hidden)] pub y: u8 }
+            impl S { pub fn f() {} #[doc(hidden)] pub fn g() {} }";
+        assert_eq!(listed(source), "S struct; S::f fn(0); S::x field");
+    }
+
+    #[test]
     fn expands_the_crates_macros() {
         let source = "macro_rules! m { ($($name:ident { $($field:ident: $type:ty),* })*) =>
                 { $(pub struct $name { $(pub $field: $type,)* })* } }

@@ -22,13 +22,23 @@ pub(super) fn has_attribute(attributes: &[Attribute], name: &str) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident(name))
 }
 
-pub(super) fn is_test(attributes: &[Attribute]) -> bool {
+/// Whether one of the attributes is `#[name(word)]`.
+fn has_word(attributes: &[Attribute], name: &str, word: &str) -> bool {
     attributes.iter().any(|attribute| {
-        attribute.path().is_ident("cfg")
+        attribute.path().is_ident(name)
             && attribute
                 .parse_args::<syn::Ident>()
-                .is_ok_and(|name| name == "test")
+                .is_ok_and(|found| found == word)
     })
+}
+
+pub(super) fn is_test(attributes: &[Attribute]) -> bool {
+    has_word(attributes, "cfg", "test")
+}
+
+/// A member marked `#[doc(hidden)]` is `pub` only for the workspace's own crates.
+fn is_public_member(visibility: &Visibility, attributes: &[Attribute]) -> bool {
+    is_public(visibility) && !is_test(attributes) && !has_word(attributes, "doc", "hidden")
 }
 
 pub(super) fn of_item(item: &Item) -> Facts {
@@ -40,7 +50,7 @@ pub(super) fn of_item(item: &Item) -> Facts {
             let is_open = item
                 .fields
                 .iter()
-                .all(|field| is_public(&field.vis) || is_test(&field.attrs));
+                .all(|field| is_public_member(&field.vis, &field.attrs) || is_test(&field.attrs));
             if is_open && !has_attribute(&item.attrs, "non_exhaustive") {
                 add(&mut facts, "", EXHAUSTIVE);
             }
@@ -66,10 +76,10 @@ pub(super) fn of_impl(block: &syn::ItemImpl) -> Facts {
     }
     for member in &block.items {
         match member {
-            ImplItem::Fn(item) if is_public(&item.vis) && !is_test(&item.attrs) => {
+            ImplItem::Fn(item) if is_public_member(&item.vis, &item.attrs) => {
                 add(&mut facts, &format!("::{}", item.sig.ident), &function(&item.sig));
             }
-            ImplItem::Const(item) if is_public(&item.vis) && !is_test(&item.attrs) => {
+            ImplItem::Const(item) if is_public_member(&item.vis, &item.attrs) => {
                 add(&mut facts, &format!("::{}", item.ident), "const");
             }
             _ => {}
@@ -114,7 +124,7 @@ fn add_derives(facts: &mut Facts, attributes: &[Attribute]) {
 /// `variant` is empty for a struct. The fields of a variant are public without `pub`.
 fn add_fields(facts: &mut Facts, variant: &str, fields: &Fields) {
     for (index, field) in fields.iter().enumerate() {
-        if (!variant.is_empty() || is_public(&field.vis)) && !is_test(&field.attrs) {
+        if !variant.is_empty() && !is_test(&field.attrs) || is_public_member(&field.vis, &field.attrs) {
             let name = field
                 .ident
                 .as_ref()

@@ -68,8 +68,10 @@ impl Probe {
 /// How to reach the store.
 #[derive(Clone)]
 pub struct Store {
+    #[doc(hidden)]
     pub endpoints: Vec<String>,
     /// CA, certificate and key.
+    #[doc(hidden)]
     pub tls: [PathBuf; 3],
 }
 
@@ -112,6 +114,7 @@ impl Store {
     }
 
     /// Turns compression on unless it was set before, either way. Returns whether it did.
+    #[doc(hidden)]
     pub fn compress_unless_chosen(&self) -> anyhow::Result<bool> {
         let is_unset = self.call::<serde_json::Value>(&["compression"])?["compression"] == "unset";
         if is_unset {
@@ -162,6 +165,7 @@ impl Store {
     }
 
     /// Removes a node's member if it has one.
+    #[doc(hidden)]
     pub fn remove_node(&self, name: &str, address: IpAddr) -> anyhow::Result<()> {
         match self.find(name, address)? {
             Some(member) => self
@@ -172,6 +176,7 @@ impl Store {
     }
 
     /// Gives a node's member the peer URL of its address.
+    #[doc(hidden)]
     pub fn move_member(&self, name: &str, address: IpAddr) -> anyhow::Result<()> {
         let member = self.find(name, address)?;
         let id = member
@@ -182,6 +187,7 @@ impl Store {
     }
 
     /// Asks each endpoint for its own view, which needs no quorum.
+    #[doc(hidden)]
     pub fn probe(&self) -> anyhow::Result<Vec<Probe>> {
         if self.endpoints.is_empty() {
             return Ok(Vec::new());

@@ -8,6 +8,7 @@ use crate::model::settings::{Settings, split_endpoint};
 
 impl Addon {
     /// Writes its kubeconfig on a control node.
+    #[doc(hidden)]
     pub fn issue(self, settings: &Settings) -> anyhow::Result<()> {
         let identity = kubeconfig::Identity {
             file: self.conf,
@@ -18,6 +19,7 @@ impl Addon {
     }
 
     /// Its client certificate on a worker.
+    #[doc(hidden)]
     pub fn leaf(self, node: &str) -> Leaf {
         Leaf::client(
             self.conf,

@@ -19,6 +19,7 @@ pub struct Addon {
 
 impl Addon {
     /// The add-on's user on a worker.
+    #[doc(hidden)]
     pub fn worker_user(self, node: &str) -> String {
         format!("{}:{node}", self.group)
     }

@@ -60,6 +60,7 @@ impl Cluster {
     }
 
     /// These settings after an operator's file has been applied to them.
+    #[doc(hidden)]
     pub fn with(&self, file: &Configuration) -> anyhow::Result<Self> {
         let mut new = self.clone();
         new.update(file);
@@ -104,6 +105,7 @@ impl Cluster {
     }
 
     /// Takes the documents that the ConfigMaps have lost from a node's own settings.
+    #[doc(hidden)]
     pub fn fill_missing_documents(&mut self, own: &Self) {
         if own.agentless {
             return;
@@ -121,6 +123,7 @@ impl Cluster {
 
     /// A new node has no copy of a lost document, and must not take the defaults for the cluster's choice.
     /// `has_agents` tells a lost KeelsonConfiguration from a cluster that never had one.
+    #[doc(hidden)]
     pub fn require_all_documents(&self, has_agents: bool) -> Result<(), LostDocument> {
         let lost = [
             (

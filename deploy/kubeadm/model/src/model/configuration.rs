@@ -77,21 +77,25 @@ impl Configuration {
     }
 
     /// Makes each document replace the stored one of its kind, instead of being merged into it.
+    #[doc(hidden)]
     pub fn replacing(self, replaces: bool) -> Self {
         Self { replaces, ..self }
     }
 
+    #[doc(hidden)]
     pub fn replaces(&self) -> bool {
         self.replaces
     }
 
     /// Takes the shorthands of a machine's defaults, which [`Self::merge`] does not see.
+    #[doc(hidden)]
     pub fn inherit_shorthands(&mut self, defaults: &Self) {
         let is_replaced = self.replaces && self.has("KeelsonConfiguration");
         self.opens_metrics_ports_by_default = !is_replaced && defaults.open_metrics_ports == Some(true);
     }
 
     /// Sets `target` to the stored document with the file's merged in, unless the file has none or replaces it.
+    #[doc(hidden)]
     pub fn merge<T>(&self, kind: &'static str, stored: &T, target: &mut T) -> anyhow::Result<()>
     where
         T: serde::Serialize + serde::de::DeserializeOwned,

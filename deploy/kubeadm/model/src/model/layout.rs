@@ -24,6 +24,7 @@ impl Layout {
     }
 
     /// The first of `dirs` that holds a node, if this layout has no trace of one.
+    #[doc(hidden)]
     pub fn or_local_cluster(self, dirs: &[&Path]) -> Self {
         let traces = [self.record(), self.conf("kubelet"), self.pki_file("ca.crt")];
         if traces.iter().any(|file| file.exists()) {
@@ -109,11 +110,13 @@ impl Layout {
     }
 
     /// The node's ticket and current order.
+    #[doc(hidden)]
     pub fn orders(&self) -> PathBuf {
         self.kubelet().join("keelson-orders")
     }
 
     /// The packages that a control node serves, named by their SHA-256.
+    #[doc(hidden)]
     pub fn packages(&self) -> PathBuf {
         self.kubelet().join("keelson-packages")
     }
@@ -124,16 +127,19 @@ impl Layout {
     }
 
     /// Image archives that the agent imports.
+    #[doc(hidden)]
     pub fn image_archives(&self) -> PathBuf {
         self.addon_data("image-archives")
     }
 
     /// The images of those archives, one per line. The kubelet keeps them from garbage collection.
+    #[doc(hidden)]
     pub fn kept_images(&self) -> PathBuf {
         self.kubelet().join("keelson-kept-images")
     }
 
     /// The private files that give the runtime the cluster's registry setting.
+    #[doc(hidden)]
     pub fn registries(&self) -> PathBuf {
         self.conf_dir().join("registries")
     }
@@ -166,16 +172,19 @@ impl Layout {
     }
 
     /// Manifests that a control node's agent applies to the cluster.
+    #[doc(hidden)]
     pub fn cluster_manifests(&self) -> PathBuf {
         self.conf_dir().join("cluster-manifests")
     }
 
     /// The checksum of the record of applied manifests that this node wrote last.
+    #[doc(hidden)]
     pub fn manifests_checksum(&self) -> PathBuf {
         self.kubelet().join("keelson-manifests.sha256")
     }
 
     /// The last signed version of the registry setting that this node has seen. Every release's `reset` removes it.
+    #[doc(hidden)]
     pub fn registries_version(&self) -> PathBuf {
         self.kubelet().join("keelson-registries.json")
     }
@@ -185,6 +194,7 @@ impl Layout {
         self.pick("units", "/etc/systemd/system")
     }
 
+    #[doc(hidden)]
     pub fn kubelet_drop_ins(&self) -> PathBuf {
         self.units().join("kubelet.service.d")
     }
@@ -195,6 +205,7 @@ impl Layout {
     }
 
     /// Where a unit's program says why it failed.
+    #[doc(hidden)]
     pub fn fatal_file(&self, unit: &str) -> PathBuf {
         self.pick("run", "/run")
             .join(format!("keelson-fatal-{unit}/cause.json"))

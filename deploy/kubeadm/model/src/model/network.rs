@@ -24,14 +24,17 @@ pub enum Invalid {
 }
 
 impl PodNetwork {
+    #[doc(hidden)]
     pub fn encryption(&self) -> Option<&str> {
         Some(&self.extra_args.iter().rfind(|arg| arg.name == FLAG)?.value)
     }
 
+    #[doc(hidden)]
     pub fn is_encrypted(&self) -> bool {
         self.encryption().is_some_and(|mode| mode != "off")
     }
 
+    #[doc(hidden)]
     pub fn encrypt(&mut self) {
         self.extra_args.retain(|arg| arg.name != FLAG);
         self.extra_args.push(Arg {
@@ -40,6 +43,7 @@ impl PodNetwork {
         });
     }
 
+    #[doc(hidden)]
     pub fn check(&self) -> Result<(), Invalid> {
         match self.encryption() {
             Some(mode) if !MODES.contains(&mode) => Err(Invalid::Mode(mode.to_owned())),
@@ -49,6 +53,7 @@ impl PodNetwork {
     }
 
     /// Checks a change of a running cluster's setting.
+    #[doc(hidden)]
     pub fn check_change(&self, new: &Self) -> Result<(), Invalid> {
         match (self.encryption(), new.encryption()) {
             _ if new.disabled => Ok(()),

@@ -43,6 +43,7 @@ enum Kind {
 
 impl Patch {
     /// Appends arguments to the command of a control plane component.
+    #[doc(hidden)]
     pub fn adding_arguments(target: &str, arguments: &[String]) -> Self {
         let body = serde_json::json!([{"op": "add", "path": "/spec/containers/0/args", "value": arguments}]);
         Self {
@@ -53,6 +54,7 @@ impl Patch {
     }
 
     /// Appends variables to the environment of a control plane component.
+    #[doc(hidden)]
     pub fn adding_variables(target: &str, variables: &[super::configuration::Arg]) -> Self {
         let add = |variable| serde_json::json!({"op": "add", "path": "/spec/containers/0/env/-", "value": variable});
         Self {
@@ -63,6 +65,7 @@ impl Patch {
     }
 
     /// A merge patch of the KubeletConfiguration.
+    #[doc(hidden)]
     pub fn for_kubelet(body: Value) -> Self {
         Self {
             target: KUBELET.to_owned(),

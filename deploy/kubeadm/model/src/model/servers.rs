@@ -41,6 +41,7 @@ impl Servers {
     }
 
     /// Writes the list together with the nodes' names, for a status without the API.
+    #[doc(hidden)]
     pub fn record(settings: &Settings, listed: &ControlNodes) -> anyhow::Result<()> {
         let mut record = serde_json::json!(Self::new(settings, listed));
         record["names"] = serde_json::json!(listed);
@@ -48,6 +49,7 @@ impl Servers {
     }
 
     /// The control nodes as last seen by this node. One without a recorded name goes by its address.
+    #[doc(hidden)]
     pub fn recorded_control_nodes(settings: &Settings) -> ControlNodes {
         #[derive(Default, Deserialize)]
         struct Record {
@@ -73,6 +75,7 @@ impl Servers {
     }
 
     /// The address from which this machine reaches the other control nodes.
+    #[doc(hidden)]
     pub fn source_address(settings: &Settings) -> Option<std::net::IpAddr> {
         let mut others = Self::other_control_nodes(settings).into_iter();
         others.find_map(|other| super::settings::source_towards(other.ip()))

@@ -171,6 +171,7 @@ impl Settings {
     }
 
     /// Where this node's backups go.
+    #[doc(hidden)]
     pub fn backup_dir(&self) -> PathBuf {
         let configured = self.cluster.keelson.backup.directory.clone();
         configured.unwrap_or_else(|| self.layout.backups())

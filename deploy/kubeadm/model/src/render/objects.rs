@@ -139,6 +139,7 @@ impl Cluster {
     }
 
     /// As [`Cluster::config_map`], for a cluster whose oldest node has this minor version.
+    #[doc(hidden)]
     pub fn config_map_at(&self, endpoint: &str, minor: u32) -> Value {
         let mut config = configuration::document("ClusterConfiguration", &self.config);
         configuration::overlay(&mut config, &self.resolved(endpoint));

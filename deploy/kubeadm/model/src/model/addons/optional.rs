@@ -39,6 +39,7 @@ pub struct Optional {
     pub account: &'static str,
     /// Its API identity, if it has one, and the file name of that kubeconfig.
     pub identity: Option<Addon>,
+    #[doc(hidden)]
     pub conf_file: &'static str,
     /// Whether it gets a serving certificate from the cluster's CA.
     pub serves_tls: bool,
@@ -111,6 +112,7 @@ impl Optional {
     }
 
     /// Whether it serves an admission webhook on this node. With an external CA, that takes the operator's certificate.
+    #[doc(hidden)]
     pub fn serves_webhook(&self, settings: &Settings) -> bool {
         let certificate = settings.layout.pki_file(&format!("{}.crt", self.unit));
         *self == INGRESS
@@ -119,6 +121,7 @@ impl Optional {
     }
 
     /// Whether its controller has a unit of its own here. With an external CA, that takes the operator's kubeconfig.
+    #[doc(hidden)]
     pub fn has_controller_unit(&self, settings: &Settings) -> bool {
         *self == INGRESS
             && settings.node.control_plane
@@ -126,6 +129,7 @@ impl Optional {
     }
 
     /// The units that it can have on a node.
+    #[doc(hidden)]
     pub fn unit_names(&self) -> impl Iterator<Item = &'static str> + use<> {
         [self.unit]
             .into_iter()

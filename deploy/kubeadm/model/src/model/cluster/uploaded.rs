@@ -8,6 +8,7 @@ use crate::model::configuration;
 
 impl Cluster {
     /// Parses the documents of both ConfigMaps.
+    #[doc(hidden)]
     pub fn from_uploaded(documents: &[String]) -> anyhow::Result<Self> {
         let stored = configuration::parse_uploaded(&documents.join("\n---\n"))
             .context("invalid configuration in ConfigMap kubeadm-config or kubelet-config")?;
