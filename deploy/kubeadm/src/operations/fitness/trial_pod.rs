@@ -48,6 +48,13 @@ enum Obstacle {
     NoImage(String),
 }
 
+impl Obstacle {
+    /// Whether this pod will never run.
+    fn is_final(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::NoImage(_))
+    }
+}
+
 pub(super) struct TrialPod {
     client: Client,
     wanted: Value,
@@ -132,10 +139,9 @@ fn is_refusal(error: &anyhow::Error) -> bool {
 }
 
 fn is_under_way(error: &anyhow::Error) -> bool {
-    match error.downcast_ref::<Obstacle>() {
-        Some(obstacle) => !matches!(obstacle, Obstacle::Refused(_) | Obstacle::NoImage(_)),
-        None => false,
-    }
+    error
+        .downcast_ref::<Obstacle>()
+        .is_some_and(|obstacle| !obstacle.is_final())
 }
 
 impl TrialPod {
@@ -154,10 +160,7 @@ impl TrialPod {
             .await
             .context("the API does not respond")?;
         if let Err(error) = &outcome
-            && matches!(
-                error.downcast_ref::<Obstacle>(),
-                Some(Obstacle::Refused(_) | Obstacle::NoImage(_))
-            )
+            && error.downcast_ref().is_some_and(Obstacle::is_final)
         {
             // A kubelet that has just started may admit the next one.
             self.remove().await;
