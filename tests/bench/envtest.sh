@@ -6,15 +6,14 @@ set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 upstream=$(realpath -e "${1:?usage: envtest.sh UPSTREAM_DIR [ROUNDS]}") rounds=${2:-9}
 bin=$(realpath -e "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}")
+# shellcheck source=tests/bench/medians.sh
+. "$repo/tests/bench/medians.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir "$work/keelson"
 ln -s "$bin/kube-store" "$work/keelson/etcd"
 ln -s "$bin/kube-apiserver" "$work/keelson/"
 ln -s "$upstream" "$work/upstream"
-
-# median SIDE: of the rounds' last column; of an even count, the lower one.
-median() { awk -v side="$1" '$1 > 0 && $2 == side { print $NF }' "$work/times" | sort -n | sed -n "$(((rounds + 1) / 2))p"; }
 
 echo "round, side, and ms until: the store is healthy, the API server is healthy, the default namespace is read"
 for round in $(seq 0 "$rounds"); do
@@ -23,5 +22,4 @@ for round in $(seq 0 "$rounds"); do
         echo "$round $side $times" | tee -a "$work/times"
     done
 done
-awk -v theirs="$(median upstream)" -v ours="$(median keelson)" \
-    'BEGIN { printf "medians: upstream %d ms, Keelson %d ms; %.1f times less\n", theirs, ours, theirs / ours }'
+print_medians "$work/times"

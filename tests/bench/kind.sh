@@ -17,6 +17,8 @@ kept=$state/kind work=$state/kind/bench engine=podman poll=0.1 image=keelson.loc
 . "$here/engine.sh"
 # shellcheck source=tests/system/kind/steps.sh
 . "$here/steps.sh"
+# shellcheck source=tests/bench/medians.sh
+. "$repo/tests/bench/medians.sh"
 
 # The test host has no registry, and no network pod is counted against upstream.
 upstream_configuration='kubeadmConfigPatches:
@@ -64,9 +66,6 @@ measure() {
     echo $(((created - began) / 1000)) $(((${EPOCHREALTIME/./} - began) / 1000))
 }
 
-# median SIDE: of the rounds' last column; of an even count, the lower one.
-median() { awk -v side="$1" '$1 > 0 && $2 == side { print $NF }' "$work/times" | sort -n | sed -n "$(((rounds + 1) / 2))p"; }
-
 finish() {
     [ $? = 0 ] || { k get nodes,pods -A && k events -A --types Warning && k describe nodes; } >&2 || true
     remove_containers
@@ -98,5 +97,4 @@ for round in $(seq 0 "$rounds"); do
         remove_containers
     done
 done
-awk -v theirs="$(median upstream)" -v ours="$(median keelson)" \
-    'BEGIN { printf "medians: upstream %d ms, Keelson %d ms; %.1f times less\n", theirs, ours, theirs / ours }'
+print_medians "$work/times"
