@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use clap::Parser;
 use kube_apiserver::options::{Options, normalized};
 
-/// Requests make many small allocations on every thread, which mimalloc serves faster than glibc.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: keelson_allocator::Allocator = keelson_allocator::Allocator;
 
 fn main() -> ExitCode {
+    keelson_allocator::release_unused_memory();
     let options =
         keelson_base::fatal::require_flags(Options::try_parse_from(normalized(std::env::args_os())));
     keelson_base::logging::init(&options.logging);

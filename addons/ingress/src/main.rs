@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-/// Every proxied request makes several small allocations.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: keelson_allocator::Allocator = keelson_allocator::Allocator;
 
 fn main() -> ExitCode {
+    keelson_allocator::release_unused_memory();
     keelson_ingress::run_command_line()
 }

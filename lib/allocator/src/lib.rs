@@ -1,0 +1,59 @@
+//! The allocator of the programs whose requests make many small allocations, which mimalloc serves faster than glibc.
+//!
+//! mimalloc returns freed memory to the kernel only in the course of later allocations. A program that turns idle after a
+//! burst of work would keep its peak size, so a thread asks for that memory to be returned.
+
+use std::time::Duration;
+
+pub use mimalloc::MiMalloc as Allocator;
+
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Starts the thread that releases unused memory. A program that cannot start it only stays larger.
+pub fn release_unused_memory() {
+    let _ = std::thread::Builder::new()
+        .name("release-memory".to_owned())
+        .spawn(|| {
+            loop {
+                std::thread::sleep(RELEASE_INTERVAL);
+                release();
+            }
+        });
+}
+
+/// Releases the pages that have been free for a second, whichever thread freed them.
+#[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
+fn release() {
+    // SAFETY: neither function takes a pointer, and any thread may call them at any time.
+    unsafe {
+        // The second call does nothing on a thread that has no heap yet.
+        libmimalloc_sys::mi_thread_init();
+        libmimalloc_sys::mi_collect(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
+    fn resident_pages() -> usize {
+        let sizes = std::fs::read_to_string("/proc/self/statm").unwrap();
+        sizes.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn idle_process_releases_freed_memory() {
+        release_unused_memory();
+        let blocks = std::hint::black_box(vec![vec![1_u8; 4_096]; 32_768]);
+        let peak = resident_pages();
+        drop(blocks);
+        let has_shrunk = (0..60).any(|_| {
+            std::thread::sleep(Duration::from_secs(1));
+            resident_pages() < peak / 2
+        });
+        assert!(has_shrunk, "{} of {peak} pages remain", resident_pages());
+    }
+}
