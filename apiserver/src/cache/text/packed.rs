@@ -1,7 +1,8 @@
-//! The part of a pod's JSON that follows its metadata, compressed with a similar pod's as the dictionary.
+//! The part of an object's JSON that follows its metadata, compressed.
 //!
-//! Pods of one controller differ in a few names, addresses and times, so little more than those is kept. Unrelated pods
-//! still have their field names and defaults in common.
+//! Pods use LZ4, with a similar pod's text as the dictionary. Pods of one controller differ in a few names, addresses and
+//! times, so little more than those is kept. Unrelated pods still have their field names and defaults in common.
+//! CRDs are mostly prose and seldom read, so they use zstd, which is slower but leaves less than half as much.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -22,7 +23,8 @@ struct Dictionary(Box<[u8]>);
 #[derive(Debug)]
 pub(super) struct Packed {
     block: Box<[u8]>,
-    dictionary: Arc<Dictionary>,
+    /// `None` for zstd.
+    dictionary: Option<Arc<Dictionary>>,
     length: usize,
 }
 
@@ -32,14 +34,14 @@ impl Packed {
         if text.len() < PACKED_BYTES_MIN {
             return None;
         }
-        Self::new(text, Arc::new(Dictionary(Box::default())))
+        let block = zstd::bulk::compress(text, zstd::DEFAULT_COMPRESSION_LEVEL).ok()?;
+        Self::new(text, &block, None)
     }
 
-    fn new(text: &[u8], dictionary: Arc<Dictionary>) -> Option<Self> {
-        let block = block::compress_with_dict(text, &dictionary.0);
+    fn new(text: &[u8], block: &[u8], dictionary: Option<Arc<Dictionary>>) -> Option<Self> {
         (block.len() < text.len() / 4 * 3).then(|| Self {
             // Copied, because the allocator may not shrink a block in place.
-            block: block.as_slice().into(),
+            block: block.into(),
             dictionary,
             length: text.len(),
         })
@@ -51,12 +53,16 @@ impl Packed {
 
     /// Its own bytes, and its share of the dictionary's.
     pub(super) fn held_bytes(&self) -> usize {
-        size_of::<Self>() + self.block.len() + self.dictionary.0.len() / Arc::strong_count(&self.dictionary)
+        let share = |dictionary: &Arc<Dictionary>| dictionary.0.len() / Arc::strong_count(dictionary);
+        size_of::<Self>() + self.block.len() + self.dictionary.as_ref().map_or(0, share)
     }
 
     pub(super) fn unpack(&self) -> Vec<u8> {
-        block::decompress_with_dict(&self.block, self.length, &self.dictionary.0)
-            .expect("the block was compressed with this dictionary")
+        let text = match &self.dictionary {
+            Some(dictionary) => block::decompress_with_dict(&self.block, self.length, &dictionary.0).ok(),
+            None => zstd::bulk::decompress(&self.block, self.length).ok(),
+        };
+        text.expect("the block was compressed this way")
     }
 }
 
@@ -79,7 +85,8 @@ impl Dictionaries {
             return None;
         }
         let dictionary = self.choose(&text[..text.len().min(DICTIONARY_BYTES_MAX)], group, member);
-        Packed::new(text, dictionary)
+        let block = block::compress_with_dict(text, &dictionary.0);
+        Packed::new(text, &block, Some(dictionary))
     }
 
     fn choose(&self, sample: &[u8], group: u64, member: u64) -> Arc<Dictionary> {
@@ -134,9 +141,16 @@ mod tests {
                 packed.push(one);
             }
         }
-        assert_eq!(Arc::strong_count(&packed[0].dictionary), 9);
-        assert_eq!(Arc::strong_count(&packed[9].dictionary), 9);
-        assert_eq!(Arc::strong_count(&unrelated.dictionary), 1);
+        let users = |one: &Packed| one.dictionary.as_ref().map_or(0, Arc::strong_count);
+        assert_eq!([&packed[0], &packed[9], &unrelated].map(users), [9, 9, 1]);
+    }
+
+    #[test]
+    fn long_text_stores_a_distant_repetition_once() {
+        let text = noise(1, 100_000).repeat(3);
+        let packed = Packed::alone(text.as_bytes()).unwrap();
+        assert_eq!(packed.unpack(), text.as_bytes());
+        assert!(packed.held_bytes() < 100_000, "{}", packed.held_bytes());
     }
 
     #[test]
