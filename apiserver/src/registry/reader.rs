@@ -71,6 +71,16 @@ impl CacheReader {
         entry.filter(|entry| entry.unreadable().is_none())
     }
 
+    /// The pods of a namespace on a node whose text holds `mention`.
+    fn pod_entries(&self, namespace: &str, node: &str, mention: &str) -> impl Iterator<Item = Arc<Entry>> {
+        let cache = self.loaded(&GroupResource::new("", "pods"));
+        let pods = cache
+            .map(|cache| cache.on_node(namespace, node))
+            .unwrap_or_default();
+        pods.into_iter()
+            .filter(move |entry| entry.text.mentions(mention.as_bytes()))
+    }
+
     /// The outer `None`: the store gave no answer.
     fn get_stored(&self, resource: &GroupResource, key: &str) -> Option<Option<Arc<Entry>>> {
         let hub = &self.registry.cached(resource)?.hub;
@@ -129,12 +139,20 @@ impl ObjectReader for CacheReader {
     }
 
     fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {
-        let Some(cache) = self.loaded(&GroupResource::new("", "pods")) else {
-            return Vec::new();
-        };
-        let mentions = |entry: &Arc<Entry>| entry.text.mentions(mention.as_bytes());
-        let pods = cache.on_node(namespace, node).into_iter().filter(mentions);
+        let pods = self.pod_entries(namespace, node, mention);
         pods.map(|entry| entry.value()).collect()
+    }
+
+    fn has_pod_on_node(
+        &self,
+        namespace: &str,
+        node: &str,
+        mention: &str,
+        test: &dyn Fn(&Value) -> bool,
+    ) -> bool {
+        self.pod_entries(namespace, node, mention).any(|entry| {
+            serde_json::from_slice(&entry.text.with_stretches_as(b"{}")).is_ok_and(|pod| test(&pod))
+        })
     }
 
     fn generation(&self, resource: &GroupResource) -> u64 {

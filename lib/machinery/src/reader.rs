@@ -37,6 +37,19 @@ pub trait ObjectReader: Send + Sync {
         pods
     }
 
+    /// Whether one of [`Self::pods_on_node`] passes the test. It may be shown without the field sets of its `managedFields`.
+    fn has_pod_on_node(
+        &self,
+        namespace: &str,
+        node: &str,
+        mention: &str,
+        test: &dyn Fn(&Value) -> bool,
+    ) -> bool {
+        self.pods_on_node(namespace, node, mention)
+            .iter()
+            .any(|pod| test(pod))
+    }
+
     /// All CRDs, for their names, versions and status. Their schemas, labels and annotations may be left out.
     fn crd_outlines(&self) -> Vec<Arc<Value>> {
         let definitions = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");

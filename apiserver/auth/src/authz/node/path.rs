@@ -45,10 +45,8 @@ pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: 
 
 /// Mirror pods are made by nodes and give them nothing.
 fn by_pod(reader: &dyn ObjectReader, node: &str, kind: Referenced, namespace: &str, name: &str) -> bool {
-    reader
-        .pods_on_node(namespace, node, mentioned(kind, name))
-        .iter()
-        .any(|pod| !is_mirror(pod) && refers(pod, kind, name))
+    let uses = |pod: &Value| !is_mirror(pod) && refers(pod, kind, name);
+    reader.has_pod_on_node(namespace, node, mentioned(kind, name), &uses)
 }
 
 /// What the text of a pod that refers to the object holds: its name, but for claims, which pods may leave to be made up.

@@ -90,7 +90,7 @@ impl Index {
         };
         let candidates = self.by_secret.get(&(secret.0.to_owned(), secret.1.to_owned()));
         candidates.into_iter().flatten().any(|(namespace, claims)| {
-            reader.pods_on_node(namespace, node, "").iter().any(|pod| {
+            reader.has_pod_on_node(namespace, node, "", &|pod| {
                 claims.iter().any(|(claim, volume)| {
                     refers(pod, Referenced::PersistentVolumeClaim, claim) && is_current(volume)
                 })
