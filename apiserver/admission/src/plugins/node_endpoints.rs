@@ -44,7 +44,9 @@ impl Admission for NodeEndpointRestriction {
         let Some((program, node)) = publisher(&a.user.name) else {
             return Ok(());
         };
-        let node = reader.get(&NODES, None, node).unwrap_or_default();
+        let node = reader
+            .get_members(&NODES, None, node, &[("status", "addresses")])
+            .unwrap_or_default();
         let is_reported =
             |address: &Value| items(&node["status"]["addresses"]).any(|own| own["address"] == *address);
         let mut addresses = items(&slice["endpoints"]).flat_map(|endpoint| items(&endpoint["addresses"]));

@@ -35,7 +35,7 @@ impl Admission for PodTopologyLabels {
             false => &Value::Null,
         };
         // A node that does not exist is the binding's business.
-        let Some(node) = reader.get(&NODES, None, str_of(node)) else {
+        let Some(node) = reader.get_members(&NODES, None, str_of(node), &[("metadata", "labels")]) else {
             return Ok(());
         };
         for key in LABELS {

@@ -39,7 +39,7 @@ pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: 
         Target::VolumeAttachment => on_node(reader.get(&ATTACHMENTS, None, name)),
         Target::ResourceSlice => on_node(reader.get(&SLICES, None, name)),
         Target::PodCertificateRequest => on_node(reader.get(&CERTIFICATE_REQUESTS, Some(namespace), name)),
-        Target::OwnPod => on_node(reader.get(&PODS, Some(namespace), name)),
+        Target::OwnPod => on_node(reader.get_members(&PODS, Some(namespace), name, &[("spec", "nodeName")])),
     }
 }
 
