@@ -53,8 +53,13 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Changes held for a cache that is being filled; where there were more the store is read again.
 pub const HELD_CHANGES_MAX: usize = 4_096;
-/// Revisions of the store before its start that a server reads into its windows.
+/// Revisions of the store before its start that a server reads into its windows, in a cluster without nodes.
 pub const HISTORY_REVISIONS: i64 = 4_096;
+/// An idle watch learns the revision from a bookmark once a minute, and a node writes about eight times meanwhile. The
+/// rest allows for other writes.
+pub(crate) const HISTORY_REVISIONS_PER_NODE: i64 = 24;
+/// Enough for 5,000 nodes.
+pub(crate) const HISTORY_REVISIONS_MAX: i64 = 128 * 1_024;
 /// Revisions that a watch of relevant changes may fall behind before it gets a bookmark. It can then resume on a server
 /// that has restarted, instead of listing again.
 pub(crate) const FILTERED_LAG_MAX: u64 = HISTORY_REVISIONS.unsigned_abs() / 2;

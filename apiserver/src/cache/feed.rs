@@ -6,6 +6,7 @@
 
 mod decode;
 mod deferred;
+mod history;
 mod load;
 mod upkeep;
 
@@ -25,7 +26,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::progress::Progress;
 use super::resource::{Change, ResourceCache};
-use crate::limits::{HISTORY_REVISIONS, LONG_LOAD_OBJECTS};
+use crate::limits::LONG_LOAD_OBJECTS;
 use crate::long_work::{Pace, aside_if};
 use crate::storage::keys::range_end;
 use crate::storage::{Etcd, StoreError, compact};
@@ -182,10 +183,10 @@ impl Feed {
         self.routes.read().clone()
     }
 
-    /// Reads everything as it was `HISTORY_REVISIONS` ago, or since the last compaction: that revision, and the store's now.
+    /// Reads everything as it was at the start of the history. Returns that revision, and the store's now.
     async fn read_all(&self) -> Result<(i64, i64), StoreError> {
         let (compacted, now) = compact::last(&self.store).await?;
-        let from = history_start(compacted, now);
+        let from = history::start(compacted, now, self.count_nodes().await?);
         match self.read_at(from).await {
             // The store was compacted without an update of `compact_rev_key`.
             Err(StoreError::Compacted) => {
@@ -337,11 +338,6 @@ fn route<'r, 'k>(root: &str, routes: &'r Routes, key: &'k str) -> Option<(&'r st
     slashes.next().and_then(found).or_else(|| found(first))
 }
 
-/// The revision to read at: at most `HISTORY_REVISIONS` before now, and what the store still has.
-fn history_start(compacted: i64, now: i64) -> i64 {
-    (now - HISTORY_REVISIONS).max(compacted).max(1)
-}
-
 fn flush(target: &[Route], pending: &mut Vec<Vec<Change>>) {
     for (route, changes) in target.iter().zip(pending.drain(..)) {
         route.cache.apply(changes);
@@ -365,15 +361,6 @@ mod tests {
     async fn unreadable_value_becomes_a_placeholder() {
         let entry = read_entry(&Etcd::nowhere(), &Unreadable, "a/b", &Default::default()).await;
         assert_eq!(entry.check().unwrap_err().code, 500);
-    }
-
-    #[test]
-    fn reading_begins_so_many_revisions_ago_and_no_further_than_history_reaches() {
-        let now = 10 * HISTORY_REVISIONS;
-        assert_eq!(history_start(0, now), now - HISTORY_REVISIONS);
-        assert_eq!(history_start(now - 7, now), now - 7, "compacted lately");
-        assert_eq!(history_start(0, HISTORY_REVISIONS), 1, "a young store");
-        assert_eq!(history_start(0, 1), 1);
     }
 
     #[tokio::test]

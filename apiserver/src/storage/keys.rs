@@ -56,6 +56,7 @@ pub fn local(namespace: &str, name: &str) -> String {
 
 /// The storage prefix of CRDs.
 pub(crate) const CRD_PREFIX: &str = "apiextensions.k8s.io/customresourcedefinitions";
+pub(crate) const NODE_PREFIX: &str = "minions";
 
 #[cfg(test)]
 mod tests {

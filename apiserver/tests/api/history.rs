@@ -49,6 +49,29 @@ async fn a_server_that_starts_knows_the_last_revisions_and_no_more() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_watch_resumes_after_a_minute_of_heartbeats() {
+    const NODES: i64 = 600;
+    const WRITES_PER_NODE: i64 = 8;
+    let node = |number: i64| {
+        let name = format!("node-{number}");
+        let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "uid": name}});
+        (format!("/registry/minions/{name}"), Bytes::from(node.to_string()))
+    };
+    let store = Store::start().await;
+    let bookmark = store.put_all((0..NODES).map(node)).await.unwrap();
+    store
+        .put_all((0..NODES * WRITES_PER_NODE).map(counted))
+        .await
+        .unwrap();
+    store.put_all((NODES..=NODES).map(node)).await.unwrap();
+    let server = Server::start(&store).await;
+    let path = format!("/api/v1/nodes?watch=true&resourceVersion={bookmark}");
+    let client = server.client().await;
+    let event = client.watch(&path).await.next().await;
+    assert_eq!(event["object"]["metadata"]["name"], "node-600", "{event}");
+}
+
 /// One of many, of which a few are labeled.
 fn old(number: i64) -> (String, Bytes) {
     let name = format!("old-{number:05}");
