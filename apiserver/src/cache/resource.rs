@@ -392,7 +392,11 @@ impl ResourceCache {
                 self.progress.revision().max(state.last)
             }
             Some(from) => {
-                backlog = relevant_changes(state.window.after(from), relevance);
+                let selected = state
+                    .window
+                    .after(from)
+                    .filter(|event| selection.event(event).is_some());
+                backlog = relevant_changes(selected, relevance);
                 from
             }
         };

@@ -171,6 +171,21 @@ async fn the_window_counts_compressed_objects_at_their_real_size() {
 }
 
 #[tokio::test]
+async fn resumed_watch_holds_only_the_changes_that_it_selects() {
+    let cache = cache();
+    for (key, revision) in [("a/x", 1), ("b/x", 2), ("a/y", 3)] {
+        put(&cache, key, "", revision);
+    }
+    let watch = cache
+        .watch(Some(0), &Selection::all(Some("a".to_owned())))
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(watch.backlog.iter().map(|event| event.revision)),
+        [1, 3]
+    );
+}
+
+#[tokio::test]
 async fn the_window_keeps_no_parsed_objects() {
     let cache = cache();
     let served = codec::with_revision(br#"{"metadata":{}}"#, 1).unwrap();
