@@ -29,6 +29,7 @@ const NO_ROOM: &str = "too many connections";
 pub struct Incidents {
     /// Handshakes that failed or timed out, and connections without room. A closed port does not count.
     pub refused_connections: usize,
+    /// Connections that the server closed, also during their handshake.
     pub broken_connections: usize,
     /// Answers with the status 429, other than for lack of room.
     pub throttled_requests: usize,
@@ -114,9 +115,16 @@ impl Link {
             Err(elapsed) => anyhow::Error::from(elapsed),
         };
         let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-        if kind != Some(ErrorKind::ConnectionRefused) {
-            self.tally.incidents.lock().refused_connections += 1;
-            self.report(&format!("{error:#}"));
+        match kind {
+            Some(ErrorKind::ConnectionRefused) => {}
+            // A server that is killed also ends the connections that it has not served yet.
+            Some(ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe) => {
+                self.tally.incidents.lock().broken_connections += 1;
+            }
+            _ => {
+                self.tally.incidents.lock().refused_connections += 1;
+                self.report(&format!("{error:#}"));
+            }
         }
         None
     }
