@@ -11,9 +11,15 @@ tokio::task_local! {
     static MISSED: Cell<bool>;
 }
 
+const MESSAGE: &str = "storage is (re)initializing";
+
 /// Upstream's answer while a watch cache is not initialized.
 pub(crate) fn refusal() -> Status {
-    Status::too_many_requests("storage is (re)initializing", 1)
+    Status::too_many_requests(MESSAGE, 1)
+}
+
+pub(crate) fn is_refusal(status: &Status) -> bool {
+    status.code == 429 && status.message == MESSAGE
 }
 
 /// Runs one request.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use http::Method;
-use kube_apiserver::limits::STORE_PAGE;
+use kube_apiserver::limits::{START_WAIT, STORE_PAGE};
 use serde_json::{Value, json};
 
 use super::page_gate::PageGate;
@@ -163,6 +163,14 @@ async fn check_bound_token(server: &Secured, gate: &PageGate, token: &str) {
     assert_eq!(server.user_of(token).await, Value::Null);
 }
 
+/// The refusal is delayed, so that the retries of all nodes do not slow the load down.
+async fn check_secret_watch(server: &Secured) {
+    let began = std::time::Instant::now();
+    let path = format!("{DEFAULT}/secrets?watch=true&fieldSelector=metadata.name%3Dmounted");
+    assert_retriable(&server.get("node", &path).await);
+    assert!(began.elapsed() >= START_WAIT, "{:?}", began.elapsed());
+}
+
 /// Requests whose answer depends on all pods of a node or a namespace.
 async fn dependent_requests(server: &Secured) -> [Reply; 4] {
     let review = json!({"spec": {"user": "system:node:n1", "groups": ["system:nodes"],
@@ -205,7 +213,7 @@ async fn serves_single_objects_and_refuses_to_guess_while_pods_load() {
             .send("root", method, &format!("{PODS}{query}"), &[], &Value::Null)
             .await
     });
-    let (refused, ()) = tokio::join!(join_all(collections), async {
+    let (refused, (), ()) = tokio::join!(join_all(collections), check_secret_watch(&server), async {
         check_single_objects(&server).await;
         check_bound_token(&server, &gate, &token).await;
     });
