@@ -13,7 +13,7 @@ mod upkeep;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::progress::Progress;
 use super::resource::{Change, ResourceCache};
-use crate::limits::LONG_LOAD_OBJECTS;
+use crate::limits::{HISTORY_REVISIONS, LONG_LOAD_OBJECTS};
 use crate::long_work::{Pace, aside_if};
 use crate::storage::keys::range_end;
 use crate::storage::{Etcd, StoreError, compact};
@@ -53,6 +53,8 @@ pub struct Feed {
     ready: watch::Sender<bool>,
     loaded: watch::Sender<bool>,
     connected: AtomicBool,
+    /// Caches that are loading skip the changes up to this revision.
+    skipped_until: AtomicI64,
     /// Wakes the upkeep when a cache has an unreadable object.
     unreadable: Notify,
 }
@@ -67,6 +69,7 @@ impl Feed {
             ready: watch::Sender::new(false),
             loaded: watch::Sender::new(false),
             connected: AtomicBool::new(false),
+            skipped_until: AtomicI64::new(0),
             unreadable: Notify::new(),
         }
     }
@@ -187,6 +190,8 @@ impl Feed {
     async fn read_all(&self) -> Result<(i64, i64), StoreError> {
         let (compacted, now) = compact::last(&self.store).await?;
         let from = history::start(compacted, now, self.count_nodes().await?);
+        self.skipped_until
+            .store(now - HISTORY_REVISIONS, Ordering::Relaxed);
         match self.read_at(from).await {
             // The store was compacted without an update of `compact_rev_key`.
             Err(StoreError::Compacted) => {
@@ -305,7 +310,11 @@ impl Feed {
                 target = found;
             }
             pending.resize_with(target.len(), Vec::new);
+            let is_old = kv.mod_revision <= self.skipped_until.load(Ordering::Relaxed);
             for (route, changes) in target.iter().zip(&mut pending) {
+                if is_old && route.cache.skip_while_loading(kv.mod_revision) {
+                    continue;
+                }
                 let entry = match deleted {
                     true => None,
                     false => Some(read_entry(&self.store, &*route.decode, local, &kv).await),

@@ -81,7 +81,7 @@ pub struct Figures {
 struct Held {
     changes: VecDeque<Change>,
     bytes: usize,
-    /// The newest change that found no room.
+    /// The newest change that found no room, or was skipped.
     lost: i64,
 }
 

@@ -49,27 +49,44 @@ async fn a_server_that_starts_knows_the_last_revisions_and_no_more() {
     );
 }
 
+fn node(number: i64) -> (String, Bytes) {
+    let name = format!("node-{number}");
+    let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "uid": name}});
+    (format!("/registry/minions/{name}"), node.to_string().into())
+}
+
+fn pod(name: &str) -> (String, Bytes) {
+    let metadata = json!({"name": name, "namespace": "default", "uid": name});
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": {"containers": []}});
+    (format!("/registry/pods/default/{name}"), pod.to_string().into())
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_watch_resumes_after_a_minute_of_heartbeats() {
+async fn idle_watches_resume_after_a_minute_of_heartbeats() {
     const NODES: i64 = 600;
     const WRITES_PER_NODE: i64 = 8;
-    let node = |number: i64| {
-        let name = format!("node-{number}");
-        let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "uid": name}});
-        (format!("/registry/minions/{name}"), Bytes::from(node.to_string()))
-    };
     let store = Store::start().await;
-    let bookmark = store.put_all((0..NODES).map(node)).await.unwrap();
+    let before_pod = store.put_all((0..NODES).map(node)).await.unwrap();
+    let bookmark = store.put_all([pod("early")].into_iter()).await.unwrap();
     store
         .put_all((0..NODES * WRITES_PER_NODE).map(counted))
         .await
         .unwrap();
-    store.put_all((NODES..=NODES).map(node)).await.unwrap();
+    store
+        .put_all([node(NODES), pod("late")].into_iter())
+        .await
+        .unwrap();
     let server = Server::start(&store).await;
-    let path = format!("/api/v1/nodes?watch=true&resourceVersion={bookmark}");
     let client = server.client().await;
-    let event = client.watch(&path).await.next().await;
-    assert_eq!(event["object"]["metadata"]["name"], "node-600", "{event}");
+    let first = async |resource: &str, revision: i64| {
+        let path = format!("/api/v1/{resource}?watch=true&resourceVersion={revision}");
+        client.watch(&path).await.next().await["object"].take()
+    };
+    assert_eq!(first("nodes", bookmark).await["metadata"]["name"], "node-600");
+    assert_eq!(first("pods", bookmark).await["metadata"]["name"], "late");
+    assert_eq!(first("pods", before_pod).await["code"], 410);
+    let (_, pods) = client.get("/api/v1/pods").await;
+    assert_eq!(pods["items"].as_array().unwrap().len(), 2, "{pods}");
 }
 
 /// One of many, of which a few are labeled.

@@ -1,7 +1,7 @@
 //! Loads the large caches while the feed already follows the store.
 //!
-//! Such a cache holds every change since the feed's first revision. Its pages therefore need not be of one revision: after
-//! a compaction the load continues from the same key at a newer one.
+//! Such a cache holds every change after the last one that the feed skipped. Its pages therefore need not be of one
+//! revision: after a compaction the load continues from the same key at a newer one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,8 +25,8 @@ impl Feed {
         self.loaded.send_replace(true);
     }
 
-    async fn load(&self, resource: &str, route: &Route, mut first: i64) {
-        let began = Instant::now();
+    async fn load(&self, resource: &str, route: &Route, revision: i64) {
+        let (began, mut first) = (Instant::now(), revision.max(route.cache.held_after()));
         while let Some(prefix) = route.cache.loading_from() {
             let routes = Arc::new(Routes::from([(resource.to_owned(), vec![route.clone()])]));
             let (mut cursor, mut found) = (Cursor::below(prefix, first), Found::default());

@@ -3,6 +3,9 @@
 //! A watch can resume only from a revision in that history. Otherwise its client lists again, and as every node watches all
 //! Nodes and EndpointSlices, those lists cost the square of the nodes. Heartbeats use up revisions, so the history grows
 //! with the cluster.
+//!
+//! Caches that load later, such as that of pods, skip their changes before the last `HISTORY_REVISIONS`. Decoding a burst of
+//! them would keep the server from renewing Leases, and a node that lists its own pods again costs little.
 
 use keelson_proto::etcd::etcdserverpb::RangeRequest;
 

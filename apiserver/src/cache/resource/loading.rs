@@ -52,6 +52,18 @@ impl ResourceCache {
         self.state.write().held = Some(Held::default());
     }
 
+    /// Drops a change undecoded while the cache is loading, and returns whether it did. No later change may be held yet.
+    pub(in crate::cache) fn skip_while_loading(&self, revision: i64) -> bool {
+        let mut state = self.state.write();
+        let held = state.held.as_mut().filter(|_| self.is_loading());
+        held.map(|held| held.lost = revision).is_some()
+    }
+
+    /// The earliest revision at which a load can begin, because all later changes are held.
+    pub(in crate::cache) fn held_after(&self) -> i64 {
+        self.state.read().held.as_ref().map_or(0, |held| held.lost)
+    }
+
     /// Ends the load with entries that were each read at some revision from `first` to `last`, which the feed has reached.
     /// `false`: changes after `first` were lost, so the load must start again.
     pub(in crate::cache) fn finish_loading(&self, entries: Vec<Entry>, first: i64, last: i64) -> bool {
