@@ -184,8 +184,8 @@ impl AuthorizerChain {
     }
 
     /// Whether the user belongs to an expelled node.
-    pub(crate) fn is_revoked(&self, user: &UserInfo) -> bool {
-        self.revoked.contains(self.reader.as_ref(), &user.name)
+    pub(crate) fn is_revoked(&self, user: &str) -> bool {
+        self.revoked.contains(self.reader.as_ref(), user)
     }
 
     /// The first opinion in the chain; without one, the reasons of all authorizers.
@@ -193,7 +193,7 @@ impl AuthorizerChain {
         if request.user.in_group(MASTERS) {
             return (Decision::Allow, String::new()).into();
         }
-        if self.is_revoked(&request.user) {
+        if self.is_revoked(&request.user.name) {
             return (Decision::Deny, revoked::REASON.to_owned()).into();
         }
         let links = self.links.read().clone();

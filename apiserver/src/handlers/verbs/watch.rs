@@ -82,7 +82,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             let mut watch = Watch::new(target.served.clone(), subscription, framer, events, &options);
             watch.converting = converting;
             watch.summarizes = pod_summary::applies(context, target);
-            let (authorizers, user) = (api.authorizers.clone(), context.user.clone());
+            let (authorizers, user) = (api.authorizers.clone(), context.user.name.clone());
             let is_allowed = move |_: &Rope| std::future::ready(!authorizers.is_revoked(&user));
             watch.stream().take_while(is_allowed).left_stream()
         }
