@@ -37,8 +37,8 @@ envtest() {
 
 measure() {
     case $1 in
-        requests) if [ -n "${BASELINE_BIN:-}" ]; then requests; else requests --chart docs/requests.svg; fi ;;
-        http1) requests --http1 ;;
+        requests) requests ;;
+        http1) if [ -n "${BASELINE_BIN:-}" ]; then requests --http1; else requests --http1 --chart docs/requests.svg; fi ;;
         watchers | crds | idle) sides "$1" ;;
         selectors) requests --apps 5000 --rounds 1 ;;
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
