@@ -2,7 +2,7 @@
 //!
 //! Pods use LZ4, with a similar pod's text as the dictionary. Pods of one controller differ in a few names, addresses and
 //! times, so little more than those is kept. Unrelated pods still have their field names and defaults in common.
-//! CRDs are mostly prose and seldom read, so they use zstd, which is slower but leaves less than half as much.
+//! CRDs are mostly prose and seldom read, so they use zstd, which is slower but also finds distant repetitions.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
