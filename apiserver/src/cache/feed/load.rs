@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 
 use super::{Feed, Routes, read_entry, route};
 use crate::cache::entry::Entry;
-use crate::limits::{STORE_CRD_PAGE, STORE_PAGE, STORE_PAGES_DECODING};
+use crate::limits::{LONG_WORK_BYTES, STORE_CRD_PAGE, STORE_PAGE, STORE_PAGES_DECODING};
+use crate::long_work::always_aside;
 use crate::storage::keys::{CRD_PREFIX, range_end};
 use crate::storage::{Etcd, StoreError};
 
@@ -137,12 +138,13 @@ impl Feed {
                 Ok(Some(page)) => page,
                 end => break end.map(drop),
             };
-            decoding.spawn(decode(
-                self.store.clone(),
-                self.root.clone(),
-                routes.clone(),
-                page,
-            ));
+            let is_long = page.iter().map(|kv| kv.value.len()).sum::<usize>() >= LONG_WORK_BYTES;
+            let work = decode(self.store.clone(), self.root.clone(), routes.clone(), page);
+            // On a worker, a page would either hold up requests or wait behind those of every returning client.
+            match is_long {
+                true => decoding.spawn(always_aside(work)),
+                false => decoding.spawn(work),
+            };
             collect(&mut decoding, STORE_PAGES_DECODING - 1, found).await;
         };
         collect(&mut decoding, 0, found).await;
@@ -193,8 +195,6 @@ async fn decode(store: Etcd, root: String, routes: Arc<Routes>, page: Vec<KeyVal
         for (target, entries) in targets.iter().zip(found.lists(prefix, targets.len())) {
             entries.push(read_entry(&store, &*target.decode, local, kv).await);
         }
-        // Lets health probes run while all worker threads decode.
-        tokio::task::yield_now().await;
     }
     found
 }
