@@ -11,15 +11,9 @@ tokio::task_local! {
     static MISSED: Cell<bool>;
 }
 
-const MESSAGE: &str = "storage is (re)initializing";
-
 /// Upstream's answer while a watch cache is not initialized.
 pub(crate) fn refusal() -> Status {
-    Status::too_many_requests(MESSAGE, 1)
-}
-
-pub(crate) fn is_refusal(status: &Status) -> bool {
-    status.code == 429 && status.message == MESSAGE
+    Status::too_many_requests("storage is (re)initializing", 1)
 }
 
 /// Runs one request.
@@ -40,10 +34,16 @@ pub(crate) fn mark() {
     );
 }
 
+pub(crate) fn is_marked() -> bool {
+    matches!(MISSED.try_with(Cell::get), Ok(true))
+}
+
+/// Removes the mark. The caller must discard what was decided since it was last checked.
+pub(crate) fn clear() {
+    MISSED.with(|missed| missed.set(false));
+}
+
 /// Fails if the current request is marked.
 pub(crate) fn check() -> Result<(), Status> {
-    match MISSED.try_with(Cell::get) {
-        Ok(true) => Err(refusal()),
-        _ => Ok(()),
-    }
+    if is_marked() { Err(refusal()) } else { Ok(()) }
 }

@@ -46,9 +46,6 @@ pub async fn handle(
         let message = "This request caused apiserver to panic. Look in the logs for details.";
         Err(Status::internal(message))
     });
-    if outcome.as_ref().is_err_and(incomplete::is_refusal) {
-        Box::pin(delay_refusal(&server, &mut context)).await;
-    }
     let (mut response, refusal) = match outcome {
         Ok(response) => (response, None),
         Err(status) if status == Status::no_such_path() && !is_built_in(&server, &context.info.path) => {
@@ -178,16 +175,6 @@ async fn wait_for_collection(server: &Server, context: &Context) {
     {
         let left = START_WAIT.saturating_sub(context.received.elapsed());
         served.hub.cache.wait_loaded(left).await;
-    }
-}
-
-/// A node's watch of a Secret or ConfigMap cannot be authorized until the pods are loaded. A large cluster has tens of
-/// thousands of them, and retries after each second would take the CPU time that the load needs.
-async fn delay_refusal(server: &Server, context: &mut Context) {
-    if matches!(&*context.info.verb, "list" | "watch") {
-        (context.seat, context.permit) = (None, None);
-        let left = START_WAIT.saturating_sub(context.received.elapsed());
-        let _ = tokio::time::timeout(left, server.api.feed.wait_loaded()).await;
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use http::Method;
-use kube_apiserver::limits::{START_WAIT, STORE_PAGE};
+use kube_apiserver::limits::STORE_PAGE;
 use serde_json::{Value, json};
 
 use super::page_gate::PageGate;
@@ -163,12 +163,9 @@ async fn check_bound_token(server: &Secured, gate: &PageGate, token: &str) {
     assert_eq!(server.user_of(token).await, Value::Null);
 }
 
-/// The refusal is delayed, so that the retries of all nodes do not slow the load down.
-async fn check_secret_watch(server: &Secured) {
-    let began = std::time::Instant::now();
-    let path = format!("{DEFAULT}/secrets?watch=true&fieldSelector=metadata.name%3Dmounted");
-    assert_retriable(&server.get("node", &path).await);
-    assert!(began.elapsed() >= START_WAIT, "{:?}", began.elapsed());
+/// The path of a collection with one Secret.
+fn selected_secret(name: &str, query: &str) -> String {
+    format!("{DEFAULT}/secrets?fieldSelector=metadata.name%3D{name}&{query}")
 }
 
 /// Requests whose answer depends on all pods of a node or a namespace.
@@ -194,6 +191,27 @@ async fn dependent_requests(server: &Secured) -> [Reply; 4] {
 }
 
 #[tokio::test]
+async fn holds_a_nodes_watch_of_a_secret_until_pods_are_loaded() {
+    let (store, files) = (Store::start().await, Files::new());
+    populate(&Secured::start_program(&ours(), &store.url, &files, FLAGS).await).await;
+    let (server, gate) = start_held(&store, &files).await;
+    let watch = async |name| {
+        let path = selected_secret(name, "watch=true&timeoutSeconds=1");
+        server.get("node", &path).await
+    };
+    let (mounted, foreign, ()) = tokio::join!(watch("mounted"), watch("foreign"), async {
+        assert_retriable(
+            &server
+                .get("node", &selected_secret("mounted", "timeout=2s"))
+                .await,
+        );
+        release(&server, &gate).await;
+    });
+    assert_eq!((mounted.code, foreign.code), (200, 403), "{}", mounted.text);
+    assert!(mounted.text.contains("ADDED"), "{}", mounted.text);
+}
+
+#[tokio::test]
 async fn serves_single_objects_and_refuses_to_guess_while_pods_load() {
     let (store, files) = (Store::start().await, Files::new());
     let first = Secured::start_program(&ours(), &store.url, &files, FLAGS).await;
@@ -213,7 +231,7 @@ async fn serves_single_objects_and_refuses_to_guess_while_pods_load() {
             .send("root", method, &format!("{PODS}{query}"), &[], &Value::Null)
             .await
     });
-    let (refused, (), ()) = tokio::join!(join_all(collections), check_secret_watch(&server), async {
+    let (refused, ()) = tokio::join!(join_all(collections), async {
         check_single_objects(&server).await;
         check_bound_token(&server, &gate, &token).await;
     });
