@@ -92,10 +92,10 @@ impl Entry {
             .compress(wide(&self.metadata), namespace, name, interner);
     }
 
-    /// Keeps the outline of a large object parsed, and compresses its text.
-    pub(crate) fn keep_outline(&mut self, outline: Value) {
+    /// Keeps the outline of a large object parsed, and compresses its spec.
+    pub(crate) fn keep_outline(&mut self, outline: Value, interner: &Interner) {
         *self.parsed.get_mut() = Parsed::Outline(Arc::new(outline));
-        self.text.compress_alone(self.metadata.end as usize);
+        self.text.compress_spec(self.metadata.end as usize, interner);
     }
 
     /// `None` also for a version that only the history still needs.

@@ -110,11 +110,12 @@ impl Text {
         }
     }
 
-    /// Compresses what follows the metadata, which end at `metadata_end`, without a dictionary.
-    pub(super) fn compress_alone(&mut self, metadata_end: usize) {
+    /// Compresses the spec that follows the metadata, which end at `metadata_end`. Revisions with equal specs share it.
+    pub(super) fn compress_spec(&mut self, metadata_end: usize, interner: &Interner) {
         assert!(self.tail.is_none(), "the text is compressed already");
         let (front, rest) = self.own.split_at(self.own.len() - (self.length - metadata_end));
-        if let Some(packed) = Packed::alone(rest) {
+        let end = codec::member_after(rest, 0, "spec").map_or(rest.len(), |spec| spec.end);
+        if let Some(packed) = Packed::alone(rest, end, |frame| interner.of(frame)) {
             self.own = Bytes::copy_from_slice(front);
             self.tail = Some(Arc::new(packed));
         }
@@ -294,6 +295,20 @@ pub use Interner as Stretches;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn revisions_share_a_compressed_spec() {
+        let (interner, front) = (Interner::default(), r#"{"metadata":{}"#);
+        let texts = [("a", 1), ("a", 2), ("b", 2)].map(|(letter, status)| {
+            let json = format!(r#"{front},"spec":"{}","status":{status}}}"#, letter.repeat(1_000));
+            let mut text = Text::whole(json.clone().into());
+            text.compress_spec(front.len(), &interner);
+            assert_eq!(text.joined(), json);
+            text
+        });
+        assert!(texts.iter().all(Text::is_compressed));
+        assert_eq!(interner.len(), 2);
+    }
 
     fn fields(letter: &str) -> String {
         format!(r#"{{"f:metadata":{{"f:{}":{{}}}}}}"#, letter.repeat(80))

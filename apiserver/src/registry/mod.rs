@@ -420,7 +420,7 @@ impl Hub {
         let outline = traits::is_outlined(self.kind.info()).then(|| outline::parse(&served.json));
         let mut entry = Entry::new(key, revision, served, &fields, keep, &self.stretches);
         if let Some(outline) = outline {
-            entry.keep_outline(outline);
+            entry.keep_outline(outline, &self.stretches);
         }
         if COMPRESSED.contains(&&*self.storage_prefix) {
             entry.compress(&self.stretches);

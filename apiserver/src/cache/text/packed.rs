@@ -2,13 +2,15 @@
 //!
 //! Pods use LZ4, with a similar pod's text as the dictionary. Pods of one controller differ in a few names, addresses and
 //! times, so little more than those is kept. Unrelated pods still have their field names and defaults in common.
-//! CRDs are mostly prose and seldom read, so they use zstd, which is slower but also finds distant repetitions.
+//! CRDs are mostly prose and seldom read, so their specs use zstd, which is slower but also finds distant repetitions.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use lz4_flex::block;
 use parking_lot::Mutex;
+use zstd::bulk::Compressor;
 
 /// Shorter text is not worth compressing.
 const PACKED_BYTES_MIN: usize = 512;
@@ -22,27 +24,37 @@ struct Dictionary(Box<[u8]>);
 
 #[derive(Debug)]
 pub(super) struct Packed {
-    block: Box<[u8]>,
-    /// `None` for zstd.
-    dictionary: Option<Arc<Dictionary>>,
+    /// An LZ4 block, or the text that follows the zstd frame.
+    own: Box<[u8]>,
+    shared: Shared,
     length: usize,
 }
 
+#[derive(Debug)]
+enum Shared {
+    Dictionary(Arc<Dictionary>),
+    Frame(Box<Bytes>),
+}
+
+/// A context takes a megabyte, which the C library would keep for each thread that has made one.
+static COMPRESSOR: Mutex<Option<Compressor<'static>>> = Mutex::new(None);
+
+fn is_gain(packed: usize, text: &[u8]) -> bool {
+    packed < text.len() / 4 * 3
+}
+
 impl Packed {
-    /// For a text that is long enough to need no dictionary. `None`: compression gains too little.
-    pub(super) fn alone(text: &[u8]) -> Option<Self> {
-        if text.len() < PACKED_BYTES_MIN {
+    /// Compresses the first `end` bytes of a long text, without a dictionary. Texts that differ only after them can share
+    /// the frame through `intern`. `None`: compression gains too little.
+    pub(super) fn alone(text: &[u8], end: usize, intern: impl FnOnce(&[u8]) -> Bytes) -> Option<Self> {
+        if end < PACKED_BYTES_MIN {
             return None;
         }
-        let block = zstd::bulk::compress(text, zstd::DEFAULT_COMPRESSION_LEVEL).ok()?;
-        Self::new(text, &block, None)
-    }
-
-    fn new(text: &[u8], block: &[u8], dictionary: Option<Arc<Dictionary>>) -> Option<Self> {
-        (block.len() < text.len() / 4 * 3).then(|| Self {
-            // Copied, because the allocator may not shrink a block in place.
-            block: block.into(),
-            dictionary,
+        let (front, rest) = text.split_at(end);
+        let frame = COMPRESSOR.lock().get_or_insert_default().compress(front).ok()?;
+        is_gain(frame.len(), front).then(|| Self {
+            own: rest.into(),
+            shared: Shared::Frame(Box::new(intern(&frame))),
             length: text.len(),
         })
     }
@@ -51,16 +63,24 @@ impl Packed {
         self.length
     }
 
-    /// Its own bytes, and its share of the dictionary's.
+    /// Its own bytes, and its frame or its share of the dictionary.
     pub(super) fn held_bytes(&self) -> usize {
-        let share = |dictionary: &Arc<Dictionary>| dictionary.0.len() / Arc::strong_count(dictionary);
-        size_of::<Self>() + self.block.len() + self.dictionary.as_ref().map_or(0, share)
+        let shared = match &self.shared {
+            Shared::Dictionary(dictionary) => dictionary.0.len() / Arc::strong_count(dictionary),
+            Shared::Frame(frame) => frame.len(),
+        };
+        size_of::<Self>() + self.own.len() + shared
     }
 
     pub(super) fn unpack(&self) -> Vec<u8> {
-        let text = match &self.dictionary {
-            Some(dictionary) => block::decompress_with_dict(&self.block, self.length, &dictionary.0).ok(),
-            None => zstd::bulk::decompress(&self.block, self.length).ok(),
+        let text = match &self.shared {
+            Shared::Dictionary(dictionary) => {
+                block::decompress_with_dict(&self.own, self.length, &dictionary.0).ok()
+            }
+            Shared::Frame(frame) => zstd::bulk::decompress(frame, self.length).ok().map(|mut text| {
+                text.extend_from_slice(&self.own);
+                text
+            }),
         };
         text.expect("the block was compressed this way")
     }
@@ -86,7 +106,12 @@ impl Dictionaries {
         }
         let dictionary = self.choose(&text[..text.len().min(DICTIONARY_BYTES_MAX)], group, member);
         let block = block::compress_with_dict(text, &dictionary.0);
-        Packed::new(text, &block, Some(dictionary))
+        is_gain(block.len(), text).then(|| Packed {
+            // Copied, because the allocator may not shrink a block in place.
+            own: block[..].into(),
+            shared: Shared::Dictionary(dictionary),
+            length: text.len(),
+        })
     }
 
     fn choose(&self, sample: &[u8], group: u64, member: u64) -> Arc<Dictionary> {
@@ -137,18 +162,21 @@ mod tests {
                 let text = text(member, status);
                 let one = dictionaries.pack(text.as_bytes(), 2, member).unwrap();
                 assert_eq!(one.unpack(), text.as_bytes());
-                assert!(one.block.len() < 100, "{}", one.block.len());
+                assert!(one.own.len() < 100, "{}", one.own.len());
                 packed.push(one);
             }
         }
-        let users = |one: &Packed| one.dictionary.as_ref().map_or(0, Arc::strong_count);
+        let users = |one: &Packed| match &one.shared {
+            Shared::Dictionary(dictionary) => Arc::strong_count(dictionary),
+            Shared::Frame(_) => 0,
+        };
         assert_eq!([&packed[0], &packed[9], &unrelated].map(users), [9, 9, 1]);
     }
 
     #[test]
     fn long_text_stores_a_distant_repetition_once() {
         let text = noise(1, 100_000).repeat(3);
-        let packed = Packed::alone(text.as_bytes()).unwrap();
+        let packed = Packed::alone(text.as_bytes(), text.len() - 7, Bytes::copy_from_slice).unwrap();
         assert_eq!(packed.unpack(), text.as_bytes());
         assert!(packed.held_bytes() < 100_000, "{}", packed.held_bytes());
     }
