@@ -26,6 +26,7 @@ const OBJECTS: usize = 100;
 /// Caches and watchers get a write after its answer.
 const DELIVERY: Duration = Duration::from_millis(200);
 const PODS: &str = "/api/v1/namespaces/bench-0/pods";
+const TOKEN: &str = "/api/v1/namespaces/bench-0/serviceaccounts/default/token";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/bench-0/deployments";
 const ROUTES: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/bench-0/httproutes";
 
@@ -107,6 +108,7 @@ impl Work {
                 "apply an HTTPRoute, CPU ms",
                 self.apply(ROUTES, samples::http_route).await?,
             ),
+            ("request a pod's token, CPU ms", self.request_tokens().await?),
         ])
     }
 
@@ -176,6 +178,19 @@ impl Work {
             (format!("/api/v1/nodes/node-{}/status", number % OBJECTS), patch)
         });
         self.send(Method::PATCH, STRATEGIC, patches).await
+    }
+
+    /// Each token is bound to another pod, as a kubelet asks for it.
+    async fn request_tokens(&self) -> anyhow::Result<PerProcess> {
+        let requests = (0..self.requests).map(|number| {
+            let name = format!("pod-{}", number % (self.apps * PODS_PER_APP));
+            let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": name});
+            (
+                TOKEN.to_owned(),
+                json!({"spec": {"expirationSeconds": 3_607, "boundObjectRef": bound}}),
+            )
+        });
+        self.send(Method::POST, JSON, requests).await
     }
 
     /// Every measured apply changes an existing object.
