@@ -3,7 +3,7 @@
 //!
 //! Left out: Events, the statuses before `Running`, and the renewal of tokens.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -93,12 +93,9 @@ impl Pods {
     pub async fn run(mut self) {
         let own = lean("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
         let mut watch = Watch::new(self.link.clone(), own);
-        // After an expiry the watch begins with all pods, and those that it does not show are gone.
         loop {
             if watch.take_expiry() {
-                for uid in Vec::from_iter(self.known.keys().cloned()) {
-                    self.forget(&uid);
-                }
+                self.list_again(&mut watch).await;
             }
             let Some(mut body) = watch.open().await else {
                 continue;
@@ -120,6 +117,23 @@ impl Pods {
                 watch.expire();
             }
         }
+    }
+
+    /// The pods that are still there keep their ConfigMaps' watches.
+    async fn list_again(&mut self, watch: &mut Watch) {
+        let pods: Vec<Pod> = loop {
+            match watch.read_list().await {
+                Ok(pods) => break pods,
+                Err(_) => self.link.pause().await,
+            }
+        };
+        let mut gone = HashSet::<String>::from_iter(self.known.keys().cloned());
+        for object in pods {
+            let r#type = "MODIFIED".to_owned();
+            gone.remove(&object.metadata.uid);
+            self.apply(Event { r#type, object }).await;
+        }
+        gone.iter().for_each(|uid| self.forget(uid));
     }
 
     async fn apply(&mut self, event: Event) {

@@ -12,6 +12,9 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use memchr::memmem;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::link::{Failure, Link};
 use super::programs::Watched;
@@ -85,11 +88,16 @@ impl Watch {
             length(all).await.map_err(|_| Failure::Transport)?;
         }
         let page = self.link.get(&format!("{}&limit=1", self.path), &accept).await?;
-        let version = page["metadata"]["resourceVersion"].as_str();
-        self.version = version
-            .and_then(|text| text.parse().ok())
-            .ok_or(Failure::Transport)?;
+        self.version = version_of(&page)?;
         Ok(())
+    }
+
+    /// Returns all objects. The watch continues from them.
+    pub async fn read_list<T: DeserializeOwned>(&mut self) -> Result<Vec<T>, Failure> {
+        let list = self.link.get(&self.path, self.accept).await?;
+        let objects = Vec::deserialize(&list["items"]).map_err(|_| Failure::Transport)?;
+        self.version = version_of(&list)?;
+        Ok(objects)
     }
 
     /// Keeps the watch from resuming.
@@ -134,6 +142,13 @@ impl Watch {
         self.is_expired |= memmem::find(&data, EXPIRED).is_some();
         Some(data)
     }
+}
+
+fn version_of(list: &Value) -> Result<u64, Failure> {
+    let version = list["metadata"]["resourceVersion"].as_str();
+    version
+        .and_then(|text| text.parse().ok())
+        .ok_or(Failure::Transport)
 }
 
 /// A version that lies across two frames is missed, which at worst repeats an event after a renewal.
