@@ -2,7 +2,10 @@
 //!
 //! The stamp is a checksum of the kind's row in `defaults.tsv` and the object, written after the JSON as 32 spaces and
 //! tabs. Every JSON decoder skips it, and every other writer drops it. It stops matching when the row or the object
-//! changes. Releases up to 0.4.0 use a hash of their sources instead, so neither trusts the other's stamps.
+//! changes.
+//!
+//! Earlier releases use a hash of their sources in place of the row. That of 0.4.0 counts for the kinds at revision 1,
+//! whose defaults have not changed since.
 
 #[cfg(test)]
 mod golden;
@@ -11,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 const BITS: usize = 32;
+const SOURCES_OF_0_4_0: &str = "e9ba148ba5af74de";
 const TABLE: &str = include_str!("defaults.tsv");
 
 /// The rows by their first column, the name of the kind's definition.
@@ -24,6 +28,10 @@ static ROWS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
 /// The version of a kind's defaults. A kind without one is neither stamped nor trusted.
 pub(super) fn version(definition: &str) -> Option<&'static str> {
     ROWS.get(definition).copied()
+}
+
+fn revision(row: &str) -> Option<u32> {
+    row.split('\t').nth(1)?.parse().ok()
 }
 
 fn stamp(version: &str, json: &[u8]) -> [u8; BITS] {
@@ -42,8 +50,9 @@ pub(super) fn append(json: &[u8], version: &str) -> Vec<u8> {
 pub(super) fn split<'a>(stored: &'a [u8], version: Option<&str>) -> (&'a [u8], bool) {
     let json = stored.trim_ascii_end();
     let found = &stored[json.len()..];
-    let is_current = found.len() == BITS && version.is_some_and(|version| found == stamp(version, json));
-    (json, is_current)
+    let is_of = |version: &str| found == stamp(version, json);
+    let is_current = |row: &str| is_of(row) || revision(row) == Some(1) && is_of(SOURCES_OF_0_4_0);
+    (json, found.len() == BITS && version.is_some_and(is_current))
 }
 
 #[cfg(test)]
@@ -65,7 +74,21 @@ mod tests {
     }
 
     #[test]
-    fn stamps_by_source_hash_and_by_kind_do_not_match_each_other() {
+    fn stamp_of_0_4_0_counts_only_for_kinds_with_its_defaults() {
+        // From the recorded backup of that release.
+        let stamped = concat!(
+            r#"{"kind":"ServiceAccount","apiVersion":"v1","metadata":{"name":"default","namespace":"default","#,
+            r#""uid":"e0e74b7b-a5b8-427f-a664-d9e71250d67a","creationTimestamp":"2027-01-01T08:28:49Z"}}"#,
+            "   \t \t\t\t  \t  \t\t\t \t\t\t\t\t\t\t\t\t\t\t\t\t  ",
+        );
+        let counts = |kind| split(stamped.as_bytes(), version(kind)).1;
+        assert!(counts("io.k8s.api.core.v1.ServiceAccount"));
+        assert!(!counts("io.k8s.api.policy.v1.PodDisruptionBudget"));
+        assert!(!counts("unknown"));
+    }
+
+    #[test]
+    fn stamps_of_other_sources_and_of_a_kind_do_not_match_each_other() {
         let source_hash = "0123456789abcdef";
         let pod = version("io.k8s.api.core.v1.Pod").unwrap();
         assert_eq!(split(&append(JSON, source_hash), Some(pod)), (JSON, false));

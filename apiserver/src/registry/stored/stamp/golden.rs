@@ -12,13 +12,13 @@ use keelson_schema::decode;
 use keelson_schema::types::{Shape, TypeDef};
 use serde_json::{Map, json};
 
-use super::{TABLE, version};
+use super::{TABLE, revision, version};
 use crate::cache::Progress;
 use crate::registry::{Hub, Registry};
 use crate::storage::Etcd;
 
 const HEADER: &str =
-    "# Definition, revision (raised by hand), digest of its defaults. See stamp/golden.rs.\n";
+    "# Definition, revision (raised with each change), digest of its defaults. See stamp/golden.rs.\n";
 
 /// For each generated object, how many in eight of its structs and of its other fields are present.
 const DENSITIES: [(u64, u64); 12] = [
@@ -210,8 +210,9 @@ async fn table_records_the_defaults_of_every_stored_kind() {
     hash_sources(&root.join("kinds/src"), &mut sources);
     digests.insert("sources".to_owned(), sources.finalize());
     let rows = digests.iter().map(|(name, digest)| {
-        let revision = version(name).and_then(|row| row.split('\t').nth(1));
-        format!("{name}\t{}\t{digest:08x}\n", revision.unwrap_or("1"))
+        let digest = format!("{digest:08x}");
+        let next = |row: &str| revision(row).unwrap() + u32::from(!row.ends_with(&digest));
+        format!("{name}\t{}\t{digest}\n", version(name).map_or(1, next))
     });
     let table = format!("{HEADER}{}", rows.collect::<String>());
     if std::env::var_os("UPDATE").is_some() {
