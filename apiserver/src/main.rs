@@ -9,6 +9,7 @@ use kube_apiserver::options::{Options, normalized};
 static ALLOCATOR: keelson_allocator::Allocator = keelson_allocator::Allocator;
 
 fn main() -> ExitCode {
+    keelson_allocator::release_promptly();
     keelson_allocator::release_unused_memory();
     let options =
         keelson_base::fatal::require_flags(Options::try_parse_from(normalized(std::env::args_os())));

@@ -3,11 +3,24 @@
 //! mimalloc returns freed memory to the kernel only in the course of later allocations. A program that turns idle after a
 //! burst of work would keep its peak size, so a thread asks for that memory to be returned.
 
+use std::ffi::c_long;
 use std::time::Duration;
 
 pub use mimalloc::MiMalloc as Allocator;
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// `mi_option_purge_delay`, which the bindings do not name.
+const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
+const SHORT_PURGE_DELAY_MS: c_long = 10;
+
+/// Returns freed memory after 10 ms instead of a second, for a program whose large buffers alternate with lasting objects.
+///
+/// A page that reuses memory before it was returned is resident as a whole, for as long as it holds one object.
+#[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
+pub fn release_promptly() {
+    // SAFETY: the call takes two numbers. It is not synchronized, so programs make it before they start threads.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SHORT_PURGE_DELAY_MS) }
+}
 
 /// Starts the thread that releases unused memory. A program that cannot start it only stays larger.
 pub fn release_unused_memory() {
@@ -21,7 +34,7 @@ pub fn release_unused_memory() {
         });
 }
 
-/// Releases the pages that have been free for a second, whichever thread freed them.
+/// Releases the pages that have been free long enough, whichever thread freed them.
 #[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
 fn release() {
     // SAFETY: neither function takes a pointer, and any thread may call them at any time.
@@ -42,6 +55,17 @@ mod tests {
     fn resident_pages() -> usize {
         let sizes = std::fs::read_to_string("/proc/self/statm").unwrap();
         sizes.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    /// An update of the library could renumber its options.
+    #[test]
+    #[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
+    fn purge_delay_option_has_the_documented_default() {
+        // SAFETY: the call takes a number.
+        assert_eq!(
+            unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) },
+            1_000
+        );
     }
 
     #[test]
