@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::link::{Failure, Link};
+use super::link::{Failure, Link, collect};
 use super::programs::Watched;
 use crate::api::connection::length;
 
@@ -26,6 +26,12 @@ const BACKOFF: Duration = Duration::from_millis(50);
 const VERSION_KEY: &[u8] = b"\"resourceVersion\":\"";
 /// It occurs only in the event that ends an expired watch.
 const EXPIRED: &[u8] = b"\"code\":410";
+
+#[derive(Deserialize)]
+struct List<T> {
+    metadata: Value,
+    items: Vec<T>,
+}
 
 pub struct Watch {
     link: Arc<Link>,
@@ -88,16 +94,20 @@ impl Watch {
             length(all).await.map_err(|_| Failure::Transport)?;
         }
         let page = self.link.get(&format!("{}&limit=1", self.path), &accept).await?;
-        self.version = version_of(&page)?;
+        self.version = version_of(&page["metadata"])?;
         Ok(())
     }
 
     /// Returns all objects. The watch continues from them.
     pub async fn read_list<T: DeserializeOwned>(&mut self) -> Result<Vec<T>, Failure> {
-        let list = self.link.get(&self.path, self.accept).await?;
-        let objects = Vec::deserialize(&list["items"]).map_err(|_| Failure::Transport)?;
-        self.version = version_of(&list)?;
-        Ok(objects)
+        let headers = [("accept", self.accept)];
+        let body = self
+            .link
+            .send(Method::GET, &self.path, &headers, Bytes::new())
+            .await?;
+        let list: List<T> = serde_json::from_slice(&collect(body).await?).map_err(|_| Failure::Transport)?;
+        self.version = version_of(&list.metadata)?;
+        Ok(list.items)
     }
 
     /// Keeps the watch from resuming.
@@ -144,8 +154,8 @@ impl Watch {
     }
 }
 
-fn version_of(list: &Value) -> Result<u64, Failure> {
-    let version = list["metadata"]["resourceVersion"].as_str();
+fn version_of(metadata: &Value) -> Result<u64, Failure> {
+    let version = metadata["resourceVersion"].as_str();
     version
         .and_then(|text| text.parse().ok())
         .ok_or(Failure::Transport)
