@@ -7,6 +7,7 @@
 #   UPSTREAM_BIN            upstream's, in place of the pinned ones
 #   BASELINE_BIN            an earlier release's, which the parts with two sides then measure in place of upstream
 #   OLD_API_SERVER          the last release's API server; the part capacity then measures restarts after an upgrade
+#   WORKERS                 the size of the part capacity, for a machine that cannot hold the default
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -39,11 +40,12 @@ measure() {
     case $1 in
         requests) requests ;;
         http1) if [ -n "${BASELINE_BIN:-}" ]; then requests --http1; else requests --http1 --chart docs/requests.svg; fi ;;
-        watchers | crds | idle) sides "$1" ;;
+        watchers | crds) sides "$1" ;;
+        idle) if [ -n "${BASELINE_BIN:-}" ]; then sides idle; else bench scale idle --alone; fi ;;
         selectors) requests --apps 5000 --rounds 1 ;;
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
         compare) sides compare --distinct ;;
-        capacity) bench scale capacity ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;
+        capacity) bench scale capacity ${WORKERS:+--nodes "$WORKERS"} ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;
         growth) bench scale growth ;;
         footprint) tests/system/machines/footprint.sh "$KEELSON_BIN" ;;
         fairness) tests/bench/fairness.sh 10 ;;

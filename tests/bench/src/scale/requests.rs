@@ -47,7 +47,7 @@ pub struct Options {
     #[arg(long)]
     http1: bool,
     /// Also draw the result in this SVG file
-    #[arg(long)]
+    #[arg(long, conflicts_with = "alone")]
     chart: Option<PathBuf>,
 }
 

@@ -20,6 +20,9 @@ pub struct Sides {
     /// Directory of upstream's programs. Those that it lacks, except kube-apiserver, are the pinned ones
     #[arg(long, conflicts_with = "baseline")]
     upstream: Option<PathBuf>,
+    /// Measure only Keelson, for sizes that the other side cannot hold on this machine
+    #[arg(long, conflicts_with_all = ["baseline", "upstream"])]
+    alone: bool,
     /// Runs of each side; the figures are their medians
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -41,12 +44,15 @@ impl Sides {
         measure: impl AsyncFn(&Programs) -> anyhow::Result<Figures>,
     ) -> anyhow::Result<Vec<Row>> {
         let other = match &self.baseline {
-            Some(dir) => Programs::keelson(&dir.canonicalize()?),
-            None => ours.upstream(self.upstream.as_deref())?,
+            Some(dir) => Some(Programs::keelson(&dir.canonicalize()?)),
+            None if self.alone => None,
+            None => Some(ours.upstream(self.upstream.as_deref())?),
         };
         let mut runs = [Vec::new(), Vec::new()];
         for _ in 0..self.rounds {
-            runs[0].push(measure(&other).await?);
+            if let Some(other) = &other {
+                runs[0].push(measure(other).await?);
+            }
             runs[1].push(measure(ours).await?);
         }
         Ok(print_table(&runs))
@@ -56,16 +62,18 @@ impl Sides {
 fn print_table(runs: &[Vec<Figures>; 2]) -> Vec<Row> {
     let mut totals = Vec::new();
     println!("\n{:44}{:>12}{:>12}{:>8}", "", "baseline", "Keelson", "ratio");
-    for (row, (work, values)) in runs[0][0].iter().enumerate() {
+    for (row, (work, values)) in runs[1][0].iter().enumerate() {
         let print = |name: &str, processes: Range<usize>| {
             let sum = |run: &Figures| run[row].1[processes.clone()].iter().sum::<f64>();
-            let [other, ours] = runs.each_ref().map(|side| median(side.iter().map(sum).collect()));
-            let ratio = if other > 0.0 {
-                format!("{:.3}", ours / other)
-            } else {
-                "-".to_owned()
-            };
-            println!("{name:44}{other:>12.3}{ours:>12.3}{ratio:>8}");
+            let [other, ours] = runs.each_ref().map(|side| match side.is_empty() {
+                true => f64::NAN,
+                false => median(side.iter().map(sum).collect()),
+            });
+            let [first, ratio] = [other, ours / other].map(|figure| match figure.is_finite() {
+                true => format!("{figure:.3}"),
+                false => "-".to_owned(),
+            });
+            println!("{name:44}{first:>12}{ours:>12.3}{ratio:>8}");
             [other, ours]
         };
         totals.push(Row {
