@@ -100,8 +100,9 @@ pub const STORE_PAGES_DECODING: usize = 8;
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// How long a request waits at start for the caches that authorization needs.
 pub const START_WAIT: Duration = Duration::from_secs(10);
-/// Watches that the users of one group start before the worker's other tasks run.
-pub(crate) const WATCH_STARTS_PER_TURN: usize = 8;
+/// Watches of one FlowSchema that ask for a seat at once, and how many of them one tenant may have.
+pub(crate) const WATCH_STARTS_PER_SCHEMA: usize = 16;
+pub(crate) const WATCH_STARTS_PER_TENANT: usize = 2;
 /// How long a health probe waits for the system objects that are being written. Well below a probe's shortest timeout.
 pub(crate) const PROBE_BOOTSTRAP_WAIT: Duration = Duration::from_millis(200);
 /// How long a server that holds back its minor version waits for the other servers' latest Leases before it answers.

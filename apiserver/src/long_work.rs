@@ -52,11 +52,14 @@ impl Turns {
         }
     }
 
-    /// The service accounts of a namespace are one tenant, because its owner can create any number of them.
     fn lane_of(&self, user: &str) -> &Semaphore {
-        let tenant = split_service_account(user).map_or(user, |(namespace, _)| namespace);
-        &self.lanes[self.hasher.hash_one(tenant) as usize % LONG_LANES]
+        &self.lanes[self.hasher.hash_one(tenant_of(user)) as usize % LONG_LANES]
     }
+}
+
+/// The service accounts of a namespace are one tenant, because its owner can create any number of them.
+pub(crate) fn tenant_of(user: &str) -> &str {
+    split_service_account(user).map_or(user, |(namespace, _)| namespace)
 }
 
 /// Runs `work` on this thread, while another thread takes over the worker's tasks.

@@ -2,6 +2,8 @@
 //!
 //! A watch holds a seat only until its response starts. Other long-running requests need none.
 
+mod pacing;
+
 use keelson_flowcontrol::Request;
 use keelson_machinery::Status;
 
@@ -19,6 +21,11 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         .as_ref()
         .filter(|_| info.verb == "watch" || !info.is_long_running())
     else {
+        if info.verb == "watch" {
+            // Without schemas, the first group tells nodes from the control plane.
+            let group = context.user.groups.first().map_or("", String::as_str);
+            pacing::QUEUES.enter(group, &context.user.name).await;
+        }
         return Ok(());
     };
     let request = Request {
@@ -39,6 +46,10 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         .map_or(filters.api.options.request_timeout, |deadline| {
             deadline - context.received
         });
+    let _places = match info.verb == "watch" {
+        true => Some(pacing::QUEUES.enter(class.name(), &context.user.name).await),
+        false => None,
+    };
     let objects = objects_read(&filters.api, context);
     let seat = dispatcher
         .admit(&class, &request, objects, timeout / QUEUE_TIME_DIVISOR)

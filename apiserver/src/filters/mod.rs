@@ -10,7 +10,6 @@ mod deadline;
 mod fairness;
 mod impersonation;
 mod in_flight;
-mod pacing;
 mod stamps;
 mod switches;
 
@@ -59,7 +58,6 @@ pub const FILTERS: &[(&str, Filter)] = &[
     ("deadline", |f, c| Box::pin(deadline::apply(f, c))),
     ("authentication", |f, c| Box::pin(authentication::apply(f, c))),
     ("impersonation", |f, c| Box::pin(impersonation::apply(f, c))),
-    ("pacing", |f, c| Box::pin(pacing::apply(f, c))),
     ("fairness", |f, c| Box::pin(fairness::apply(f, c))),
     ("in-flight", |f, c| Box::pin(in_flight::apply(f, c))),
     ("authorization", |f, c| Box::pin(authorization::apply(f, c))),
