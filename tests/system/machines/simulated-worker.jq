@@ -1,9 +1,10 @@
-# Prints how the simulated worker node-0 differs from the real w1, whose address is $real, in a slurped audit log:
+# Prints how the simulated worker node-0 at $simulated differs from the real w1 at $real, in a slurped audit log:
 # in the watches that are open at its end, and in the other requests from the time $since on.
 
 def side:
     if .sourceIPs[-1] == $real then "real"
     elif .user.username // "" | endswith(":node-0") then "simulated"
+    elif .sourceIPs[-1] == $simulated and .user.username == "system:anonymous" then "simulated"
     else empty end;
 
 # Who asks for what, without the node's name.

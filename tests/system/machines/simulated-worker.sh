@@ -54,8 +54,8 @@ compare_workers() {
     sleep $idle_seconds
     real_bytes=$(($(bytes_sent $real) - real_bytes)) simulated_bytes=$(($(bytes_sent $simulated) - simulated_bytes))
     say "the real worker received $real_bytes bytes, and the simulated one $simulated_bytes"
-    equals "" jq --raw-output --slurp --arg since "$since" --arg real $real --from-file "$here/simulated-worker.jq" \
-        "$work/c1/var/log/kubernetes/audit/audit.log"
+    equals "" jq --raw-output --slurp --arg since "$since" --arg real $real --arg simulated $simulated \
+        --from-file "$here/simulated-worker.jq" "$work/c1/var/log/kubernetes/audit/audit.log"
     equals "$(connections $real)" connections $simulated
     # The audit log has no headers, so only the bytes show whether both ask for the same formats.
     ((real_bytes < 2 * simulated_bytes && simulated_bytes < 2 * real_bytes))

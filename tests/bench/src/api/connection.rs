@@ -75,6 +75,16 @@ impl Cluster {
         }
     }
 
+    /// The same cluster without credentials, and without a session to resume.
+    pub fn anonymous(&self) -> anyhow::Result<Self> {
+        Ok(Self {
+            address: self.address.clone(),
+            name: self.name.clone(),
+            tls: Arc::new(keelson_base::any_server_config(None)?),
+            worker: self.worker,
+        })
+    }
+
     /// On loopback each worker has its own address, because one address has only 28,000 ports.
     async fn dial(&self) -> std::io::Result<TcpStream> {
         match (self.worker, self.address.parse::<SocketAddr>()) {

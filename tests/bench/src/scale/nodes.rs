@@ -147,6 +147,7 @@ impl Nodes {
                 let link = self.link(number, program)?;
                 self.watch(&link, program);
                 if program.role == Role::Agent {
+                    self.tasks.spawn(heartbeats::probe_balancer(link.clone()));
                     self.tasks
                         .spawn(heartbeats::extend_report(link, self.control_node.clone()));
                 }

@@ -8,7 +8,7 @@ use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use serde_json::{Value, json};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout_at};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout, timeout_at};
 
 use super::link::{Failure, Link, collect, parse};
 use crate::api::connection::{JSON, MERGE, STRATEGIC};
@@ -22,6 +22,8 @@ const STATUS_PERIOD: Duration = Duration::from_secs(300);
 const REVIEW_PERIOD: Duration = Duration::from_secs(300);
 /// A real agent takes 60 to 75 s.
 const REPORT_PERIOD: Duration = Duration::from_secs(67);
+const PROBE_PERIOD: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
 const VALID_UNTIL: &str = "keelson.io/status-valid-until";
 
@@ -92,6 +94,15 @@ pub async fn review_scrapes(link: Arc<Link>) {
         if let Ok(answer) = link.send(Method::POST, path, &headers, review.clone()).await {
             _ = collect(answer).await;
         }
+    }
+}
+
+/// The agent checks its node's balancer with a request that the balancer passes on.
+pub async fn probe_balancer(link: Arc<Link>) {
+    let mut ticks = every(PROBE_PERIOD, &link);
+    loop {
+        ticks.tick().await;
+        _ = timeout(PROBE_TIMEOUT, link.probe("/livez/ping")).await;
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::api::connection::{Cluster, Connection, JSON, refusal};
+use crate::api::connection::{Cluster, Connection, JSON, length, refusal};
 use crate::api::objects;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -177,6 +177,12 @@ impl Link {
         }
         self.pause().await;
         Err(Failure::Status(status))
+    }
+
+    /// Sends one anonymous request over a new connection.
+    pub async fn probe(&self, path: &str) -> anyhow::Result<()> {
+        let connection = self.cluster.anonymous()?.connect_http1().await?;
+        length(connection.open(path, "*/*").await?).await.map(drop)
     }
 
     pub async fn get(&self, path: &str, accept: &str) -> Result<Value, Failure> {
