@@ -4,12 +4,15 @@
 
 mod pacing;
 
+use std::pin::pin;
+
 use keelson_flowcontrol::Request;
 use keelson_machinery::Status;
 
-use super::Filters;
+use super::{Filters, deadline_of, until};
 use crate::handlers::Api;
 use crate::request::context::Context;
+use pacing::Place;
 
 /// A request may spend this fraction of its timeout in a queue.
 const QUEUE_TIME_DIVISOR: u32 = 4;
@@ -24,7 +27,7 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         if info.verb == "watch" {
             // Without schemas, the first group tells nodes from the control plane.
             let group = context.user.groups.first().map_or("", String::as_str);
-            pacing::QUEUES.enter(group, &context.user.name).await;
+            pace(filters, context, group).await?;
         }
         return Ok(());
     };
@@ -41,13 +44,9 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     let Some(class) = dispatcher.classify(&request) else {
         return Ok(());
     };
-    let timeout = context
-        .deadline
-        .map_or(filters.api.options.request_timeout, |deadline| {
-            deadline - context.received
-        });
+    let timeout = deadline_of(filters, context) - context.received;
     let _places = match info.verb == "watch" {
-        true => Some(pacing::QUEUES.enter(class.name(), &context.user.name).await),
+        true => Some(pace(filters, context, class.name()).await?),
         false => None,
     };
     let objects = objects_read(&filters.api, context);
@@ -55,9 +54,21 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         .admit(&class, &request, objects, timeout / QUEUE_TIME_DIVISOR)
         .await;
     context.flow_class = Some(class);
-    context.seat =
-        Some(seat.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?);
+    context.seat = Some(seat.map_err(|_| throttled())?);
     Ok(())
+}
+
+/// Waits for a watch's turn, for two thirds of its timeout. The wait for a seat fits into the rest.
+async fn pace(filters: &Filters, context: &Context, schema: &str) -> Result<[Place<'static>; 2], Status> {
+    let timeout = deadline_of(filters, context) - context.received;
+    let turn = pin!(pacing::QUEUES.enter(schema, &context.user.name));
+    until(context.received + timeout / 3 * 2, turn)
+        .await
+        .ok_or_else(throttled)
+}
+
+fn throttled() -> Status {
+    Status::too_many_requests("Too many requests, please try again later.", 1)
 }
 
 /// An upper estimate. A list with a selector may scan every object to fill one page.

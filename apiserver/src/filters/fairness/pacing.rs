@@ -4,7 +4,7 @@
 //! scheduler's queue, where each step of a Lease renewal waits behind them, and overflow their level's queues. A refused
 //! watch costs as much as an accepted one, and returns a second later.
 //!
-//! Each tenant queues alone first, so its backlog delays others by only one round. The request's timeout bounds the wait,
+//! Each tenant queues alone first, so its backlog delays others by only one round. The caller bounds the wait,
 //! and a connection's limit of streams bounds its share of the queue.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Priority and fairness as clients see it.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::auditing::hang_labelled_creates;
 use super::server::{CONFIG_MAPS, Files, Secured, eventually};
@@ -8,6 +8,33 @@ use crate::cluster::Store;
 
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
+
+/// Sends the user's requests to the level `tiny`. The schema has the user's name.
+async fn create_schema(server: &Secured, user: &str) -> Value {
+    let schema = json!({"metadata": {"name": user},
+        "spec": {"priorityLevelConfiguration": {"name": "tiny"}, "rules": [{
+        "subjects": [{"kind": "User", "user": {"name": user}}],
+        "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
+    }]}});
+    server.create(SCHEMAS, schema).await
+}
+
+async fn dangling_condition(server: &Secured, schema: &str) -> Value {
+    server.get("root", &format!("{SCHEMAS}/{schema}")).await.json["status"]["conditions"][0].clone()
+}
+
+/// Creates the level `tiny` with one seat, and waits until the schema uses it.
+async fn create_level(server: &Secured, schema: &str, limit_response: Value) -> Value {
+    let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0,
+        "limitResponse": limit_response});
+    let level = json!({"metadata": {"name": "tiny"}, "spec": {"type": "Limited", "limited": limited}});
+    let level = server.create(LEVELS, level).await;
+    eventually("the level is found", async || {
+        dangling_condition(server, schema).await["status"] == "False"
+    })
+    .await;
+    level
+}
 
 #[tokio::test]
 async fn a_full_priority_level_rejects_only_its_own_requests() {
@@ -19,32 +46,15 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
     )
     .await;
     let (webhook, slow) = hang_labelled_creates(&server, &files).await;
-    let schema = json!({"metadata": {"name": "ann"},
-        "spec": {"priorityLevelConfiguration": {"name": "tiny"}, "rules": [{
-        "subjects": [{"kind": "User", "user": {"name": "ann"}}],
-        "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
-    }]}});
-    let schema = server.create(SCHEMAS, schema).await;
-    let condition =
-        async || server.get("root", &format!("{SCHEMAS}/ann")).await.json["status"]["conditions"][0].clone();
+    let schema = create_schema(&server, "ann").await;
+    let condition = async || dangling_condition(&server, "ann").await;
     eventually("the schema dangles", async || {
         condition().await["reason"] == "NotFound"
     })
     .await;
     let message = r#"This FlowSchema references the PriorityLevelConfiguration object named "tiny" but there is no such object"#;
     assert_eq!(condition().await["message"], message);
-    let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0,
-        "limitResponse": {"type": "Reject"}});
-    let level = server
-        .create(
-            LEVELS,
-            json!({"metadata": {"name": "tiny"}, "spec": {"type": "Limited", "limited": limited}}),
-        )
-        .await;
-    eventually("the level is found", async || {
-        condition().await["status"] == "False"
-    })
-    .await;
+    let level = create_level(&server, "ann", json!({"type": "Reject"})).await;
 
     let while_full = async {
         eventually("the only seat is taken", async || {
@@ -104,6 +114,31 @@ async fn assert_default_level_is_restored(server: &Secured) {
         server.get("root", &default).await.code == 200
     })
     .await;
+}
+
+#[tokio::test]
+async fn watches_at_a_full_priority_level_are_throttled_before_their_timeout() {
+    let (store, files) = (Store::start().await, Files::new());
+    let flags = "--max-requests-inflight=100 --max-mutating-requests-inflight=100 --request-timeout=20s";
+    let server = Secured::start(&store, &files, flags).await;
+    let (webhook, slow) = hang_labelled_creates(&server, &files).await;
+    create_schema(&server, "ben").await;
+    create_level(&server, "ben", json!({"type": "Queue", "queuing": {}})).await;
+    let while_full = async {
+        eventually("the only seat is taken", async || {
+            !webhook.requests.lock().is_empty()
+        })
+        .await;
+        let watch = format!("{CONFIG_MAPS}?watch=1&timeoutSeconds=1");
+        for reply in futures::future::join_all((0..20).map(|_| server.get("ben", &watch))).await {
+            assert_eq!(reply.code, 429, "{}", reply.text);
+            assert_eq!(reply.headers["retry-after"], "1");
+        }
+    };
+    tokio::select! {
+        reply = server.post("ben", CONFIG_MAPS, slow) => panic!("the watches still wait: {}", reply.text),
+        () = while_full => {}
+    }
 }
 
 #[tokio::test]
