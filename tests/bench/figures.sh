@@ -44,7 +44,7 @@ measure() {
         idle) if [ -n "${BASELINE_BIN:-}" ]; then sides idle; else bench scale idle --alone; fi ;;
         selectors) requests --apps 5000 --rounds 1 ;;
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
-        compare) sides compare --distinct ;;
+        compare) sides compare --distinct --nodes 200 --pods 6000 ;;
         capacity) bench scale capacity ${WORKERS:+--nodes "$WORKERS"} ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;
         growth) bench scale growth ;;
         footprint) tests/system/machines/footprint.sh "$KEELSON_BIN" ;;
