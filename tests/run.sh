@@ -9,6 +9,7 @@
 #   tests/run.sh due --minutes N    the most needed suites that fit into N minutes
 #   tests/run.sh --prepare NAME...  only install, fetch and build what these need
 #   tests/run.sh --list             the name, tier and needs of every suite
+# With --jobs N first, N long suites of machines run side by side. Three fit on two cores.
 # With --since COMMIT, status and due accept a long suite's pass from that commit or a later one.
 # Running suites needs root, and installs what is missing with apt.
 set -euo pipefail
@@ -92,8 +93,7 @@ is_recorded() {
 in_turn() {
     local name lack
     for name; do
-        if ! grep -q "^$name " <<< "$selected" || [ -e "$logs/$name.log" ]; then continue; fi
-        touch "$logs/$name.log"
+        if ! grep -q "^$name " <<< "$selected" || ! (set -C && : > "$logs/$name.log") 2> /dev/null; then continue; fi
         if lack=$(lack_of "$name"); then
             skip "$name, because $lack"
         elif [[ -n $minutes && $((SECONDS + ${expected_s[$name]:-0})) -gt $((60 * minutes)) ]]; then
@@ -105,6 +105,12 @@ in_turn() {
     done
 }
 
+jobs=1
+if [ "${1:-}" = --jobs ]; then
+    [[ ${2:-} =~ ^[1-9]$ ]] || refuse "--jobs needs a number from 1 to 9"
+    jobs=$2
+    shift 2
+fi
 mode=${1:-} minutes='' since=() selected='' noted_index=''
 declare -A expected_s
 index=$(mktemp)
@@ -112,7 +118,7 @@ trap 'rm -f "$index"' EXIT
 trap 'exit 130' INT TERM
 if [ -e .git ]; then note_sources "$index"; elif [[ $mode = @(status|due) ]]; then refuse "$mode needs a git checkout"; fi
 case $mode in
-    -h | --help) sed -n '2,13s/^# //p' tests/run.sh && exit ;;
+    -h | --help) sed -n '2,14s/^# //p' tests/run.sh && exit ;;
     --list) list && exit ;;
     status) read_options "${@:2}"; show_status "${since[@]}"; exit ;;
     due) read_options "${@:2}"; [ -n "$minutes" ] || refuse "due needs --minutes"; select_due ;;
@@ -152,5 +158,11 @@ in_turn reference-pages unit integration doc-tests store-transcripts store-setti
 in_turn kubelet two-machines down addons dashboard nginx &
 in_turn controllers envtest scenarios first-steps gateway manual
 wait
+if [ "$jobs" != 1 ]; then
+    # upgrade-older has the machines of upgrade, and campaign-long needs the cores to itself.
+    mapfile -t machine_suites < <(awk '$3 ~ /^machines/ && $1 !~ /^(upgrade-older|campaign-long)$/ { print $1 }' <<< "$selected")
+    for _ in $(seq "$jobs"); do in_turn "${machine_suites[@]}" & done
+    wait
+fi
 in_turn "${names[@]}"
 stop_on_failure

@@ -107,8 +107,25 @@ runs_the_most_needed_suites_that_fit() {
     fails_with 'needs --minutes' run due
 }
 
+runs_machine_suites_side_by_side() {
+    printf '| %s | long | machines, optimized | 1 | |\n' hosts images status >> "$repo/tests/README.md"
+    cat > "$repo/tests/harness/suites.sh" << 'END'
+prepare() { :; }
+run_suite() {
+    echo "$1" >> "$WORK/ran"
+    # The first suite ends only once the third has started, which the second job must do.
+    [ "$1" != hosts ] || timeout 60 sh -c 'until grep -q status "$WORK/ran"; do sleep 0.1; done'
+}
+END
+    shows 'all tests passed' run --jobs 2 fuzz hosts images status
+    equals 'fuzz hosts images status' xargs < <(sort "$work/ran")
+    equals 'never passed never never passed passed passed' states
+    fails_with 'needs a number' run --jobs all long
+}
+
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
-    passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit; do
+    passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
+    runs_machine_suites_side_by_side; do
     create_repository
     $test
     say "$test"
