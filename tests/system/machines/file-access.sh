@@ -20,14 +20,8 @@ reads() { machine own setpriv --reuid "$1" --regid nogroup --clear-groups head -
 
 copy_programs() { add_programs "$bin" "$programs/ours" keelson-{metrics,local-storage}; }
 
-# The remaining settings are those that a container without a registry needs.
 make_upstream_cluster() {
-    build_upstream_images
-    build_upstream_package
-    upstream_machine c1 1
-    bridge_network c1 1
-    init_upstream "/^apiServer:/,/extraVolumes/d; /$token\|$key\|^controlPlaneEndpoint/d"
-    quietly k wait --for=condition=Ready node/c1 --timeout=120s
+    plain_upstream_cluster
     quietly k create configmap kept --from-literal a=b
 }
 

@@ -104,3 +104,13 @@ bridge_network() {
         printf '[Route]\nDestination=10.244.%s.0/24\nGateway=10.98.7.%s\n' $other $other >> "$work/$1/etc/systemd/network/10-host0.network"
     done
 }
+
+# One node, c1, without options. The remaining settings are those that a container without a registry needs.
+plain_upstream_cluster() {
+    build_upstream_images
+    build_upstream_package
+    upstream_machine c1 1
+    bridge_network c1 1
+    init_upstream "/^apiServer:/,/extraVolumes/d; /$token\|$key\|^controlPlaneEndpoint/d"
+    quietly k wait --for=condition=Ready node/c1 --timeout=120s
+}
