@@ -9,20 +9,8 @@ export KEELSON_PROFILES=ufw
 mkdir -p "$out"
 # shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-
-# journaled COMMAND...: runs a command, and keeps the last state that was seen of each journal.
-journaled() {
-    local file text running
-    quietly "$@" &
-    running=$!
-    while kill -0 $running 2> /dev/null; do
-        for file in "$work"/{one,two}/etc/kubernetes/keelson-journal-*.json; do
-            ! text=$(cat "$file" 2> /dev/null) || echo "$text" > "$out/${file##*/keelson-}"
-        done
-        sleep 0.05
-    done
-    wait $running
-}
+# shellcheck source=deploy/kubeadm/released/journaled.sh
+. "$out/../journaled.sh"
 
 create() {
     prepare_machines

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::Journal;
 use crate::io::files;
 
-/// Checks that no step is lost from the journal that `released/record-procedures.sh` recorded for a procedure.
+/// Checks that no step is lost from the journal that a script in `released` recorded for a procedure.
 pub(crate) fn assert_opens_released<S: Serialize + DeserializeOwned>(name: &str) {
     let path = format!(
         "{}/released/0.4.0/journal-{name}.json",

@@ -233,6 +233,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn opens_a_released_journal() {
+        crate::testing::assert_opens_released::<Step>(NAME);
+    }
+
+    #[test]
     fn resumes_a_record_of_release_0_3_from_each_stage() {
         let record = include_str!("../../../released/0.3.0/adoption.json");
         for (stage, goal, first) in [
