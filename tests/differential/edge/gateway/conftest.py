@@ -10,7 +10,7 @@ from .harness import pki
 from .harness.api import Api, Json
 from .harness.backends import ADDRESS, Backend
 from .harness.cluster import POOL, Cluster
-from .harness.objects import FROM_ALL, HOME, ca_bundle, config_map, listener, namespace, secret, service
+from .harness.objects import FROM_ALL, HOME, ca_bundle, config_map, listener, namespace, resource, secret, service
 from .harness.traffic import Client
 from .harness.wait import STARTUP_LIMIT_S
 
@@ -41,6 +41,9 @@ def api(backends: dict[str, Backend]) -> Api:
         for backend in backends.values():
             cluster.create(*service(f"{name}/{backend.name}", backend))
     cluster.create(ca_bundle("other-ca", pki.OTHER_CA), secret("malformed", None), config_map("empty", {}))
+    # No Ingress exists, but tests check that routes are not served at the ports for Ingresses.
+    ports = resource("Service", "keelson-ingress/keelson-ingress", "v1")
+    cluster.api.patch(ports, metadata={"annotations": {"ingress.keelson.io/open-ports": None}})
     # The add-on must notice CRDs that appear while it is serving.
     Client(ADDRESS).expect({"/": 404}, STARTUP_LIMIT_S)
     cluster.install_crds()
