@@ -15,8 +15,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-logs=$target/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=$target/optimized-programs
-export CARGO_TERM_COLOR=never KEELSON_BIN=$target/programs
+run_directory=$(realpath -m "${KEELSON_RUN_DIR:-$target}")
+logs=$run_directory/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=$run_directory/optimized-programs
+export CARGO_TERM_COLOR=never KEELSON_BIN=$run_directory/programs
 ignored=all
 [ -d "$spec/fixtures" ] || ignored=default
 # shellcheck source=deploy/lib/build.sh

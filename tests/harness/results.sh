@@ -43,7 +43,7 @@ record() (
     } > "$logs/results.tsv"
     cp "$logs/results.tsv" $results.new
     mv $results.new $results
-) 9> "$logs/results.lock"
+) 9> "$(git rev-parse --git-path results.lock)"
 
 # states [COMMIT]: prints each suite with its state, its age in commits and its expected seconds. A long suite that has
 # passed at COMMIT or later is not stale. A suite is `changed` if it has failed on other code than today's.

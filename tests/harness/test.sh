@@ -6,6 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+unset KEELSON_RUN_DIR
 repo=$work/repo
 export WORK=$work KEELSON_SEED=7 CARGO_TARGET_DIR=$work/target
 
@@ -123,9 +124,17 @@ END
     fails_with 'needs a number' run --jobs all long
 }
 
+keeps_logs_in_the_run_directory() {
+    shows 'all tests passed' run fuzz
+    KEELSON_RUN_DIR=$work/second shows 'all tests passed' run semver
+    shows fuzz cat "$CARGO_TARGET_DIR/stages/summary"
+    shows semver cat "$work/second/stages/summary"
+    equals 'never passed passed never' states
+}
+
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
-    runs_machine_suites_side_by_side; do
+    runs_machine_suites_side_by_side keeps_logs_in_the_run_directory; do
     create_repository
     $test
     say "$test"
