@@ -146,18 +146,19 @@ if selects long; then
     say "KEELSON_SEED=$KEELSON_SEED"
 fi
 
-# Each of these uses one core.
+# Each of these uses one core. shellcheck takes longest, and continues beside the build.
 in_turn shellcheck &
 in_turn rustfmt dashboard-checks workflows book kubectl-choice runner release-resume dependencies python-lints
+if [[ $mode = due || ! -e $logs/failures ]] && selects 'build|cluster|machines|qemu'; then prepare; fi
 wait
 [ "$mode" = due ] || stop_on_failure
-if selects 'build|cluster|machines|qemu'; then prepare; fi
 in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
 in_turn reference-pages unit integration doc-tests store-transcripts store-settings store-faults campaign
-# These mostly wait, and each has its own namespaces, so two groups run side by side.
-in_turn kubelet two-machines down addons dashboard nginx &
-in_turn controllers envtest scenarios first-steps gateway manual
+# These mostly wait, and each has its own namespaces, so three groups run side by side.
+in_turn kubelet two-machines down &
+in_turn controllers envtest addons first-steps manual dashboard &
+in_turn scenarios nginx gateway
 wait
 if [ "$jobs" != 1 ]; then
     # upgrade-older has the machines of upgrade, and campaign-long needs the cores to itself.
