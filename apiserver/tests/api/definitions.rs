@@ -61,6 +61,23 @@ async fn a_definition_goes_after_its_resources() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stops_serving_a_resource_once_its_crd_is_reported_deleted() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
+    for round in 0..40 {
+        define(&client, &json!([version("v1", true, &open())])).await;
+        let mut definitions = watch_definitions(&client).await;
+        assert_eq!(client.delete(&path, &Value::Null).await.0, StatusCode::OK);
+        while definitions.next().await["type"] != "DELETED" {}
+        let (code, answer) = client.get(CRONTABS).await;
+        assert_eq!(code, StatusCode::NOT_FOUND, "round {round}: {answer}");
+    }
+    server.stop().await;
+}
+
 /// A definition may have the name of a built-in resource, here of the definitions themselves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definition_takes_nothing_built_in_with_it() {

@@ -448,8 +448,9 @@ pub async fn settle(backend: &Backend) -> Result<(), Status> {
     backend.followed.wait_reached(wanted, CACHE_WAIT).await
 }
 
-/// Waits up to [`CACHE_WAIT`] while a change of this resource's CRD is known but not served yet. A change takes effect
-/// only once all objects are loaded again, and until then the old schema would prune the fields that it adds.
+/// Waits up to [`CACHE_WAIT`] while this resource's CRD is known to be changed, replaced or deleted, but is still
+/// served as before. A change takes effect only once all objects are loaded again, and until then the old schema would
+/// prune the fields that it adds.
 pub(crate) async fn wait_for_change(backend: &Backend, info: &ResourceInfo) {
     let wanted = backend.reader.generation(&DEFINITIONS);
     if *backend.followed.0.borrow() >= wanted {
@@ -458,7 +459,9 @@ pub(crate) async fn wait_for_change(backend: &Backend, info: &ResourceInfo) {
     let is_outdated = |defined: &Arc<Defined>| {
         let old = &defined.definition;
         let new = Outlines(&backend.reader).get(&DEFINITIONS, None, meta::name(old));
-        new.is_some_and(|new| meta::generation(&new) != meta::generation(old))
+        new.is_none_or(|new| {
+            meta::uid(&new) != meta::uid(old) || meta::generation(&new) != meta::generation(old)
+        })
     };
     let served = backend.registry.custom_resources();
     if served.get(&info.group, &info.resource).is_some_and(is_outdated) {
