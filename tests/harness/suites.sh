@@ -29,6 +29,18 @@ lint_rust() {
         cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
 }
 
+# compare_kubelets PROGRAM SEED: the lives mostly wait, so their two halves and the handovers run side by side.
+compare_kubelets() {
+    local first pid pids=() status=0
+    for first in 0 500; do
+        "$1" run --seed "$2" --first $first --lives 500 --successors 3 &
+        pids+=($!)
+    done
+    "$1" handover --seed "$2" --rounds 60 || status=$?
+    for pid in "${pids[@]}"; do wait "$pid" || status=$?; done
+    return $status
+}
+
 test_wireguard() {
     local program
     command -v wg > /dev/null || { echo "install wireguard-tools" >&2; return 1; }
@@ -89,9 +101,7 @@ run_suite() {
         served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
-        kubelet-long)
-            "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 --successors 3 &&
-                "$bin/keelson-node-differential" handover --seed "$seed" --rounds 60 ;;
+        kubelet-long) compare_kubelets "$bin/keelson-node-differential" "$seed" ;;
         controllers-bugs) isolated "$bin/keelson-controller-differential" --directed ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
         gateway-long) $edge/gateway.sh differential --long ;;
