@@ -476,10 +476,12 @@ cpu_period_and_log_query() {
 
 mkdir "$out"
 until_true "$limit" "the service account exists" kubectl get serviceaccount default
-own=(busy_mount growing_device growing_directory mount_in_a_sub_path two_exclusive_claims device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
-# Upstream's 1.34 lacks these features or has them off, and takes exclusive volumes one by one.
+own=(busy_mount growing_device growing_directory mount_in_a_sub_path two_exclusive_claims forced_deletion_while_down
+    device_health pods_api trust_bundles key_types refused_certificates mutual_tls)
+# Upstream's 1.34 lacks these features or has them off, takes exclusive volumes one by one, and starts a pod while its
+# force-deleted predecessor still runs.
 [ -z "$KEELSON_UPSTREAM" ] || own=()
 [ $# -gt 0 ] || set -- volume_of_another_node local_paths local_device pinned_pod mount_options apparmor admission_after_a_restart one_pod_at_a_time \
     refused_staging csi_driver_returns attachment_becomes_unnecessary vanished_dra_drivers dra_driver_returns \
-    recreated_claim hanging_dra_driver forced_deletion_while_down attachment_limit cpu_period_and_log_query "${own[@]}"
+    recreated_claim hanging_dra_driver attachment_limit cpu_period_and_log_query "${own[@]}"
 run_steps "$@"
