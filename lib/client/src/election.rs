@@ -3,7 +3,8 @@
 //! The rules are client-go's: a candidate takes a lease that is free, released or has not been renewed for its
 //! duration *as observed here* (clocks are not compared across machines). The leader renews each retry period and
 //! gives up when it could not for the renew deadline, which is shorter than the duration: before another can take
-//! over. On shutdown the lease is released, so that the next one leads within a retry period.
+//! over. On shutdown the lease is released, so that the next one leads within a retry period. In addition, a candidate
+//! takes a lease that is [reserved](reservation) for its host.
 
 use std::future::Future;
 use std::time::Duration;
@@ -49,6 +50,16 @@ impl Config {
             retry_period: Duration::from_secs(2),
         }
     }
+}
+
+/// The holder of a lease that only a candidate on this host may take before it expires.
+pub fn reservation(host: &str) -> String {
+    format!("reserved-for:{host}")
+}
+
+/// The host in an identity from [`Config::new`].
+pub fn host_of(identity: &str) -> Option<&str> {
+    identity.rsplit_once('_').map(|(host, _)| host)
 }
 
 /// Why an election ended before shutdown.
@@ -120,10 +131,11 @@ fn next_step(config: &Config, seen: Option<&Seen>, now: Instant, wall: Timestamp
     let spec = seen.lease.spec.clone().unwrap_or_default();
     let holder = spec.holder_identity.as_deref().unwrap_or_default();
     let transitions = spec.lease_transitions.unwrap_or(0);
+    let is_reserved_here = host_of(&config.identity).is_some_and(|host| holder == reservation(host));
     let mut lease = seen.lease.clone();
     lease.spec = Some(if holder == config.identity {
         wanted(spec.acquire_time, transitions)
-    } else if holder.is_empty() || now >= seen.expiry() {
+    } else if holder.is_empty() || is_reserved_here || now >= seen.expiry() {
         wanted(None, transitions + 1)
     } else {
         return Step::Wait;
@@ -406,6 +418,20 @@ mod tests {
             pause.as_millis()
         });
         assert_eq!(pauses, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
+    }
+
+    #[test]
+    fn only_the_named_host_takes_a_reserved_lease_before_it_expires() {
+        let reserved = seen(&reservation("c1"), Instant::now());
+        let takes = |identity: &str, seconds| {
+            let mut config = Config::new("kube-system", "x");
+            config.identity = identity.into();
+            let now = reserved.changed + Duration::from_secs(seconds);
+            next_step(&config, Some(&reserved), now, Timestamp::UNIX_EPOCH) != Step::Wait
+        };
+        assert!(takes("c1_4f", 0));
+        assert!(!takes("c10_4f", 14));
+        assert!(takes("c10_4f", 15));
     }
 
     #[test]

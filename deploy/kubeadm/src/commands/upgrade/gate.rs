@@ -35,8 +35,8 @@ const FRESH: Duration = Duration::from_secs(2);
 const CRASH_LIMIT: Duration = Duration::from_secs(10);
 /// How long a ready API server may refuse a kubelet. After 50 s, every node and its pods would count as not ready.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
-/// A standby on another node may be quicker to take a free Lease.
-const ELECTIONS_MAX: usize = 5;
+/// Another node takes a reserved Lease if this one's unit does not.
+const ELECTIONS_MAX: usize = 3;
 
 pub struct Gate<'a> {
     settings: &'a Settings,
@@ -175,7 +175,7 @@ impl<'a> Gate<'a> {
         Ok(())
     }
 
-    async fn take_lead(&mut self, unit: &'a str) -> anyhow::Result<()> {
+    async fn take_lead(&self, unit: &str) -> anyhow::Result<()> {
         let client = connect(self.settings).await?;
         let mut elections = 0;
         while let Some(lease) = lead::held_elsewhere(&client, unit).await {
@@ -198,12 +198,7 @@ impl<'a> Gate<'a> {
                     break;
                 }
             };
-            // A process that still ran could win, and would give the Lease up again in its restart.
-            services::stop(self.settings.manager, &self.settings.layout, &[unit])?;
-            let released = lead::release(&client, unit, &taken).await;
-            self.passed.retain(|(name, _)| *name != unit);
-            self.restart_once(unit).await?;
-            released?;
+            lead::reserve(&client, unit, &taken).await?;
         }
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! Makes this node's controller manager or scheduler the leader, so that the trial pod tries its settings.
 //!
-//! The gate takes the Lease for as long as its leader could still act, so two never act at once. If the gate is
-//! interrupted, the Lease expires.
+//! The gate takes the Lease for as long as its leader could still act, so two never act at once. Then it reserves the
+//! Lease for this host. If the gate is interrupted, the Lease expires.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use k8s_openapi::api::coordination::v1::Lease;
+use keelson_client::election;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::json;
@@ -18,8 +19,10 @@ use crate::render::units;
 
 const ELECTED: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 const HOLDER: &str = "keelson-gate";
-/// How long a free Lease may wait for its next holder.
-const ELECTION_LIMIT: Duration = Duration::from_secs(6);
+/// How long other hosts leave a reserved Lease alone.
+const RESERVATION_S: u64 = 10;
+/// How long a free or reserved Lease may wait for its next holder.
+const ELECTION_LIMIT: Duration = Duration::from_secs(RESERVATION_S + 6);
 /// The gate does not pause the controllers for a Lease that lasts longer.
 const DURATION_MAX_S: u64 = 30;
 /// The gate's hold outlasts its wait by this much.
@@ -43,18 +46,17 @@ pub(super) fn changed(old: &Settings, new: &Settings) -> Vec<&'static str> {
 
 /// The Lease of a unit, if another host holds it. A unit that elects under another name, or not at all, has none.
 pub(super) async fn held_elsewhere(client: &Client, unit: &str) -> Option<Lease> {
-    let host = files::read("/proc/sys/kernel/hostname".as_ref()).ok()?;
-    let leases = leases(client);
+    let (host, leases) = (host_name().ok()?, leases(client));
     let held = async || -> anyhow::Result<Option<Lease>> {
         let lease = leases.get_opt(unit).await?;
         ensure!(
-            lease.as_ref().is_none_or(|lease| !holder(lease).is_empty()),
+            lease.as_ref().is_none_or(|lease| is_leader(holder(lease), &host)),
             "nobody leads"
         );
         Ok(lease)
     };
     let lease = api::retry(ELECTION_LIMIT, held).await.ok()??;
-    (!is_on(holder(&lease), host.trim())).then_some(lease)
+    (election::host_of(holder(&lease)) != Some(&host)).then_some(lease)
 }
 
 /// Takes the Lease, and returns it once its leader has given up.
@@ -72,16 +74,16 @@ pub(super) async fn take(client: &Client, unit: &str, lease: &Lease) -> anyhow::
     Ok(taken)
 }
 
-/// Frees the Lease. A unit that starts now is the likeliest to get it.
-pub(super) async fn release(client: &Client, unit: &str, taken: &Lease) -> anyhow::Result<()> {
-    let free = json!({
+/// Passes the Lease on to this host's unit.
+pub(super) async fn reserve(client: &Client, unit: &str, taken: &Lease) -> anyhow::Result<()> {
+    let reserved = json!({
         "metadata": {"resourceVersion": taken.metadata.resource_version},
-        "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
+        "spec": {"holderIdentity": election::reservation(&host_name()?), "leaseDurationSeconds": RESERVATION_S},
     });
     leases(client)
-        .patch(unit, &PatchParams::default(), &Patch::Merge(free))
+        .patch(unit, &PatchParams::default(), &Patch::Merge(reserved))
         .await
-        .context("release its Lease")?;
+        .context("reserve its Lease")?;
     Ok(())
 }
 
@@ -95,8 +97,13 @@ fn holder(lease: &Lease) -> &str {
         .unwrap_or_default()
 }
 
-fn is_on(holder: &str, host: &str) -> bool {
-    holder.rsplit_once('_').is_some_and(|(name, _)| name == host)
+fn host_name() -> anyhow::Result<String> {
+    let name = files::read("/proc/sys/kernel/hostname".as_ref())?;
+    Ok(name.trim().to_owned())
+}
+
+fn is_leader(holder: &str, host: &str) -> bool {
+    !holder.is_empty() && holder != election::reservation(host)
 }
 
 #[cfg(test)]
@@ -118,7 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn compares_the_whole_host_name() {
-        assert!(is_on("c1_4f", "c1") && !is_on("c10_4f", "c1") && !is_on(HOLDER, "c1"));
+    fn waits_for_the_holder_of_a_free_or_reserved_lease() {
+        assert!(!is_leader("", "c1") && !is_leader(&election::reservation("c1"), "c1"));
+        assert!(is_leader("c2_4f", "c1"));
     }
 }
