@@ -161,8 +161,8 @@ in_turn controllers envtest addons first-steps manual dashboard &
 in_turn scenarios nginx gateway
 wait
 if [ "$jobs" != 1 ]; then
-    # upgrade-older has the machines of upgrade, and campaign-long needs the cores to itself.
-    mapfile -t machine_suites < <(awk '$3 ~ /^machines/ && $1 !~ /^(upgrade-older|campaign-long)$/ { print $1 }' <<< "$selected")
+    # The upgrades' benchmarks and campaign-long need the cores to themselves.
+    mapfile -t machine_suites < <(awk '$3 ~ /^machines/ && $1 !~ /^(upgrade|upgrade-older|campaign-long)$/ { print $1 }' <<< "$selected")
     for _ in $(seq "$jobs"); do in_turn "${machine_suites[@]}" & done
     wait
 fi
