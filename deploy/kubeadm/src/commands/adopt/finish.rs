@@ -15,7 +15,7 @@ use crate::host::store_client::Store;
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::addons;
-use crate::model::adoption::{Adoption, LABEL, Step};
+use crate::model::adoption::{Adoption, LABEL, Stage, Step};
 use crate::model::settings::Settings;
 use crate::model::store;
 use crate::operations::addons::selection;
@@ -39,7 +39,7 @@ pub(crate) async fn run(
     let limit = adoption.settings.node.timeouts.control_plane();
     let baseline = match dry_run {
         true => None,
-        false => Box::pin(measure(&adoption.settings)).await,
+        false => Box::pin(measure(adoption)).await,
     };
     super::execute(adoption, Goal::Finish, limit, dry_run, &confirm).await?;
     if dry_run {
@@ -58,9 +58,11 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// What works on this control node before the restarts. An interrupted run may have left no API.
-async fn measure(settings: &Settings) -> Option<Baseline> {
-    if !settings.node.control_plane {
+/// What works on this control node before the restarts. After an interrupted run the control plane may be stopping,
+/// and a trial would delay its return and stay behind.
+async fn measure(adoption: &Adoption) -> Option<Baseline> {
+    let settings = &adoption.settings;
+    if !settings.node.control_plane || adoption.stage != Stage::Adopted {
         return None;
     }
     let client = api::admin(settings).await.ok()?;
