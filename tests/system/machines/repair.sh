@@ -219,7 +219,7 @@ status_after_a_restore() {
     quietly machine c3 kubeadm reset --force --skip-phases remove-etcd-member
     quietly machine c3 kubeadm restore /root/backup.tar
     row c3 '^c1 +kubelet +Un'
-    row c3 '^c2 +kube-apiserver +Un'
+    row c3 '^c2 +kubelet +Un.*also affects 9 more components'
     use_admin_of c3
     quietly k delete node c1 c2
     quietly machine w1 kubeadm reconnect 10.98.7.13:6443
