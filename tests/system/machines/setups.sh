@@ -53,7 +53,7 @@ clock_skew_is_refused() {
         fails_with "this machine's clock" machine v6 env LD_PRELOAD=/usr/local/bin/libfaketimeMT.so.1 FAKETIME=$skew \
             FAKETIME_DONT_FAKE_MONOTONIC=1 kubeadm join $first:6443 --token $token --discovery-token-unsafe-skip-ca-verification
     done
-    fails_with 'already exists in the cluster' join v6 $first --node-name v1
+    fails_with "has this machine's name or address" join v6 $first --node-name v1
     unchanged v6 "joins with a wrong clock or a taken name changed nothing"
 }
 
@@ -66,6 +66,7 @@ interrupted_joins_resume() {
     done
     shows Resuming join_control v2 $first
     healthy v2
+    fails_with 'already exists in the cluster' join v7 $first --node-name v6
 }
 
 both_families_work() {
