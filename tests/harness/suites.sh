@@ -138,6 +138,7 @@ run_suite() {
         endurance) KEELSON_BIN=$optimized tests/cluster.sh --addons all tests/system/endurance/run.sh "$optimized/bench" ;;
         upgrade | rollouts | edge) "$machines/$1.sh" "$previous" "$optimized" ;;
         upgrade-older | minor-upgrade) "$machines/${1%-older}.sh" "$older" "$optimized" ;;
+        status-checks) $machines/status.sh "$optimized" ;;
         restore) $machines/ha.sh "$optimized" ;;
         *) "$machines/$1.sh" "$optimized" ;;
     esac
