@@ -61,7 +61,7 @@ impl Run {
         }
         self.settings.save()?;
         say("units", format!("Starting {}", names.join(", ")));
-        services::start(self.settings.manager, &self.settings.layout, &names)
+        services::start_replacing_servers(self.settings.manager, &self.settings.layout, &names)
     }
 }
 

@@ -105,6 +105,24 @@ pub fn start(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow
     }
 }
 
+/// As [`start`], but returns only once a store member or API server that ran before has ended. systemd stops them
+/// last, and until then the old process would pass for the new one.
+pub fn start_replacing_servers(
+    manager: ServiceManager,
+    layout: &Layout,
+    names: &[&str],
+) -> anyhow::Result<()> {
+    let is_replaced = |name: &&str| names.contains(name) && !unit_holds::stays_off(manager, layout, name);
+    let servers = Vec::from_iter(["kube-store", "kube-apiserver"].into_iter().filter(is_replaced));
+    if manager != ServiceManager::Systemd || servers.is_empty() {
+        return start(manager, layout, names);
+    }
+    let old = running_among(manager, layout, &servers)?;
+    start(manager, layout, names)?;
+    let mut pids = old.into_values().filter(|pid| *pid != 0);
+    pids.try_for_each(|pid| wait_for_exit(Pid::from_raw(pid.cast_signed())))
+}
+
 fn boot_links(layout: &Layout) -> PathBuf {
     layout.units().join("multi-user.target.wants")
 }
