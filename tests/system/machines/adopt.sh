@@ -236,6 +236,7 @@ replace_packages() {
     start_load w1
     for name in "${nodes[@]}"; do
         quietly machine "$name" sh -c 'apt-get install -y /usr/local/bin/packages/*.deb && kubeadm upgrade node'
+        equals $'enabled\nactive' machine "$name" sh -c 'systemctl is-enabled kubelet && systemctl is-active kubelet'
     done
     undisturbed finished
     equals ${#controls[@]} voters c1
