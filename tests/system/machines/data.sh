@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# No command loses data or settings: a partial configuration, an unmounted manifests directory, restores with and
-# without the operator's files, and a reset under a pod network that needs the API.
+# A cluster from `init --hardened` loses no data or setting: not by a reboot, an upgrade, a partial configuration, an unmounted
+# manifests directory, restores with and without the operator's files, or a reset under a pod network that needs the API.
 #   data.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # OLD_BIN names the programs of 0.3.0, to make the backup without files; otherwise they are cut out of a new one.
 # shellcheck disable=SC2317
@@ -10,6 +10,7 @@ suite=data bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 # shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 manifests=/etc/kubernetes/cluster-manifests shared=/usr/local/bin vip=10.98.7.100
+audit_log=/var/log/kubernetes/audit/audit.log
 
 namespaces() { printf -- '---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n' "$@"; }
 events() { k get events --field-selector "reason=$1" -o jsonpath='{.items[*].message}'; }
@@ -26,10 +27,7 @@ only_requested_pruning() {
 }
 
 start_cluster() {
-    prepare_machines
-    mkdir -p "$programs"
-    cp -a "$bin"/{kube*,keelson-*,cluster-dns} "$programs/"
-    new_machines one worker
+    machines_with_package one worker
     import_image worker pause
     mkdir -p "$work/one$manifests"
     namespaces shop > "$work/one$manifests/shop.prune.yaml"
@@ -37,6 +35,47 @@ start_cluster() {
     echo '# edited' >> "$work/one/etc/kubernetes/hardened/audit-policy.yaml"
     until_true 120 "the namespace exists" k apply -n shop -f "$here/claim.yaml"
     until_true 180 "a pod has written to its volume" volume_has_data
+    healthy one
+    deploy_application
+    new_pod_works
+}
+
+later_backups_are_hidden_from_addons() {
+    local pid
+    machine one rm -rf /var/backups/keelson
+    quietly machine one kubeadm addon enable logs
+    quietly machine one kubeadm backup
+    shows _manual.tar machine one ls /var/backups/keelson
+    pid=$(machine one systemctl show --value --property MainPID keelson-logs)
+    equals "" machine one ls "/proc/$pid/root/var/backups/keelson"
+}
+
+audited() { jq -c "select(.objectRef.name == \"$1\") | [.user.username, .requestObject]" "$work/one$audit_log"; }
+modes() { machine "$1" sh -c "stat -c %a $2 | sort -u"; }
+
+profile_is_enforced() {
+    local name secret=audited-$RANDOM
+    fails_with 'violates PodSecurity "baseline:latest"' k run privileged --image none --privileged --dry-run=server
+    quietly k run privileged --image none --privileged --dry-run=server -n kube-system
+    fails_with 'Use of external IPs is denied' k expose deployment web --name external --external-ip 203.0.113.9
+    quietly k create secret generic $secret --from-literal key=value
+    until_true 60 "the audit log has the request, without the Secret" equals '["kubernetes-admin",null]' audited $secret
+    equals 600 modes one "$audit_log /etc/kubernetes/hardened/*"
+    equals 700 modes one "${audit_log%/*}"
+    for name in one worker; do
+        equals 600 modes $name '/etc/systemd/system/kube*.service /etc/systemd/system/keelson-*.service /var/lib/kubelet/config.yaml'
+    done
+    say "Pod Security, DenyServiceExternalIPs and the file modes apply"
+}
+
+profile_survives_a_reboot_and_an_upgrade() {
+    machine_shutdown one
+    machine_boot one
+    healthy one
+    quietly machine one kubeadm upgrade apply --force
+    quietly machine worker kubeadm upgrade node --force
+    profile_is_enforced
+    new_pod_works
 }
 
 partial_configuration_keeps_the_rest() {
@@ -89,6 +128,7 @@ blank_machine_is_restored_without_files() {
     umount "$work/one"
     rm -rf "$work/one.files"
     new_machine one 1
+    install_deb one
     quietly machine one kubeadm restore $shared/old.tar
     until_true 120 "the agent starts" test -d "$work/one$manifests"
     only_requested_pruning second
@@ -136,6 +176,7 @@ reset_warns_about_another_network_that_keeps_its_pods() {
     shows '05-other.conflist stays' cat "$work/reset.log"
 }
 
-run_steps start_cluster partial_configuration_keeps_the_rest take_backups unmounted_directory_prunes_nothing \
+run_steps start_cluster later_backups_are_hidden_from_addons profile_is_enforced profile_survives_a_reboot_and_an_upgrade \
+    partial_configuration_keeps_the_rest take_backups unmounted_directory_prunes_nothing \
     blank_machine_is_restored_without_files reset_keeps_backups_and_releases_pods_through_the_api restore_brings_the_files_back \
     reset_warns_about_another_network_that_keeps_its_pods
