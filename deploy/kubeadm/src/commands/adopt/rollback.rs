@@ -16,6 +16,7 @@ use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::PROXY;
 use crate::model::adoption::Adoption;
+use crate::model::holds;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::model::store;
@@ -177,8 +178,10 @@ pub(super) async fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
     let layout = &settings.layout;
     services::remove(settings.manager, layout, &[units::BALANCER])?;
     access::revoke(&units::of(settings)?)?;
-    // This fails if the operator has put files there.
-    _ = std::fs::remove_dir(layout.cluster_manifests());
+    for dir in [layout.cluster_manifests(), holds::directory(layout)] {
+        // This fails if the operator has put files there.
+        _ = std::fs::remove_dir(dir);
+    }
     let id_file = store::id_file(layout);
     let dirs = [
         layout.orders(),
