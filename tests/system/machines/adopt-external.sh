@@ -15,7 +15,7 @@ bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 . "$here/adopt/etcd.sh"
 
 adopt() { machine "$1" $ours adopt "${@:2}"; }
-old_objects() { k get ingress/old pdb/old -o json | jq -S '.items[].spec'; }
+old_objects() { k get ingress/old pdb/old endpointslice/old -o json | jq -S '.items[] | .spec // .endpoints'; }
 web_containers() { k get pods -o jsonpath='{..containerID}'; }
 
 store_old_objects() {
@@ -48,6 +48,7 @@ make_upstream_cluster() {
     store_old_objects
     old_objects > "$work/objects"
     shows pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match cat "$work/objects"
+    shows '"zone"' cat "$work/objects"
     web_containers > "$work/containers"
 }
 
@@ -57,11 +58,9 @@ plan_names_what_would_be_lost() {
     if adopt c1 plan > "$work/plan" 2>&1; then return 1; fi
     cat "$work/plan"
     shows 'kubelet.service sets TasksMax' cat "$work/plan"
-    shows 'endpointslices/default/old would differ in .endpoints[].zone' cat "$work/plan"
-    equals 2 grep -c ERROR "$work/plan"
+    equals 1 grep -c ERROR "$work/plan"
     sed -i /TasksMax/d "$units/kubelet.service"
     printf '[Service]\nTasksMax=4321\n' | install -D -m 644 /dev/stdin "$work/c1/etc/systemd/system/kubelet.service.d/local.conf"
-    k get endpointslice old -o json | quietly k replace -f -
 }
 
 adopt_roll_back_and_finish() {
