@@ -45,6 +45,7 @@ list() { list_with_minutes | while read -r name tier _ needs; do printf '%-20s %
 rows() {
     local name
     for name; do
+        case $name in hardened) name=data ;; snapshot) name=deletions ;; esac
         list | awk -v name="$name" '$1 == name || $2 == name' | grep . || refuse "unknown suite $name (see --list)"
     done
 }

@@ -124,6 +124,12 @@ END
     fails_with 'needs a number' run --jobs all long
 }
 
+accepts_the_names_of_merged_suites() {
+    printf '| %s | long | - | 1 | |\n' data deletions >> "$repo/tests/README.md"
+    shows 'all tests passed' run hardened snapshot data
+    equals 'data deletions' ran
+}
+
 keeps_logs_in_the_run_directory() {
     shows 'all tests passed' run fuzz
     KEELSON_RUN_DIR=$work/second shows 'all tests passed' run semver
@@ -134,7 +140,7 @@ keeps_logs_in_the_run_directory() {
 
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
-    runs_machine_suites_side_by_side keeps_logs_in_the_run_directory; do
+    runs_machine_suites_side_by_side accepts_the_names_of_merged_suites keeps_logs_in_the_run_directory; do
     create_repository
     $test
     say "$test"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Two nodes. kubeadm's API objects are deleted, and a worker misses an interrupted CA rotation.
+# Two nodes. The store returns to a disk snapshot, kubeadm's API objects are deleted, and a worker misses an interrupted CA rotation.
 #   deletions.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); the old kubeadm begins the rotation
 # shellcheck disable=SC2317,SC2016
 set -euo pipefail
@@ -27,6 +27,7 @@ create_cluster() {
     add_programs "$bin" "$programs" keelson-local-storage
     cp -L "$old"/{kubeadm,kube-store} "$programs/old/"
     new_machines one two
+    import_image two pause
     form_cluster one --token $token --addons local-storage
     fails_with --node-name join two $first --node-name one
     quietly join two $first
@@ -34,6 +35,43 @@ create_cluster() {
     rm "$work/one/etc/kubernetes/super-admin.conf"
     objects > "$work/objects"
 }
+
+run_on_worker() { quietly k run "$1" --image keelson.local/web:1 --port 80 --expose --overrides '{"spec": {"nodeName": "two"}}'; }
+
+write_config_maps() {
+    jq -n --argjson count "$1" 'range($count) | {apiVersion: "v1", kind: "ConfigMap", metadata: {generateName: "filler-"}}' |
+        quietly k create --validate=false -f -
+}
+
+worker_has_only() {
+    k exec "$1" -- fetch "$1" &&
+        equals "" machine two ctr -n k8s.io containers list -q 'labels."io.kubernetes.pod.name"==ghost' &&
+        fails_with 'cannot resolve ghost' k exec "$1" -- fetch ghost
+}
+
+# return_to_snapshot POD LOST_WRITES LATER_WRITES: the control node returns to a snapshot of its disk, and the worker must follow.
+return_to_snapshot() {
+    machine_freeze one
+    cp -a "$work/one/var/lib/etcd" "$work/snapshot"
+    machine_thaw one
+    write_config_maps "$2"
+    run_on_worker ghost
+    until_true 120 "ghost answers" k exec ghost -- fetch ghost
+    machine_off one
+    machine_freeze two
+    rm -r "$work/one/var/lib/etcd"
+    mv "$work/snapshot" "$work/one/var/lib/etcd"
+    machine_boot one
+    until_true 120 "the API is back" k get --raw /readyz
+    run_on_worker "$1"
+    write_config_maps "$3"
+    machine_thaw two
+    until_true 60 "the worker serves $1 and has removed ghost" worker_has_only "$1"
+    quietly k delete pod,service "$1" --grace-period=1
+}
+
+store_is_behind_the_worker() { return_to_snapshot behind 300 1; }
+store_has_passed_the_worker() { return_to_snapshot passed 50 300; }
 
 delete_objects() {
     local rules
@@ -165,6 +203,6 @@ store_decides_who_is_a_control_node() {
     equals "" "${list[@]}"
 }
 
-run_steps create_cluster deleted_objects_return intended_deletions_last registry_setting_outlives_its_secret \
-    control_node_regains_its_role hook_has_a_home interrupted_rotation_resumes absent_worker_is_told_how_to_return \
-    store_decides_who_is_a_control_node
+run_steps create_cluster store_is_behind_the_worker store_has_passed_the_worker deleted_objects_return intended_deletions_last \
+    registry_setting_outlives_its_secret control_node_regains_its_role hook_has_a_home interrupted_rotation_resumes \
+    absent_worker_is_told_how_to_return store_decides_who_is_a_control_node
