@@ -16,7 +16,7 @@ is_selected() { printf '%s\n' "${names[@]}" | grep -xE "$1" > /dev/null; }
 install_packages() {
     local packages
     mapfile -t packages < <(all packages_of "${names[@]}")
-    ! selects qemu || packages+=(qemu-system-x86)
+    ! selects qemu || packages+=(kmod qemu-system-x86)
     tests/harness/install.sh "${packages[@]}"
 }
 
