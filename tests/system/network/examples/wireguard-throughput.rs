@@ -76,7 +76,7 @@ fn megabits_per_second(client: &Netns, server: &Netns, ip: IpAddr) -> f64 {
     eventually(true, || client.transfers(server, ip));
     server
         .sh("iperf3 --server --one-off --daemon; until ss -Hltn sport 5201 | grep -q .; do sleep 0.1; done");
-    let report = client.sh(&format!("iperf3 --client {ip} --bytes 8M --json"));
+    let report = client.sh(&format!("iperf3 --client {ip} --bytes 32M --json"));
     let report: serde_json::Value = serde_json::from_str(&report).unwrap();
     report["end"]["sum_received"]["bits_per_second"].as_f64().unwrap() / 1e6
 }
