@@ -20,7 +20,8 @@ Conflicts: kubeadm, kubelet
 %description
 Installing or upgrading this package starts and restarts nothing. Set a machine
 up with "kubeadm init" or "kubeadm join", and switch it to a newly installed
-version with "kubeadm upgrade".
+version with "kubeadm upgrade". Only on an adopted node does it start the
+kubelet again, which the removal of upstream's package has stopped.
 
 %install
 cp -al %{keelson_work}/root/usr %{buildroot}/

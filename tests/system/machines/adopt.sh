@@ -230,13 +230,17 @@ move_to_kube_store() {
     absent grep -q 'first-secret.*Opaque\|Zmlyc3Qtc2VjcmV0' "$work/c1/root/backup.tar"
 }
 
+kubelet_runs() { equals $'enabled\nactive' machine "$1" sh -c 'systemctl is-enabled kubelet && systemctl is-active kubelet'; }
+
 replace_packages() {
     local name
     rm -r "$programs/unpacked"
     start_load w1
     for name in "${nodes[@]}"; do
-        quietly machine "$name" sh -c 'apt-get install -y /usr/local/bin/packages/*.deb && kubeadm upgrade node'
-        equals $'enabled\nactive' machine "$name" sh -c 'systemctl is-enabled kubelet && systemctl is-active kubelet'
+        quietly machine "$name" sh -c 'apt-get install -y /usr/local/bin/packages/*.deb'
+        until_true 30 "the package has started the kubelet" kubelet_runs "$name"
+        quietly machine "$name" kubeadm upgrade node
+        kubelet_runs "$name"
     done
     undisturbed finished
     equals ${#controls[@]} voters c1
