@@ -8,6 +8,7 @@ mod bridge;
 pub mod limits;
 mod log;
 mod node;
+mod terms;
 
 pub use log::{Log, LogError, SnapshotBase};
 pub use node::{Config, Light, Node, ProposeError, Ready, Role, StepError};

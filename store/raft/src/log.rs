@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, StorageError};
 
+use crate::terms::Terms;
+
 /// Bytes of recent entries kept in memory for followers.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
@@ -46,6 +48,7 @@ pub(crate) struct LogStorage<L> {
     pub snapshot: SnapshotBase,
     /// Index and term of the entry before the first readable one.
     pub truncated: (u64, u64),
+    pub terms: Terms,
     /// Newest entries, without gaps up to the last.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
@@ -64,12 +67,18 @@ impl<L: Log> LogStorage<L> {
         // A log kept from before the snapshot starts with an entry whose predecessor's term is forgotten: that entry
         // itself becomes the one the log starts after.
         let first = log.first_index();
+        let term_at = |index| {
+            let entries = log.read(index, index + 1, 0)?;
+            entries
+                .first()
+                .map(|entry| entry.term)
+                .ok_or_else(|| missing(index))
+        };
+        let terms = Terms::read(first, log.last_index(), term_at)?;
         let truncated = if first == snapshot.index + 1 || log.last_index() < first {
             (snapshot.index.max(first - 1), snapshot.term)
         } else {
-            let entry = log.read(first, first + 1, 0)?;
-            let term = entry.first().map(|entry| entry.term);
-            (first, term.ok_or_else(|| missing(first))?)
+            (first, term_at(first)?)
         };
         Ok(Self {
             log,
@@ -77,6 +86,7 @@ impl<L: Log> LogStorage<L> {
             conf_state,
             snapshot,
             truncated,
+            terms,
             cache: VecDeque::new(),
             cache_bytes: 0,
             snapshot_wanted: Cell::new(false),
@@ -97,6 +107,7 @@ impl<L: Log> LogStorage<L> {
             self.forget_cache();
         }
         for entry in entries {
+            self.terms.append(entry.index, entry.term);
             self.cache_bytes += size(&entry);
             self.cache.push_back(entry);
         }
@@ -120,11 +131,6 @@ impl<L: Log> LogStorage<L> {
     fn cached(&self, index: u64) -> Option<&Entry> {
         let first = self.cache.front()?.index;
         self.cache.get(usize::try_from(index.checked_sub(first)?).ok()?)
-    }
-
-    fn failed(&self, error: &LogError) -> raft::Error {
-        self.failure.set(Some(error.what.clone()));
-        raft::Error::Store(StorageError::Unavailable)
     }
 }
 
@@ -156,10 +162,11 @@ impl<L: Log> raft::Storage for LogStorage<L> {
         let most = max_size.into().unwrap_or(u64::MAX);
         if self.cached(low).is_none() {
             let until = self.cache.front().map_or(high, |entry| entry.index.min(high));
-            return self
-                .log
-                .read(low, until, most)
-                .map_err(|error| self.failed(&error));
+            // Raft panics on an error, and accepts fewer entries than it asked for. `Node::ready` reports the failure.
+            return Ok(self.log.read(low, until, most).unwrap_or_else(|error| {
+                self.failure.set(Some(error.what));
+                Vec::new()
+            }));
         }
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -184,18 +191,8 @@ impl<L: Log> raft::Storage for LogStorage<L> {
         if index < self.truncated.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        if index > self.last() {
-            return Err(raft::Error::Store(StorageError::Unavailable));
-        }
-        if let Some(entry) = self.cached(index) {
-            return Ok(entry.term);
-        }
-        let read = self
-            .log
-            .read(index, index + 1, 0)
-            .map_err(|error| self.failed(&error))?;
-        let term = read.first().map(|entry| entry.term);
-        term.ok_or_else(|| self.failed(&missing(index)))
+        let term = self.terms.get(index).filter(|_| index <= self.last());
+        term.ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {

@@ -5,6 +5,7 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 
 use crate::limits::{COMMITTED_BYTES, INFLIGHT_MESSAGES, MESSAGE_BYTES, UNCOMMITTED_BYTES_MAX};
 use crate::log::{Log, LogError, LogStorage, SnapshotBase};
+use crate::terms::Terms;
 
 /// What a node needs to know about itself.
 #[derive(Debug, Clone)]
@@ -289,6 +290,7 @@ impl<L: Log> Node<L> {
                 what: error.to_string(),
             })?;
             storage.truncated = (compact, term);
+            storage.terms.compact(compact);
         }
         storage.snapshot = base;
         // Whoever could not use the one before asks again.
@@ -310,13 +312,11 @@ impl<L: Log> Node<L> {
 
     /// What there is to do; `None` when nothing.
     pub fn ready(&mut self) -> Result<Option<Ready>, LogError> {
+        let inner = self.raw.has_ready().then(|| self.raw.ready());
         if let Some(what) = self.raw.raft.raft_log.store.failure.take() {
             return Err(LogError { what });
         }
-        if !self.raw.has_ready() {
-            return Ok(None);
-        }
-        let mut inner = self.raw.ready();
+        let Some(mut inner) = inner else { return Ok(None) };
         let reads = inner.take_read_states();
         let reads = reads.into_iter().filter_map(|state| {
             let context = <[u8; 8]>::try_from(&state.request_ctx[..]).ok()?;
@@ -339,6 +339,7 @@ impl<L: Log> Node<L> {
         let storage = &mut self.raw.raft.raft_log.store;
         if let Some(base) = ready.snapshot.take() {
             storage.forget_cache();
+            storage.terms = Terms::default();
             storage.truncated = (base.index, base.term);
             storage.conf_state = base.conf_state.clone();
             storage.snapshot = base;
@@ -411,6 +412,7 @@ mod tests {
     #[derive(Default)]
     struct MemoryLog {
         entries: BTreeMap<u64, Entry>,
+        is_unreadable: bool,
     }
 
     impl Log for MemoryLog {
@@ -423,6 +425,10 @@ mod tests {
         }
 
         fn read(&self, low: u64, high: u64, _: u64) -> Result<Vec<Entry>, LogError> {
+            if self.is_unreadable {
+                let what = "input/output error".to_owned();
+                return Err(LogError { what });
+            }
             Ok(self
                 .entries
                 .range(low..high)
@@ -477,6 +483,29 @@ mod tests {
             }
         }
         (sent, committed)
+    }
+
+    #[test]
+    fn reports_committed_entries_that_cannot_be_read() {
+        let mut follower = node(2);
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgAppend);
+        (message.from, message.to, message.term) = (1, 2, 1);
+        (message.index, message.log_term) = (1, 1);
+        let mut entry = Entry::default();
+        (entry.index, entry.term) = (2, 1);
+        message.set_entries(vec![entry]);
+        follower.step(message.clone()).unwrap();
+        work(&mut follower);
+
+        follower.raw.raft.raft_log.store.forget_cache();
+        follower.log_mut().is_unreadable = true;
+        message.set_msg_type(MessageType::MsgHeartbeat);
+        message.commit = 2;
+        follower.step(message).unwrap();
+        assert_eq!(follower.raw.raft.raft_log.last_term(), 1);
+        let error = follower.ready().unwrap_err();
+        assert_eq!(error.what, "input/output error");
     }
 
     #[test]
