@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
 
@@ -104,11 +105,11 @@ fn fill(address: SocketAddrV4, bound: SocketAddr) -> anyhow::Result<Vec<(TcpStre
     let (began, mut held, mut ports) = (Instant::now(), Vec::new(), (1024..u16::MAX).cycle());
     while began.elapsed() < FILL_TIMEOUT {
         for _ in 0..(held.len() / 8).clamp(BATCH_MIN, BATCH_MAX) {
-            let stream = ports
-                .by_ref()
-                .take(1000)
-                .find_map(|port| connect(port, address).ok());
-            held.push((stream.context("cannot connect")?, Instant::now()));
+            let mut attempts = ports.by_ref().take(1000).map(|port| connect(port, address));
+            let attempt = attempts.find(|attempt| !matches!(attempt, Err(Errno::EADDRINUSE)));
+            let stream = attempt.unwrap_or(Err(Errno::EADDRINUSE));
+            let stream = stream.with_context(|| format!("cannot connect with {} held", held.len()))?;
+            held.push((stream, Instant::now()));
         }
         wait_until_accepted(bound)?;
         // A limit closes the oldest or the newest connections. Polling all would slow the filling.
