@@ -22,6 +22,7 @@ mod orders;
 mod owned;
 mod packages;
 mod registries;
+mod report;
 mod signer;
 mod version;
 mod virtual_ip;
@@ -37,7 +38,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
 use keelson_client::watch_object;
-use kube::{Client, ResourceExt};
+use kube::Client;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -52,13 +53,10 @@ use crate::model::holds as held;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
-use crate::operations::status::heartbeat::{self, Heartbeat};
-use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
+use crate::operations::status::{Problems, Published, expiring, heartbeat};
 use crate::operations::{api, cluster, encryption, identity, legacy, repairs, versions};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
-/// The interval while a unit is not healthy, which usually means that it is starting.
-const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Consecutive failures after which a task shows in the status. Fewer are usual while a node starts.
@@ -108,7 +106,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
-            report(client, settings, problems.subscribe(), failures, findings, inbox).await
+            report::run(client, settings, problems.subscribe(), failures, findings, inbox).await
         })
         .boxed_local(),
         holds::watch(settings, failures, findings).boxed_local(),
@@ -418,68 +416,6 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
         repairs::record_on_node(client, settings, "CertificateReplaced", message).await;
     }
     renewed
-}
-
-/// Updates the Node's annotation whenever it differs from the local state, and keeps it from expiring.
-/// Its watch also delivers the orders.
-async fn report(
-    client: &Client,
-    settings: &Arc<Settings>,
-    mut problems: watch::Receiver<Problems>,
-    failures: &Failures,
-    findings: &Findings,
-    inbox: &orders::Inbox,
-) -> anyhow::Result<()> {
-    let mut found = findings.subscribe();
-    let nodes = kube::Api::<Node>::all(client.clone());
-    let mut versions = watch_object(nodes.clone(), &settings.node.name);
-    let (mut node, mut interval, mut heartbeat) = (None, REPORT_INTERVAL, Heartbeat::new(client));
-    loop {
-        tokio::select! {
-            next = versions.try_next() => match next? {
-                Some(next) => node = next,
-                None => return Ok(()),
-            },
-            _ = tokio::time::timeout(interval, problems.changed()) => {}
-            _ = found.changed() => {}
-        }
-        let Some(node) = &node else { continue };
-        let order = node.annotations().get(crate::model::orders::ANNOTATION);
-        if inbox.borrow().as_ref() != order {
-            inbox.send_replace(order.cloned());
-        }
-        let mut current = status::local::measure(settings).await?;
-        current.report.problems.extend(problems.borrow().clone());
-        current.report.problems.extend(failures.lasting());
-        findings.add_to(&mut current);
-        let current = current.sanitized();
-        let down = current
-            .report
-            .components
-            .values()
-            .any(|health| *health != Health::Healthy);
-        interval = if down {
-            REPORT_INTERVAL_DOWN
-        } else {
-            REPORT_INTERVAL
-        };
-        let now = Timestamp::now();
-        let is_outdated = Published::of(node).is_none_or(|published| {
-            if heartbeat.suffices() {
-                current.corrects(published)
-            } else {
-                current.supersedes(published, now)
-            }
-        });
-        if is_outdated {
-            current
-                .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
-                .await?;
-            // The write wakes this loop, and a cause with a changing number in it would keep it spinning.
-            tokio::time::sleep(REPORT_INTERVAL_DOWN).await;
-        }
-        heartbeat.renew_if_due(settings).await;
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,178 @@
+//! Publishes the node's status in its Node, and takes the orders from there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use keelson_client::watch_object;
+use kube::{Api, Client, ResourceExt};
+use tokio::sync::watch;
+
+use super::findings::Findings;
+use super::orders::Inbox;
+use super::{Failures, REPORT_INTERVAL};
+use crate::model::orders;
+use crate::model::settings::Settings;
+use crate::operations::status::heartbeat::Heartbeat;
+use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
+
+/// The interval while a unit is not healthy, which usually means that it is starting.
+const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
+
+/// Returns when the Node's watch or a write fails.
+pub(super) async fn run(
+    client: &Client,
+    settings: &Arc<Settings>,
+    problems: watch::Receiver<Problems>,
+    failures: &Failures,
+    findings: &Findings,
+    inbox: &Inbox,
+) -> anyhow::Result<()> {
+    let (sender, latest) = watch::channel(None);
+    tokio::select! {
+        ended = follow_node(client, &settings.node.name, &sender, inbox) => ended,
+        ended = publish(client, settings, latest, problems, failures, findings) => ended,
+    }
+}
+
+/// Keeps only the latest version. Each superseded one would look like an outdated report, and cause another write.
+async fn follow_node(
+    client: &Client,
+    name: &str,
+    latest: &watch::Sender<Option<Node>>,
+    inbox: &Inbox,
+) -> anyhow::Result<()> {
+    let mut versions = watch_object(Api::<Node>::all(client.clone()), name);
+    while let Some(version) = versions.try_next().await? {
+        if let Some(node) = &version {
+            let order = node.annotations().get(orders::ANNOTATION);
+            if inbox.borrow().as_ref() != order {
+                inbox.send_replace(order.cloned());
+            }
+        }
+        latest.send_replace(version);
+    }
+    Ok(())
+}
+
+/// Updates the Node's annotation whenever it differs from the local state, and keeps it from expiring.
+async fn publish(
+    client: &Client,
+    settings: &Arc<Settings>,
+    mut latest: watch::Receiver<Option<Node>>,
+    mut problems: watch::Receiver<Problems>,
+    failures: &Failures,
+    findings: &Findings,
+) -> anyhow::Result<()> {
+    let mut found = findings.subscribe();
+    let nodes = Api::<Node>::all(client.clone());
+    let (mut interval, mut heartbeat) = (REPORT_INTERVAL, Heartbeat::new(client));
+    loop {
+        tokio::select! {
+            changed = latest.changed() => changed?,
+            _ = tokio::time::timeout(interval, problems.changed()) => {}
+            _ = found.changed() => {}
+        }
+        let Some(published) = latest.borrow_and_update().as_ref().map(Published::of) else {
+            continue;
+        };
+        let mut current = status::local::measure(settings).await?;
+        current.report.problems.extend(problems.borrow().clone());
+        current.report.problems.extend(failures.lasting());
+        findings.add_to(&mut current);
+        let current = current.sanitized();
+        let down = current
+            .report
+            .components
+            .values()
+            .any(|health| *health != Health::Healthy);
+        interval = if down {
+            REPORT_INTERVAL_DOWN
+        } else {
+            REPORT_INTERVAL
+        };
+        let now = Timestamp::now();
+        let is_outdated = published.is_none_or(|published| {
+            if heartbeat.suffices() {
+                current.corrects(published)
+            } else {
+                current.supersedes(published, now)
+            }
+        });
+        if is_outdated {
+            current
+                .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
+                .await?;
+            // The write wakes this loop, and a cause with a changing number in it would keep it spinning.
+            tokio::time::sleep(REPORT_INTERVAL_DOWN).await;
+        }
+        heartbeat.renew_if_due(settings).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use http::{Method, Request, Response};
+    use kube::client::Body;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::model::service_manager::ServiceManager;
+
+    fn node(version: u32, annotations: &Value) -> Value {
+        let metadata =
+            json!({"name": "one", "resourceVersion": version.to_string(), "annotations": annotations});
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata})
+    }
+
+    /// Its watch has several versions ready that lack a report, and then one with an order.
+    fn client_with_queued_versions(writes: Arc<AtomicUsize>) -> Client {
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let (query, writes) = (
+                request.uri().query().unwrap_or_default().to_owned(),
+                writes.clone(),
+            );
+            async move {
+                let text = if request.method() == Method::PATCH {
+                    writes.fetch_add(1, Ordering::SeqCst);
+                    node(9, &json!({})).to_string()
+                } else if !query.contains("watch=true") {
+                    json!({"metadata": {"resourceVersion": "1"}, "items": [node(1, &json!({}))]}).to_string()
+                } else if query.contains("resourceVersion=1") {
+                    let versions = (2..5).map(|version| node(version, &json!({})));
+                    let versions = versions.chain([node(5, &json!({orders::ANNOTATION: "signed"}))]);
+                    let line = |node| format!("{}\n", json!({"type": "MODIFIED", "object": node}));
+                    versions.map(line).collect()
+                } else {
+                    std::future::pending().await
+                };
+                Ok::<_, Infallible>(Response::new(Body::from(text.into_bytes())))
+            }
+        });
+        Client::new(service, "default")
+    }
+
+    #[tokio::test]
+    async fn skips_superseded_versions_of_the_node() {
+        let (_dir, mut settings) = crate::testing::control_node();
+        settings.manager = ServiceManager::Supervisor;
+        let (settings, writes) = (Arc::new(settings), Arc::new(AtomicUsize::new(0)));
+        let client = client_with_queued_versions(writes.clone());
+        let (problems, inbox) = (watch::Sender::default(), Inbox::default());
+        let (failures, findings, mut order) = (Failures::default(), Findings::default(), inbox.subscribe());
+        tokio::select! {
+            ended = run(&client, &settings, problems.subscribe(), &failures, &findings, &inbox) => panic!("{ended:?}"),
+            _ = order.wait_for(Option::is_some) => {}
+        }
+        let writes = writes.load(Ordering::SeqCst);
+        assert!(
+            writes <= 1,
+            "{writes} reports were written before the order arrived"
+        );
+    }
+}
