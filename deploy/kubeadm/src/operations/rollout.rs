@@ -57,6 +57,8 @@ enum Error {
     NoTicket(String),
     #[error("it refused the order: {0}")]
     Refused(String),
+    #[error("it refused the order, because its ticket was replaced meanwhile")]
+    TicketReplaced,
     #[error("{0}; see 'journalctl -u {UNIT}' on that node")]
     Failed(String),
     #[error("timed out after {0:?} waiting for {1}; see 'kubeadm status'")]
@@ -304,6 +306,21 @@ impl Rollout {
         action: &Action,
         package: Option<&Package>,
     ) -> anyhow::Result<String> {
+        match self.deliver_once(member, action, package).await {
+            // A local upgrade replaces the ticket, and the node reports the new one a moment later.
+            Err(error) if matches!(error.downcast_ref(), Some(Error::TicketReplaced)) => {
+                self.deliver_once(member, action, package).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn deliver_once(
+        &self,
+        member: &Member,
+        action: &Action,
+        package: Option<&Package>,
+    ) -> anyhow::Result<String> {
         let idle = self
             .wait(member, self.node_limit, "an earlier order", |now| {
                 now.is_down || !now.is_busy()
@@ -331,8 +348,13 @@ impl Rollout {
             ));
             answer = self.wait(member, self.node_limit, "the API", has_answered).await;
         }
-        let history = answer?.history();
+        let answer = answer?;
+        let history = answer.history();
         if let Some(reason) = history.refusal_of(&id) {
+            ensure!(
+                answer.receipt()?.ticket == idle.receipt()?.ticket,
+                Error::TicketReplaced
+            );
             bail!(Error::Refused(reason.to_owned()));
         }
         ensure!(history.has_accepted(&id), Error::Down(idle.name));
