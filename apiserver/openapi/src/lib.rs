@@ -15,6 +15,7 @@ mod schema;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::LazyLock;
 
 use keelson_schema::resources::{self, ResourceInfo};
@@ -38,6 +39,10 @@ pub struct Published<'a> {
     omitted: &'a [&'a ResourceInfo],
     schemas: Option<Schemas<'a>>,
 }
+
+// Callers may rely on these traits, which the function in `schemas` would remove. That function only reads.
+impl UnwindSafe for Published<'_> {}
+impl RefUnwindSafe for Published<'_> {}
 
 impl<'a> Published<'a> {
     /// The built-in resources except `omitted`, and the custom ones.
