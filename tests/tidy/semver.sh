@@ -27,6 +27,22 @@ describe() {
     mv "$work/build/doc" "$2"
 }
 
+# inline LIBRARY OUT: writes today's library together with those that it re-exports from, so that moved items are compared too.
+inline() {
+    local source added=("$1")
+    cp "$work/current/$1.json" "$2" || return
+    while source=$(reexported_from "$2" | grep -vxF "${added[@]/#/-e}" -m 1); [ -n "$source" ]; do
+        added+=("$source")
+        [ -e "$work/current/$source.json" ] || continue
+        jq -c -n -f tests/tidy/semver-inline.jq "$2" "$work/current/$source.json" > "$2.new" && mv "$2.new" "$2" || return
+    done
+}
+
+reexported_from() {
+    jq -r '.paths as $paths | [.index[] | select(.visibility == "public") | $paths[.inner.use.id | tostring]
+        | select(. != null and .crate_id != 0) | .path[0]] | unique[]' "$1"
+}
+
 if [ ! -d "$work/$release" ]; then
     tree=$(mktemp -d)
     trap 'rm -rf "$tree"' EXIT
@@ -39,9 +55,9 @@ broken=()
 for old in "$work/$release"/*.json; do
     name=$(basename "$old" .json)
     echo "--- $name"
-    jq -c -n --slurpfile current "$work/current/$name.json" -f tests/tidy/semver-moved.jq "$old" > "$work/baseline.json" &&
-        cargo semver-checks --baseline-rustdoc "$work/baseline.json" --current-rustdoc "$work/current/$name.json" \
-            --release-type minor || broken+=("$name")
+    inline "$name" "$work/inlined.json" &&
+        cargo semver-checks --baseline-rustdoc "$old" --current-rustdoc "$work/inlined.json" --release-type minor ||
+        broken+=("$name")
 done
 [ ${#broken[@]} = 0 ] || { echo "incompatible with $release: ${broken[*]}" >&2; exit 1; }
 echo "all libraries are compatible with $release"
