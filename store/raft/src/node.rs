@@ -322,9 +322,12 @@ impl<L: Log> Node<L> {
             let context = <[u8; 8]>::try_from(&state.request_ctx[..]).ok()?;
             Some((u64::from_be_bytes(context), state.index))
         });
+        // A forwarded proposal depends on nothing durable, and after a slow sync its leader may have stopped.
+        let (mut before, mut after) = (inner.take_messages(), inner.take_persisted_messages());
+        before.extend(after.extract_if(.., |message| message.get_msg_type() == MessageType::MsgPropose));
         Ok(Some(Ready {
-            before: inner.take_messages(),
-            after: inner.take_persisted_messages(),
+            before,
+            after,
             hard_state: inner.hs().cloned(),
             snapshot: base_of(inner.snapshot()),
             committed: inner.take_committed_entries(),
