@@ -32,6 +32,8 @@ use crate::{advice, bootstrap, corruption, driver, from_etcd, keeper, tasks};
 
 /// Time leadership may take to move at the end.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a former leader keeps forwarding the proposals that followers sent before they learned of the transfer.
+const FORWARDING_DRAIN: Duration = Duration::from_millis(500);
 
 /// sled's engines in directories.
 #[derive(Debug, Default, Clone, Copy)]
@@ -410,7 +412,10 @@ async fn hand_over(shared: &Shared, inputs: &mpsc::Sender<Input>) {
     let (answer, answered) = oneshot::channel();
     if inputs.send(Input::Transfer(0, answer)).is_ok() {
         match tokio::time::timeout(TRANSFER_TIMEOUT, answered).await {
-            Ok(Ok(Ok(()))) => tracing::info!("transferred leadership"),
+            Ok(Ok(Ok(()))) => {
+                tracing::info!("transferred leadership");
+                tokio::time::sleep(FORWARDING_DRAIN).await;
+            }
             _ => tracing::warn!("leadership transfer failed"),
         }
     }
