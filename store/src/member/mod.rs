@@ -145,7 +145,7 @@ struct Pending {
     deadline_ms: u64,
 }
 
-/// A leadership transfer that is waited for: the member to lead, until when (ms), and who asked.
+/// A leadership transfer that is waited for: the member to lead (0: not chosen yet), until when (ms), and who asked.
 type Transfer = (u64, u64, oneshot::Sender<Result<(), ApiError>>);
 
 /// Raft's output that found the disk full.
@@ -385,10 +385,9 @@ impl Member {
             let _ = answer.send(Err(ApiError::NotLeader));
             return;
         }
-        // 0: whoever is furthest.
-        let to = if to == 0 { self.best_follower() } else { to };
-        let conf = self.node.conf_state();
-        if to == 0 || !conf.voters.contains(&to) {
+        let voters = self.node.conf_state().voters;
+        let is_candidate = |id: &u64| if to == 0 { *id != self.node.id() } else { *id == to };
+        if !voters.iter().any(is_candidate) {
             let _ = answer.send(Err(ApiError::BadLeaderTransferee));
             return;
         }
@@ -396,9 +395,19 @@ impl Member {
             let _ = answer.send(Ok(()));
             return;
         }
-        self.node.transfer_leader(to);
+        let to = self.start_transfer(to);
         self.transfers
             .push((to, self.now_ms + 2 * self.election_ms(), answer));
+    }
+
+    /// Starts a transfer and returns its target; 0 asks for the follower with the longest log. It returns 0 while no
+    /// follower is active, which is so after each quorum check until one responds.
+    fn start_transfer(&mut self, to: u64) -> u64 {
+        let to = if to == 0 { self.best_follower() } else { to };
+        if to != 0 {
+            self.node.transfer_leader(to);
+        }
+        to
     }
 
     fn best_follower(&self) -> u64 {
@@ -415,7 +424,12 @@ impl Member {
         let leader = self.node.leader();
         let now = self.now_ms;
         for (to, deadline, answer) in std::mem::take(&mut self.transfers) {
-            if leader == to {
+            let to = if to == 0 && self.stalled.is_none() {
+                self.start_transfer(0)
+            } else {
+                to
+            };
+            if to != 0 && leader == to {
                 let _ = answer.send(Ok(()));
             } else if now >= deadline {
                 let _ = answer.send(Err(ApiError::TimeoutDueToLeaderFail));

@@ -1,5 +1,6 @@
 //! A member with a keeper that does nothing.
 
+mod leadership;
 mod reads;
 
 use std::path::Path;
