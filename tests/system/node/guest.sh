@@ -115,7 +115,7 @@ nfs_data_outlives_pod_and_kubelet() {
     reports nfs-writer vers=3
     kill_kubelet
     delete_pods nfs-writer
-    absent findmnt -t nfs
+    absent findmnt --list -t nfs
     data_pod nfs-reader 'cat /data/file; touch /data/new' "nfs: {server: $second, path: /srv/nfs, readOnly: true}" | create
     reports nfs-reader kept Read-only
 }
