@@ -54,7 +54,7 @@ COMMAND
 chmod +x "$work/initrd/init"
 (cd "$work/initrd" && find . | busybox cpio -o -H newc > ../initrd.img 2> /dev/null)
 
-timeout "${KEELSON_VM_SECONDS:-3600}" qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -m 3072 -icount shift=0 \
+timeout --foreground "${KEELSON_VM_SECONDS:-3600}" qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -m 3072 -icount shift=0 \
     -nic none -display none -no-reboot -serial stdio -kernel "$kernel/boot/vmlinuz-$version" -initrd "$work/initrd.img" \
     -virtfs local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap \
     -append 'console=ttyS0 loglevel=1 panic=-1 mitigations=off apparmor=0 norandmaps cryptomgr.notests' < /dev/null |

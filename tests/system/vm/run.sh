@@ -57,7 +57,8 @@ if [ -n "${KEELSON_VM_NETNS:-}" ]; then
         -device 'virtio-net-pci,netdev=lan,romfile=')
 fi
 read -ra options <<< "${KEELSON_VM_OPTIONS:-}"
-timeout "${KEELSON_VM_SECONDS:-1800}" "${qemu[@]}" -accel tcg -smp 2 -m 3072 -nic none -display none \
+# Without --foreground, qemu would leave the process group and outlive an interrupted test.
+timeout --foreground "${KEELSON_VM_SECONDS:-1800}" "${qemu[@]}" -accel tcg -smp 2 -m 3072 -nic none -display none \
     -no-reboot -serial stdio "${options[@]}" -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
     -kernel "$base"/boot/vmlinuz-* -initrd "$base"/boot/initrd.img-* \
     -append 'root=/dev/vda rw quiet mitigations=off systemd.hostname=node1 systemd.wants=test.service systemd.getty_auto=no' < /dev/null |
