@@ -37,7 +37,7 @@ pub(super) struct Mail {
     pub verdicts: Vec<Verdict>,
     pub relist: bool,
     pub refresh_volumes: bool,
-    pub eviction: Option<Eviction>,
+    pub evictions: Vec<Eviction>,
     pub pending: Option<Pending>,
 }
 
@@ -49,7 +49,7 @@ struct Inbox {
     verdicts: Vec<Verdict>,
     relist: bool,
     refresh_volumes: bool,
-    eviction: Option<Eviction>,
+    evictions: Vec<Eviction>,
     pending: Option<Pending>,
 }
 
@@ -76,7 +76,7 @@ impl Mailbox {
                 verdicts: Vec::new(),
                 relist: false,
                 refresh_volumes: false,
-                eviction: None,
+                evictions: Vec::new(),
                 pending: None,
             }),
             changed: Notify::new(),
@@ -149,10 +149,13 @@ impl Mailbox {
         self.inbox.lock().pending.is_some()
     }
 
-    /// The kubelet itself ends the pod.
+    /// The kubelet itself ends the pod. Earlier evictions stay as long as their callers wait for the pod's release.
     pub fn put_eviction(&self, eviction: Eviction) {
         let grace_s = eviction.grace_s;
-        self.inbox.lock().eviction = Some(eviction);
+        let mut inbox = self.inbox.lock();
+        inbox.evictions.retain(|earlier| !earlier.held.is_closed());
+        inbox.evictions.push(eviction);
+        drop(inbox);
         self.terminate(grace_s);
         self.changed.notify_one();
     }
@@ -231,13 +234,13 @@ impl Mailbox {
             verdicts: std::mem::take(&mut inbox.verdicts),
             relist: std::mem::take(&mut inbox.relist),
             refresh_volumes: std::mem::take(&mut inbox.refresh_volumes),
-            eviction: inbox.eviction.take(),
+            evictions: std::mem::take(&mut inbox.evictions),
             pending: inbox.pending.clone(),
         }
     }
 
-    pub(super) fn take_eviction(&self) -> Option<Eviction> {
-        self.inbox.lock().eviction.take()
+    pub(super) fn take_evictions(&self) -> Vec<Eviction> {
+        std::mem::take(&mut self.inbox.lock().evictions)
     }
 
     fn terminate(&self, grace_s: i64) {
@@ -283,5 +286,26 @@ mod tests {
         assert!(!mailbox.is_terminating());
         mailbox.put_gone(&pod);
         assert!(mailbox.is_terminating());
+    }
+
+    #[test]
+    fn later_eviction_does_not_signal_an_earlier_one() {
+        let mailbox = Mailbox::new(Arc::default());
+        let evict = || {
+            let (held, released) = oneshot::channel();
+            mailbox.put_eviction(Eviction {
+                reason: "Preempting",
+                message: String::new(),
+                grace_s: 30,
+                disrupted: true,
+                held,
+            });
+            released
+        };
+        let mut first = evict();
+        drop(evict());
+        let _third = evict();
+        assert_eq!(first.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        assert_eq!(mailbox.take_evictions().len(), 2);
     }
 }

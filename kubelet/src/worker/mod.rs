@@ -94,8 +94,8 @@ pub struct Worker {
     cgroup_removal_attempts: u32,
     created: Instant,
     running_noted: bool,
-    /// Dropped to signal that an evicted pod's resources are released.
-    evicted: Option<oneshot::Sender<()>>,
+    /// Dropped to signal that an evicted pod's resources are released. There is one for each caller that waits.
+    evicted: Vec<oneshot::Sender<()>>,
 }
 
 #[derive(Default)]
@@ -160,7 +160,7 @@ impl Worker {
             cgroup_removal_attempts: 0,
             created: Instant::now(),
             running_noted: false,
-            evicted: None,
+            evicted: Vec::new(),
         }
     }
 
@@ -187,7 +187,7 @@ impl Worker {
                     tokio::select! {
                         biased;
                         () = mailbox.termination() => {
-                            self.note_eviction(mailbox.take_eviction());
+                            self.note_evictions(mailbox.take_evictions());
                             self.phase = next_phase(self.phase, PodEvent::DeleteRequested);
                             self.in_flight.close();
                             self.in_flight.wait().await;
@@ -244,7 +244,7 @@ impl Worker {
             self.volumes.refresh_at = Some(Timestamp::now());
             self.volumes.retry_at = None;
         }
-        self.note_eviction(mail.eviction);
+        self.note_evictions(mail.evictions);
         self.note_pending_resize(mail.pending);
         for verdict in mail.verdicts {
             self.note_verdict(&verdict);
@@ -262,16 +262,19 @@ impl Worker {
         }
     }
 
-    /// Records an eviction. A pod that is already terminating keeps its own reason.
-    fn note_eviction(&mut self, eviction: Option<Eviction>) {
-        let Some(eviction) = eviction.filter(|_| self.phase != Phase::Released) else {
+    /// Records evictions. A pod that is already terminating keeps its own reason.
+    fn note_evictions(&mut self, evictions: Vec<Eviction>) {
+        if self.phase == Phase::Released {
             return;
-        };
-        if self.phase == Phase::Syncing {
-            self.known.disrupted = eviction.disrupted.then(|| eviction.message.clone());
-            self.known.failed = Some((eviction.reason.into(), eviction.message));
         }
-        self.evicted = Some(eviction.held);
+        for eviction in evictions {
+            if self.phase == Phase::Syncing {
+                self.known.disrupted = eviction.disrupted.then(|| eviction.message.clone());
+                self.known.failed = Some((eviction.reason.into(), eviction.message));
+            }
+            self.evicted.retain(|earlier| !earlier.is_closed());
+            self.evicted.push(eviction.held);
+        }
     }
 
     fn note_verdict(&mut self, verdict: &Verdict) {

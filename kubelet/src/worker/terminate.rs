@@ -93,13 +93,12 @@ impl Worker {
             return Next::Again;
         }
         self.host.images.forget(uid);
-        if let Some(waiting) = self.evicted.take()
-            && !*self.host.shutting_down.borrow()
-        {
+        let waiting = std::mem::take(&mut self.evicted);
+        if !waiting.is_empty() && !*self.host.shutting_down.borrow() {
             // The node needs the space of the containers' writable layers back. A shutdown keeps the logs.
             crate::worker::removal::remove_pod(&self.host, uid).await;
-            drop(waiting);
         }
+        drop(waiting);
         self.prune(jiff::Timestamp::now()).await;
         self.phase = next_phase(self.phase, PodEvent::ResourcesReleased);
         Next::Again
