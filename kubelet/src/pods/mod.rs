@@ -451,9 +451,7 @@ impl Pods {
                 .iter()
                 .flat_map(|status| object::extended(&status.capacity)),
         );
-        // A pod whose device plugin is restarting waits for it instead of being rejected.
-        let plugins = self.host.devices.counts();
-        allocatable.retain(|name, _| plugins.get(name).is_none_or(|(total, _)| *total > 0));
+        admission::count_devices(&mut allocatable, self.host.devices.counts());
         let view = NodeView {
             name: &settings.node_name,
             taints: keelson_rules::taints::of_node(&node),

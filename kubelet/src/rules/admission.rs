@@ -134,6 +134,20 @@ pub(crate) fn check_apparmor(pod: &Pod, is_enabled: impl FnOnce() -> bool) -> Re
     })
 }
 
+/// Takes the numbers of devices from their plugins, because the Node shows none for a moment after a restart.
+/// A plugin that has yet to list its devices sets no limit, so that its pods wait instead of being rejected.
+pub(crate) fn count_devices(
+    allocatable: &mut BTreeMap<String, Quantity>,
+    plugins: BTreeMap<String, (usize, usize)>,
+) {
+    for (name, (total, _)) in plugins {
+        match total {
+            0 => allocatable.remove(&name),
+            _ => allocatable.insert(name, Quantity(total.to_string())),
+        };
+    }
+}
+
 /// Checks that the pod's requests fit. Extended resources that the node does not have are cluster-level ones and pass.
 pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refusal> {
     if others.len() >= node.max_pods {
@@ -376,6 +390,19 @@ pub(crate) mod tests {
                 let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
                 assert_eq!(check_apparmor(&pod, || is_enabled).is_ok(), is_admitted, "{spec}");
             }
+        }
+    }
+
+    #[test]
+    fn plugins_device_count_overrides_the_nodes() {
+        let container = json!({"name": "c", "resources": {"requests": {"example.com/gpu": "2"}}});
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [container]}})).unwrap();
+        for (on_node, of_plugin, is_admitted) in [("0", 2, true), ("0", 0, true), ("2", 1, false)] {
+            let name = "example.com/gpu".to_owned();
+            let mut allocatable = BTreeMap::from([(name.clone(), Quantity(on_node.into()))]);
+            count_devices(&mut allocatable, [(name, (of_plugin, of_plugin))].into());
+            let outcome = check_resources(&pod, &[], &node(&allocatable));
+            assert_eq!(outcome.is_ok(), is_admitted, "{on_node} {of_plugin}");
         }
     }
 
