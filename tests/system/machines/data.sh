@@ -101,6 +101,23 @@ END
     shows 'Settings that change: none' machine worker kubeadm upgrade plan
 }
 
+# After a power cut, a node repeats its order while the ConfigMaps may already have the new settings.
+repeated_rollout_waits_for_the_running_order() {
+    local command rollout="kubeadm upgrade cluster --yes --config $shared/change.yaml"
+    sed -i 's/value: 4h/value: 5h/' "$programs/change.yaml"
+    machine one sh -c "echo \$\$ > /run/rollout.pid; exec $rollout" > /dev/null & command=$!
+    poll=0.1 until_true 120 "the control node runs its order" machine one systemctl kill --signal STOP keelson-order
+    machine one pkill -KILL --pidfile /run/rollout.pid
+    wait $command || true
+    k get configmap -n kube-system kubeadm-config -o yaml | sed 's/value: 4h/value: 5h/' | quietly k replace -f -
+    machine one sh -c "$rollout" > "$work/rollout.log" 2>&1 & command=$!
+    until_true 60 "the second command waits" shows 'Waiting for one to finish' cat "$work/rollout.log"
+    machine one systemctl kill --signal CONT keelson-order
+    wait $command || { report_failure "the second command failed" "$(cat "$work/rollout.log")"; return 1; }
+    shows --event-ttl=5h cat "$work/one/etc/systemd/system/kube-apiserver.service"
+    shows 'Settings that change: none' machine worker kubeadm upgrade plan
+}
+
 take_backups() {
     quietly machine one kubeadm backup /root/new.tar
     if [ -n "${OLD_BIN:-}" ]; then
@@ -177,6 +194,6 @@ reset_warns_about_another_network_that_keeps_its_pods() {
 }
 
 run_steps start_cluster later_backups_are_hidden_from_addons profile_is_enforced profile_survives_a_reboot_and_an_upgrade \
-    partial_configuration_keeps_the_rest take_backups unmounted_directory_prunes_nothing \
+    partial_configuration_keeps_the_rest repeated_rollout_waits_for_the_running_order take_backups unmounted_directory_prunes_nothing \
     blank_machine_is_restored_without_files reset_keeps_backups_and_releases_pods_through_the_api restore_brings_the_files_back \
     reset_warns_about_another_network_that_keeps_its_pods

@@ -38,7 +38,11 @@ struct RolloutArgs {
 }
 
 impl RolloutArgs {
-    fn begin(&self) -> anyhow::Result<Rollout> {
+    async fn begin(&self) -> anyhow::Result<Rollout> {
+        self.open()?.after_own_order().await
+    }
+
+    fn open(&self) -> anyhow::Result<Rollout> {
         ensure!(!self.node_timeout.is_zero(), "--node-timeout must be positive");
         crate::model::adoption::require_finished(&self.paths.layout())?;
         Rollout::new(
@@ -82,7 +86,7 @@ pub struct UpgradeClusterArgs {
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     let file = super::upgrade::read_config(args.config.as_deref())?.replacing(args.replace);
     let (rollout, own) = (
-        args.rollout.begin()?.skipping(&args.skip_nodes),
+        args.rollout.begin().await?.skipping(&args.skip_nodes),
         args.rollout.paths.control_node()?,
     );
     let mut new = own.clone();
@@ -149,7 +153,7 @@ pub struct MaintainArgs {
 
 pub async fn maintain(args: MaintainArgs) -> anyhow::Result<()> {
     if args.abandon {
-        return abandon::run(&args.rollout.begin()?, args.rollout.dry_run).await;
+        return abandon::run(&args.rollout.open()?, args.rollout.dry_run).await;
     }
     ensure!(
         !args.hook_timeout.is_zero() && !args.drain_timeout.is_zero(),
@@ -171,7 +175,7 @@ pub async fn maintain(args: MaintainArgs) -> anyhow::Result<()> {
         },
         allow_api_outage: args.allow_api_outage,
     };
-    maintenance::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
+    maintenance::run(&args.rollout.begin().await?, &request, || args.rollout.proceed()).await
 }
 
 fn read_hook(path: &Path) -> anyhow::Result<String> {
@@ -202,5 +206,5 @@ pub async fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         stop_after: args.stop_after,
         grace: args.grace_period,
     };
-    rotation::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
+    rotation::run(&args.rollout.begin().await?, &request, || args.rollout.proceed()).await
 }

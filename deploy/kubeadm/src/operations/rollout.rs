@@ -6,6 +6,7 @@ pub(crate) mod batch;
 mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+mod own_order;
 pub(crate) mod rotation;
 mod survivors;
 pub(crate) mod turn;
@@ -146,10 +147,7 @@ impl Rollout {
             .filter(|member| member.is_control && member.is_busy())
             .filter(|member| !(member.is_down && self.skipped.contains(&member.name)))
         {
-            say(
-                "rollout",
-                format!("Waiting for {} to finish its current order", member.name),
-            );
+            announce_wait(&member.name);
             self.wait(member, self.node_limit, "an earlier order", |now| !now.is_busy())
                 .await?;
         }
@@ -417,4 +415,11 @@ impl Rollout {
             .await
             .map_err(|_| Error::TimedOut(limit, what))?
     }
+}
+
+fn announce_wait(node: &str) {
+    say(
+        "rollout",
+        format!("Waiting for {node} to finish its current order"),
+    );
 }
