@@ -140,7 +140,9 @@ impl Driver {
             self.node.check()?;
             ensure!(
                 began.elapsed() < ROUND_TIMEOUT,
-                "the pod of {late:?} does not start"
+                "the pod of {late:?} does not start: its status is {}, and its predecessor's {}",
+                self.status(late, round).await?,
+                self.status(late, round.saturating_sub(1)).await?
             );
             if let Restart::After { calls, delay_ms } = restart
                 && self.node.calls() >= earlier_calls + calls
@@ -230,6 +232,10 @@ impl Driver {
         }
         ensure!(code == 200, "{code} {body}");
         Ok(Some(serde_json::from_str(&body)?))
+    }
+
+    async fn status(&self, life: Thing, round: u16) -> Result<Value> {
+        Ok(self.get(life, round).await?.unwrap_or_default()["status"].take())
     }
 
     async fn has_ended(&self, life: Thing, round: u16) -> Result<bool> {
