@@ -45,6 +45,10 @@ patches:
         template:
           metadata: {labels: {app: a}}
           spec: {containers: [{name: app, image: a, args: [a, b], env: [{name: A}, {name: B}, {name: A, value: b}], resources: {limits: {memory: 1Gi}}}]}
+  - - POST /api/v1/~/configmaps
+    - {metadata: {name: repeated, finalizers: [a.io/a, a.io/b, a.io/b, a.io/a, a.io/c, a.io/d, a.io/e, a.io/a]}}
+  - - STRATEGIC /api/v1/~/configmaps/repeated?dryRun=All
+    - {metadata: {finalizers: []}}
   - - STRATEGIC /apis/apps/v1/~/deployments/patched?dryRun=All
     - '{"spec":{"replicas":2.0}}'
     - {spec: {replicas: 2.5}}

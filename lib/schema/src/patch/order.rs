@@ -1,6 +1,6 @@
 //! The order of a merged list: the patch's items in the patch's order, the others where the server had them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
@@ -52,4 +52,25 @@ pub(super) fn arrange(items: Vec<Value>, patch: &Positions, server: &Positions) 
     }
     merged.extend(others.map(|(_, item)| item));
     merged
+}
+
+/// Removes the repetitions of each item in turn, and fills each gap with the list's last item.
+pub(super) fn swap_remove_duplicates(mut items: Vec<Value>) -> Vec<Value> {
+    let positions = Positions::new(&items, "");
+    let mut ids = Vec::from_iter(items.iter().map(|item| positions.of(item)));
+    let mut places = BTreeSet::from_iter(ids.iter().copied().zip(0..));
+    let mut at = 0;
+    while let Some(&id) = ids.get(at) {
+        at += 1;
+        while let Some(&(_, gap)) = places.range((id, at)..=(id, usize::MAX)).next() {
+            places.remove(&(id, gap));
+            items.swap_remove(gap);
+            ids.swap_remove(gap);
+            if let Some(&moved) = ids.get(gap) {
+                places.remove(&(moved, ids.len()));
+                places.insert((moved, gap));
+            }
+        }
+    }
+    items
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use keelson_machinery::{Status, go};
 use serde_json::{Map, Value};
 
-use super::order::{Positions, arrange, identity};
+use super::order::{Positions, arrange, identity, swap_remove_duplicates};
 use super::unprocessable;
 use crate::types::{Shape, TypeDef};
 
@@ -223,6 +223,10 @@ fn merge_list(mut original: Vec<Value>, patch: Vec<Value>, meta: &Meta<'_>) -> R
     }
     if first.is_object() {
         return merge_by_key(original, patch, meta);
+    }
+    // With nothing to add, upstream removes duplicates in the list from which it then takes the order.
+    if patch.is_empty() {
+        return Ok(swap_remove_duplicates(original));
     }
     let (server_order, patch_order) = (Positions::new(&original, ""), Positions::new(&patch, ""));
     let mut seen = HashSet::new();
