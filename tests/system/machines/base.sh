@@ -20,7 +20,8 @@ cat > "$base/usr/local/sbin/writable-cgroups" <<'SCRIPT'
 for controller in cpu cpuacct cpuset memory devices freezer blkio pids; do
     dir=/sys/fs/cgroup/$controller
     [ -d "$dir" ] || continue
-    while umount "$dir" 2> /dev/null; do :; done
+    # Lazily, because systemd may have one of its files open.
+    while umount --lazy "$dir" 2> /dev/null; do :; done
     mount -t cgroup -o "$controller" cgroup "$dir"
 done
 exit 0
