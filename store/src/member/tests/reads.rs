@@ -4,53 +4,7 @@ use super::*;
 
 type Pending = oneshot::Receiver<Result<(), ApiError>>;
 
-/// The first of three members.
-struct Peer {
-    member: Member,
-    outbox: Outbox,
-    /// The term of all messages.
-    term: u64,
-    _dir: tempfile::TempDir,
-}
-
 impl Peer {
-    fn new() -> Self {
-        let (dir, outbox) = (tempfile::tempdir().unwrap(), Outbox::default());
-        let member = one_of(3, dir.path(), &Idle::default(), outbox.clone());
-        Self {
-            term: member.node.term() + 1,
-            member,
-            outbox,
-            _dir: dir,
-        }
-    }
-
-    fn follower() -> Self {
-        let mut peer = Self::new();
-        peer.receive(message(MessageType::MsgHeartbeat, 2));
-        peer
-    }
-
-    fn leader() -> Self {
-        let mut peer = Self::new();
-        peer.member.node.campaign();
-        peer.receive(message(MessageType::MsgRequestPreVoteResponse, 2));
-        peer.receive(message(MessageType::MsgRequestVoteResponse, 2));
-        let mut appended = message(MessageType::MsgAppendResponse, 2);
-        appended.index = keelson_store_raft::Log::last_index(peer.member.node.log());
-        peer.receive(appended);
-        assert!(peer.member.leads());
-        peer
-    }
-
-    fn receive(&mut self, message: Message) {
-        self.member.step(Message {
-            term: self.term,
-            ..message
-        });
-        self.member.process().unwrap();
-    }
-
     fn read(&mut self) -> Pending {
         let (answer, pending) = oneshot::channel();
         self.member.take(Input::Read(answer));
