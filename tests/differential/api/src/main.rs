@@ -24,6 +24,9 @@ struct Options {
     /// Run only the suites whose name matches this regular expression.
     #[arg(long, default_value = "")]
     only: regex::Regex,
+    /// Run only the cases whose name matches this regular expression.
+    #[arg(long, default_value = "", requires = "only")]
+    case: regex::Regex,
     /// Write the failed cases and their differences to this JSON file.
     #[arg(long)]
     report: Option<PathBuf>,
@@ -55,10 +58,11 @@ async fn run(options: &Options) -> Result<()> {
     };
     let runner = runner::Runner::new(&servers, &known);
     let mut failed = Vec::new();
-    for suite in suites
+    for mut suite in suites
         .into_iter()
         .filter(|suite| options.only.is_match(&suite.name))
     {
+        suite.cases.retain(|case| options.case.is_match(&case.name));
         failed.extend(runner.run(suite).await?);
     }
     if let Some(report) = &options.report {
