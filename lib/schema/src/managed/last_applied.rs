@@ -30,15 +30,17 @@ pub(super) fn excuse(conflicts: &mut Vec<(&Entry, Set)>, live: &Value, def: &Typ
     let unchanged = [changed.modified, changed.added, changed.removed]
         .iter()
         .fold(named.clone(), Set::difference);
-    for (owner, fields) in conflicts.iter_mut() {
-        // What kubectl still owns differs from the annotation only by defaults. Upstream reports a conflict there.
-        fields.subtract(if owner.manager == CLIENT_SIDE_MANAGER {
-            &named
-        } else {
-            &unchanged
-        });
+    for (_, fields) in conflicts.iter_mut() {
+        fields.subtract(&unchanged);
     }
     conflicts.retain(|(_, fields)| !fields.is_empty());
+    // What kubectl alone owns differs from the annotation only by defaults. Upstream reports a conflict there.
+    if conflicts
+        .iter()
+        .all(|(owner, fields)| owner.manager == CLIENT_SIDE_MANAGER && fields.is_within(&named))
+    {
+        conflicts.clear();
+    }
 }
 
 /// Rewrites the annotation if the object has one, or removes it if it no longer fits.
