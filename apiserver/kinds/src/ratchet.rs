@@ -5,6 +5,7 @@
 
 use keelson_machinery::{FieldError, FieldErrors, Value};
 
+use crate::pod::drivers::ISCSI_INTERFACE_TOO_LONG;
 use crate::{Kind, Subresource};
 
 /// What of the stored object excuses an error.
@@ -78,6 +79,8 @@ const EASED: &[(&str, Before)] = &[
     ("spec.schedule", Same),
     ("spec.serviceName", Same),
     ("drivers.nodeID", Same),
+    ("iscsi.targetportal", Same),
+    ("volumes.name", Same),
     ("spec.clusterIPs", Same),
     ("spec.externalIPs", Same),
     ("spec.LoadBalancerSourceRanges", Same),
@@ -138,6 +141,7 @@ fn rule(error: &FieldError) -> Option<(&'static str, Before)> {
     let fits = match eased.0 {
         "resources.requests" | "resources.limits" => error.detail.contains(INDIVISIBLE),
         _ if eased.1 == SYS_ADMIN => error.detail.ends_with("CAP_SYS_ADMIN"),
+        "volumes.name" => error.detail == ISCSI_INTERFACE_TOO_LONG,
         "metadata.annotations" => error.field.contains(DELETION_COST_KEY),
         // The addresses one by one, not what the list says as a whole.
         "status.podIPs" | "status.hostIPs" => error.value.as_ref().is_some_and(Value::is_string),
@@ -208,6 +212,31 @@ mod tests {
             changed[0].starts_with("spec.timeZone: Invalid value: \"Not/Here\""),
             "{changed:?}"
         );
+    }
+
+    #[test]
+    fn stored_iscsi_volume_may_keep_a_long_interface_name() {
+        let iscsi = |portal_bytes: usize| {
+            let name = "iqn.2015-06.com.example:a";
+            json!({"targetPortal": "x".repeat(portal_bytes), "iqn": name, "initiatorName": name})
+        };
+        let volume = |portal_bytes| json!({"spec": {"iscsi": iscsi(portal_bytes)}});
+        let template = |portal_bytes| json!({"template": {"spec": {"volumes": [{"name": "a", "iscsi": iscsi(portal_bytes)}]}}});
+        for (resource, fitting, long) in [
+            ("persistentvolumes", volume(62), volume(63)),
+            ("podtemplates", template(62), template(63)),
+        ] {
+            let is_refused = |old| {
+                update(resource, long.clone(), old)
+                    .concat()
+                    .contains(ISCSI_INTERFACE_TOO_LONG)
+            };
+            assert_eq!(
+                [fitting, long.clone()].map(is_refused),
+                [true, false],
+                "{resource}"
+            );
+        }
     }
 
     fn deployment(spread: &str, replicas: i64) -> Value {

@@ -1,12 +1,12 @@
 //! PersistentVolume.
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, names, time};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names, time};
 use serde_json::json;
 
 use super::volume;
 use crate::kind::{Column, Kind, Name, Subresource, resource};
-use crate::pod::defaults;
+use crate::pod::{defaults, drivers};
 use crate::{cells, check, quantities, set, strategy, warnings};
 
 /// When the phase began.
@@ -88,6 +88,9 @@ impl Kind for PersistentVolume {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
         volume::spec(&mut e, &spec);
+        let iscsi = spec.child("iscsi");
+        let portal = Cursor::at(&iscsi.value()["targetPortal"], iscsi.path().child("targetportal"));
+        drivers::iscsi_interface(&mut e, &iscsi, meta::name(new), &portal);
         if let Some(old) = old {
             volume::unchanged(&mut e, &spec, &old["spec"]);
         }
@@ -206,11 +209,7 @@ pub fn class(obj: &Value) -> String {
 
 /// The text, or `<unset>` where there is none.
 pub fn unset(value: &Value) -> String {
-    value
-        .as_str()
-        .filter(|text| !text.is_empty())
-        .unwrap_or("<unset>")
-        .to_owned()
+    value.as_str().unwrap_or("<unset>").to_owned()
 }
 
 /// The status, with the time its phase began.

@@ -6,6 +6,9 @@ use crate::check;
 
 const IN_A_BYTE: &str = "must be between 0 and 255, inclusive";
 const HOST_PORTS: &str = "must be a host:port pair or multiple pairs separated by commas";
+const ISCSI_INTERFACE_BYTES_MAX: usize = 64;
+pub(crate) const ISCSI_INTERFACE_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 \
+                                                   characters if iscsi.initiatorName is specified.";
 
 /// What a source needs beyond its required fields; `persistent` where it is one of a persistent volume.
 pub fn rules(e: &mut FieldErrors, kind: &str, c: &Cursor, persistent: bool) {
@@ -89,6 +92,15 @@ fn iscsi(e: &mut FieldErrors, c: &Cursor, persistent: bool) {
             initiator.str(),
             format(initiator.str()),
         );
+    }
+}
+
+/// A disk with its own initiator name gets an interface that is named after its portal and its volume.
+/// The error stands at `at`, with that cursor's text.
+pub(crate) fn iscsi_interface(e: &mut FieldErrors, iscsi: &Cursor, volume_name: &str, at: &Cursor) {
+    let bytes = volume_name.len() + ":".len() + iscsi.child("targetPortal").str().len();
+    if !iscsi.child("initiatorName").is_absent() && bytes > ISCSI_INTERFACE_BYTES_MAX {
+        check::invalid_str(e, at, ISCSI_INTERFACE_TOO_LONG);
     }
 }
 
