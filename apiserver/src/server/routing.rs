@@ -299,10 +299,11 @@ fn bounded(warnings: &[String]) -> Vec<String> {
 
 fn add_warnings(context: &Context, response: &mut Response) {
     for warning in bounded(&context.warnings) {
-        let escaped = warning
-            .replace('\\', "\\\\")
-            .replace('"', "\\\"")
-            .replace(['\n', '\r'], " ");
+        // As upstream, because clients print warnings to a terminal.
+        if warning.contains(char::is_control) {
+            continue;
+        }
+        let escaped = warning.replace('\\', "\\\\").replace('"', "\\\"");
         let line = format!("299 - \"{escaped}\"");
 
         if let Ok(value) = HeaderValue::from_bytes(line.as_bytes()) {
