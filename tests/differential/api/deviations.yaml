@@ -95,6 +95,13 @@ differences:
   - {reason: upstream-bug, shownBy: 'ReplicationController JsonPatch /spec/template/spec/nodeSelector={"beta.kubernetes.io/os":"linux"}',
      why: 'An update of a ReplicationController gets the warnings of the old template instead of the new one.',
      case: '^ReplicationController [^C]', at: ^warning$, upstream: ^$, keelson: '"spec\.template\.'}
+  - reason: upstream-bug
+    shownBy: listed/shared-fields
+    why: 'If an apply empties a custom resource''s list or map in which another manager has a share, it leaves null there and refuses its own result.'
+    case: ^(histories of schemas|listed/shared-fields)
+    at: ^code$
+    upstream: '^FieldValueTypeInvalid: spec\.(list|map): Invalid value: "null": '
+    keelson: ^$
   - reason: timing
     why: 'Merging into a list of strings that has duplicates sometimes reorders it. Only a JSON patch creates duplicates here.'
     case: ^patches

@@ -36,14 +36,18 @@ differences:
      case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
   - {reason: version, why: 'A ServiceCIDR''s spec and status can only be written separately.',
      case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
-  - {reason: version, why: 'A write to a status that discards metadata no longer owns that metadata.',
+  - {reason: version, why: &status-metadata 'A write to a status that discards metadata no longer owns that metadata.',
      case: '^(ResourceClaim|ServiceCIDR) Merge metadata through status$', at: '^/metadata/managedFields/differential,Update,status(/fieldsV1/f:metadata)?$',
      upstream: '"f:finalizers":.*"f:labels":', keelson: ^$}
+  - {reason: version, why: *status-metadata, case: '^ResourceClaim .* /metadata/(annotations|finalizers)=',
+     at: '^/metadata/managedFields/editor,Update,status/fieldsV1/f:metadata$', upstream: '^\{"f:(annotations|finalizers)":', keelson: ^$}
   - {reason: version, why: &why2 'Init containers and sidecars follow the restart rules of other containers.',
      case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
   - {reason: version, why: *why2, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
   - {reason: version, why: &why3 'StorageClasses report immutable fields as other kinds do, and an empty driver name is only reported as missing.',
      case: ^StorageClass, at: ^error$, alongside: 'updates to \w+ are forbidden', either: 'are forbidden\.$|field is immutable$'}
+  - {reason: version, why: *why3, case: ^stored forms, body: '"StorageClass"', at: ^error$,
+     alongside: 'updates to provisioner are forbidden', either: '^\w+: provisioner: .*(are forbidden\.|field is immutable)$'}
   - {reason: version, why: *why3, at: ^error$, upstream: '(driver|attacher|drivers\[\d+\]\.name): Invalid value: "": a lowercase'}
   - {reason: version, why: &why4 'DRA: a changed spec, and a request with both forms, are refused without validating their content.',
      case: '^ResourceClaim\w* [^C].*/spec', at: ^error$, upstream: '^\w+: spec\.', alongside: '^\w+: spec: Invalid value: .*field is immutable$'}

@@ -360,7 +360,47 @@ order-of-errors:
             served: true
             storage: true
             schema: {openAPIV3Schema: {type: object, id: a, x-kubernetes-validations: [{rule: "true", fieldPath: .absent}]}}
+volumes:
+  - - POST /api/v1/persistentvolumes?dryRun=All
+    - metadata: {name: ab}
+      spec: &iscsi-volume
+        capacity: {storage: 1Gi}
+        accessModes: [ReadWriteOnce]
+        iscsi: &iscsi {targetPortal: xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx, lun: 0,
+                       iqn: 'iqn.2015-06.com.example:a', initiatorName: 'iqn.2015-06.com.example:b'}
+    - {metadata: {name: a}, spec: *iscsi-volume}
+  - - POST /api/v1/~/podtemplates?dryRun=All
+    - {metadata: {name: a}, template: {spec: {containers: [{name: a, image: a}], volumes: [{name: a, iscsi: *iscsi}, {name: ab, iscsi: *iscsi}]}}}
+  - - TABLE-POST /api/v1/~/persistentvolumeclaims?dryRun=All
+    - {metadata: {name: a}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeAttributesClassName: ''}}
+shared-fields:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    - metadata: {name: as.shared.example}
+      spec:
+        group: shared.example
+        scope: Cluster
+        names: {plural: as, kind: A}
+        versions:
+          - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: {
+              size: {type: integer},
+              map: {type: object, x-kubernetes-map-type: atomic, additionalProperties: {type: string}},
+              list: {type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [k],
+                     items: {type: object, required: [k], properties: {k: {type: string}, v: {type: integer}}}}}}}}}}
+  - - WAIT /apis/shared.example/v1/as
+    - ''
+  - - APPLY /apis/shared.example/v1/as/a?fieldManager=one
+    - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 1, map: {a: a}, list: [{k: a, v: 1}]}}
+  - - MERGE /apis/shared.example/v1/as/a?fieldManager=kubectl-client-side-apply
+    - metadata: {annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"apiVersion":"shared.example/v1","kind":"A","spec":{"map":{"b":"b"}}}'}}
+      spec: {map: {b: b}, list: [{k: a, v: 2}]}
+  - - APPLY /apis/shared.example/v1/as/a?fieldManager=one&dryRun=All
+    - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 1}}
+  - - APPLY /apis/shared.example/v1/as/a?fieldManager=kubectl&dryRun=All
+    - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 2, map: {b: c}}}
 control-characters:
+  - - POST /api/v1/~/podtemplates?dryRun=All
+    - {metadata: {name: a}, template: {spec: {containers: [{name: a, image: a}], affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
+        {weight: 1, preference: {matchExpressions: [{key: a, operator: In, values: ["a\tb", "a\nc", "a\u009Bd", "a e"]}]}}]}}}}}
   - - POST /api/v1/~/events
     - {metadata: {name: separated}, involvedObject: {namespace: default}, reason: "a\0type=Forged", type: "b\0reason=Forged"}
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=type%3DForged', '']
