@@ -221,7 +221,10 @@ mod tests {
             json!({"targetPortal": "x".repeat(portal_bytes), "iqn": name, "initiatorName": name})
         };
         let volume = |portal_bytes| json!({"spec": {"iscsi": iscsi(portal_bytes)}});
-        let template = |portal_bytes| json!({"template": {"spec": {"volumes": [{"name": "a", "iscsi": iscsi(portal_bytes)}]}}});
+        let template = |portal_bytes| {
+            let volume = json!({"name": "a", "iscsi": iscsi(portal_bytes)});
+            json!({"template": {"spec": {"volumes": [volume]}}})
+        };
         for (resource, fitting, long) in [
             ("persistentvolumes", volume(62), volume(63)),
             ("podtemplates", template(62), template(63)),
