@@ -45,7 +45,11 @@ list() { list_with_minutes | while read -r name tier _ needs; do printf '%-20s %
 rows() {
     local name
     for name; do
-        case $name in hardened) name=data ;; snapshot) name=deletions ;; esac
+        case $name in
+            hardened) name=data ;;
+            snapshot) name=deletions ;;
+            fuzz) rows fuzz-store fuzz-apiserver && continue ;;
+        esac
         list | awk -v name="$name" '$1 == name || $2 == name' | grep . || refuse "unknown suite $name (see --list)"
     done
 }

@@ -64,11 +64,11 @@ sources_of() {
         quick/* | ci/*) echo . && return ;;
         */api-long | */kubelet-* | */controllers-* | */gateway* | */nginx-long | */streams) own='tests/differential tests/bench' ;;
         */semver | */served) own=tests/tidy ;;
-        */store-*) own=tests/store ;;
+        */store-* | */fuzz-store) own=tests/store ;;
         */faults | */old-etcd | */prometheus | */logs | */opensearch | */acme | */programs) own='tests/scenarios tests/system/machines/assert.sh' ;;
         */swaps) own='tests/scenarios tests/differential/swaps.sh' ;;
         */node-containerd2) own='tests/scenarios tests/system' ;;
-        */dashboard* | */fuzz | */kubeadm-simulation | */combinations | */certificate-requests) own= ;;
+        */dashboard* | */fuzz-apiserver | */kubeadm-simulation | */combinations | */certificate-requests) own= ;;
         */endurance | */simulated-worker) own='tests/system tests/bench' ;;
         # These run commands or read tables of the manual.
         */upgrade | */upgrade-older) own='tests/system tests/bench docs' ;;

@@ -116,7 +116,7 @@ run_suite() {
         certificate-requests) tests/cluster.sh "$bin/certificate-requests" --seed "$seed" --count 100000 ;;
         extremes) tests/system/extremes/run.sh --seed "$seed" ;;
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
-        fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
+        fuzz-*) tests/harness/fuzz.sh "${1#fuzz-}" 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
         programs) tests/scenarios/programs/run.sh ;;
         node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;

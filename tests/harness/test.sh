@@ -23,7 +23,7 @@ run_suite() {
     [ "$1" != "${FAIL:-}" ] || return "${STATUS:-1}"
 }
 END
-    printf '| %s | %s | - | %s | |\n' lint ci 1 fuzz long 5 semver long 10 unmeasured long '' > "$repo/tests/README.md"
+    printf '| %s | %s | - | %s | |\n' lint ci 1 churn long 5 semver long 10 unmeasured long '' > "$repo/tests/README.md"
     git init --quiet "$repo"
     change product.rs
 }
@@ -58,15 +58,15 @@ records_one_row_for_each_suite() {
     shows 'all tests passed' run long
     FAIL=lint fails_with 'lint: FAILED' run lint
     equals 'failed passed passed passed' states
-    shows 'all tests passed' run fuzz
-    equals 'suite,seed fuzz,7 lint,7 semver,7 unmeasured,7' xargs < <(cut -f 1,5 --output-delimiter , "$repo/tests/results.tsv")
+    shows 'all tests passed' run churn
+    equals 'suite,seed churn,7 lint,7 semver,7 unmeasured,7' xargs < <(cut -f 1,5 --output-delimiter , "$repo/tests/results.tsv")
     fails_with '3 passed, 1 failed, 0 stale, 0 never run' run status
 }
 
 keeps_a_failure_until_the_code_changes() {
-    FAIL=fuzz fails_with FAILED run fuzz
+    FAIL=churn fails_with FAILED run churn
     change docs/page.md
-    shows 'fuzz stays failed' run fuzz
+    shows 'churn stays failed' run churn
     equals 'never failed never never' states
     change product.rs
     fails_with 'its code has changed since' run status
@@ -85,26 +85,26 @@ passes_go_stale_with_their_sources() {
     fails_with 'commits since: 2' run status
     equals 'stale stale stale stale' states --since HEAD~1
     equals 'stale passed passed passed' states --since HEAD~2
-    EDIT=$repo/new.rs shows 'all tests passed' run fuzz
+    EDIT=$repo/new.rs shows 'all tests passed' run churn
     equals 'stale stale stale stale' states
 }
 
 records_no_partial_or_interrupted_run() {
-    STEPS=one shows 'all tests passed' run fuzz
-    KEELSON_OPTIMIZED_BIN=$work shows 'all tests passed' run fuzz
-    FAIL=fuzz STATUS=130 fails_with interrupted run fuzz
+    STEPS=one shows 'all tests passed' run churn
+    KEELSON_OPTIMIZED_BIN=$work shows 'all tests passed' run churn
+    FAIL=churn STATUS=130 fails_with interrupted run churn
     equals 'never never never never' states
 }
 
 runs_the_most_needed_suites_that_fit() {
-    shows 'all tests passed' run fuzz
+    shows 'all tests passed' run churn
     FAIL=semver fails_with FAILED run semver
     shows 'all tests passed' run due --minutes 19
     equals lint ran
     shows 'no suite is due' run due --minutes 19
     change product.rs
     shows 'all tests passed' run due --minutes 35
-    equals 'semver unmeasured fuzz lint' ran
+    equals 'semver unmeasured churn lint' ran
     fails_with 'needs --minutes' run due
 }
 
@@ -118,29 +118,29 @@ run_suite() {
     [ "$1" != hosts ] || timeout 60 sh -c 'until grep -q status "$WORK/ran"; do sleep 0.1; done'
 }
 END
-    shows 'all tests passed' run --jobs 2 fuzz hosts images status
-    equals 'fuzz hosts images status' xargs < <(sort "$work/ran")
+    shows 'all tests passed' run --jobs 2 churn hosts images status
+    equals 'churn hosts images status' xargs < <(sort "$work/ran")
     equals 'never passed never never passed passed passed' states
     fails_with 'needs a number' run --jobs all long
 }
 
-accepts_the_names_of_merged_suites() {
-    printf '| %s | long | - | 1 | |\n' data deletions >> "$repo/tests/README.md"
-    shows 'all tests passed' run hardened snapshot data
-    equals 'data deletions' ran
+accepts_the_earlier_names_of_suites() {
+    printf '| %s | long | - | 1 | |\n' data deletions fuzz-store fuzz-apiserver >> "$repo/tests/README.md"
+    shows 'all tests passed' run hardened snapshot data fuzz
+    equals 'data deletions fuzz-store fuzz-apiserver' ran
 }
 
 keeps_logs_in_the_run_directory() {
-    shows 'all tests passed' run fuzz
+    shows 'all tests passed' run churn
     KEELSON_RUN_DIR=$work/second shows 'all tests passed' run semver
-    shows fuzz cat "$CARGO_TARGET_DIR/stages/summary"
+    shows churn cat "$CARGO_TARGET_DIR/stages/summary"
     shows semver cat "$work/second/stages/summary"
     equals 'never passed passed never' states
 }
 
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
-    runs_machine_suites_side_by_side accepts_the_names_of_merged_suites keeps_logs_in_the_run_directory; do
+    runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory; do
     create_repository
     $test
     say "$test"
