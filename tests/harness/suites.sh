@@ -41,6 +41,12 @@ compare_kubelets() {
     return $status
 }
 
+# simulate_kubeadm SEED: the simulation has one thread, so two halves of its 10,000 histories run side by side.
+simulate_kubeadm() {
+    printf '%s..=%s\n' "$1" $(($1 + 4999)) $(($1 + 5000)) $(($1 + 9999)) |
+        isolated xargs -P 2 -I RANGE env KEELSON_SIM_SEEDS=RANGE tests/harness/unit-test.sh kubeadm sim::histories
+}
+
 test_wireguard() {
     local program
     command -v wg > /dev/null || { echo "install wireguard-tools" >&2; return 1; }
@@ -110,7 +116,7 @@ run_suite() {
         campaign-long) "$optimized/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
         histories) tests/system/campaign/histories.sh "$optimized" "$seed" $((seed + 19)) ;;
         store-simulation) isolated cargo run --frozen --profile long --example seeds "$seed" 10000 ;;
-        kubeadm-simulation) KEELSON_SIM_SEEDS=$seed..=$((seed + 9999)) isolated tests/harness/unit-test.sh kubeadm sim::histories ;;
+        kubeadm-simulation) simulate_kubeadm "$seed" ;;
         combinations) KEELSON_COMBINATIONS=100000 isolated tests/harness/unit-test.sh keelson_ingress combinations ;;
         policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
         certificate-requests) tests/cluster.sh "$bin/certificate-requests" --seed "$seed" --count 100000 ;;
