@@ -4,16 +4,20 @@
 # It is equivalent to `cargo fuzz run --sanitizer none`, but needs neither cargo-fuzz nor a nightly compiler. Our code is safe Rust,
 # in which the address sanitizer finds little and halves the speed.
 # Logs, findings and corpora are below $CARGO_TARGET_DIR, or target/fuzz; the next run reuses the corpora. A failing input stops its
-# target and makes the script fail. Seed inputs are in COMPONENT/fuzz/seeds/TARGET, for targets that random input does not exercise.
+# target and makes the script fail. The API server's seed inputs are in apiserver/fuzz/seeds/TARGET, and the store's tests write theirs.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 component=${1:?usage: tests/harness/fuzz.sh store|apiserver SECONDS [TARGET...]}
 seconds=${2:?usage: tests/harness/fuzz.sh store|apiserver SECONDS [TARGET...]}
 shift 2
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target/fuzz}
+target=$(realpath -m "${CARGO_TARGET_DIR:-target/fuzz}")
 host=$(rustc -vV | sed -n 's/^host: //p')
-work=$CARGO_TARGET_DIR/$component
+work=$target/$component
 mkdir -p "$work"/{corpus,findings,log}
+if [ "$component" = store ]; then
+    KEELSON_CORPUS=$work/corpus cargo nextest run --workspace --locked --test store_processes decoders::
+fi
+export CARGO_TARGET_DIR=$target
 
 # The versions that the workspace has.
 cp Cargo.lock "$component/fuzz/Cargo.lock"
