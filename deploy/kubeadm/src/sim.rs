@@ -60,6 +60,32 @@ fn histories_keep_the_invariants() {
     assert!(failed.is_empty(), "{} seeds have violations", failed.len());
 }
 
+#[test]
+fn interrupted_rollback_finishes_when_repeated() {
+    use command::{Command, EDITS};
+    use host::Fault;
+
+    let run = |world: &mut world::World, command, fault| world.attempt(0, command, fault, false);
+    let mut before = setup::Starts::default().get(setup::Kind::Plain, 1);
+    let upgrade = Command::Upgrade(crate::commands::upgrade::target::Scope::Cluster, Some(EDITS[3]));
+    let (_, changes) = run(&mut before.clone(), upgrade, Fault::None);
+    run(&mut before, upgrade, Fault::Kill(changes / 2)).0.unwrap_err();
+    let (result, changes) = run(&mut before.clone(), Command::Rollback, Fault::None);
+    result.unwrap();
+    for change in 0..changes {
+        let mut world = before.clone();
+        run(&mut world, Command::Rollback, Fault::Kill(change))
+            .0
+            .unwrap_err();
+        let (result, _) = run(&mut world, Command::Rollback, Fault::None);
+        assert!(
+            result.is_ok() && world.unfinished(0).is_empty(),
+            "{}",
+            world.log.join("\n")
+        );
+    }
+}
+
 /// The operator deletes a manifest by mistake, and restores the backup from before. Few seeds draw this history.
 #[test]
 fn histories_prune_nothing_that_a_restore_brings_back() {

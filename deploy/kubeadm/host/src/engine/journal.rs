@@ -68,8 +68,9 @@ impl<S: Clone + Display + PartialEq + Serialize + DeserializeOwned> Journal<S> {
         host.write_secret(&path(layout, name), &serde_json::to_string(self)?)
     }
 
+    /// An interrupted rollback may have nothing left to do but to remove its journal.
     pub(super) fn can_roll_back(&self) -> bool {
-        !self.is_committed && !self.undo.is_empty()
+        !self.is_committed && (self.is_rolling_back || !self.undo.is_empty())
     }
 
     pub(super) fn with_begun(&self, entry: &Entry<S>) -> Self {
