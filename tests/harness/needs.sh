@@ -23,6 +23,7 @@ tests_of() {
         kubeadm-simulation | combinations | histories) echo --lib ;;
         store-faults | store-settings) echo --lib --test=store_processes ;;
         store-transcripts) echo --test=store ;;
+        fuzz-store) echo --test=store_processes ;;
         policies | wireguard) echo --test=network ;;
         scenarios | faults | addons | old-etcd | prometheus | logs | opensearch | programs | node-containerd2 | swaps) echo --test=scenarios ;;
     esac
