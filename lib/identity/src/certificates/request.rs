@@ -9,8 +9,8 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::error::X509Error;
-use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
+use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
+use x509_parser::oid_registry::{OID_X509_EXT_SUBJECT_ALT_NAME, Oid};
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
 
@@ -73,6 +73,11 @@ impl SigningRequest {
         let der = first_block(pem).ok_or(RequestError::Pem)?;
         let request = parse(&der)?;
         let info = &request.certification_request_info;
+        let types = info.subject.iter_attributes().map(|one| one.attr_type());
+        let extensions = requested_extensions(&request).map(|one| &one.oid);
+        if !types.chain(extensions).all(is_readable_by_go) {
+            return Err(RequestError::Malformed("invalid object identifier".to_owned()));
+        }
         Ok(Self {
             subject: Subject::of_name(&info.subject).map_err(RequestError::Subject)?,
             alternative_names: alternative_names(&request).ok_or(RequestError::AlternativeNames)?,
@@ -151,14 +156,30 @@ fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, RequestError> {
     }
 }
 
-/// Leaves out names of other kinds, as upstream does. `None` if the extension is malformed or repeated.
-fn alternative_names(request: &X509CertificationRequest<'_>) -> Option<Vec<AlternativeName>> {
+/// Go requires that every arc is complete, has no padding and is below 2^31. Otherwise it reads nothing of the request.
+fn is_readable_by_go(identifier: &Oid<'_>) -> bool {
+    let bytes = identifier.as_bytes();
+    let is_valid = |arc: &[u8]| match arc {
+        [0x80, ..] | [.., 0x80..=0xff] => false,
+        [first, _, _, _, _] => *first < 0x88,
+        _ => arc.len() < 5,
+    };
+    !bytes.is_empty() && bytes.split_inclusive(|byte| *byte < 0x80).all(is_valid)
+}
+
+fn requested_extensions<'a>(
+    request: &'a X509CertificationRequest<'a>,
+) -> impl Iterator<Item = &'a X509Extension<'a>> {
     let attributes = request.certification_request_info.iter_attributes();
-    let extensions = attributes.flat_map(|attribute| match attribute.parsed_attribute() {
+    attributes.flat_map(|attribute| match attribute.parsed_attribute() {
         ParsedCriAttribute::ExtensionRequest(requested) => &requested.extensions[..],
         _ => &[],
-    });
-    let mut extensions = extensions.filter(|extension| extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME);
+    })
+}
+
+/// Leaves out names of other kinds, as upstream does. `None` if the extension is malformed or repeated.
+fn alternative_names(request: &X509CertificationRequest<'_>) -> Option<Vec<AlternativeName>> {
+    let mut extensions = requested_extensions(request).filter(|one| one.oid == OID_X509_EXT_SUBJECT_ALT_NAME);
     let names = match (
         extensions.next().map(|first| first.parsed_extension()),
         extensions.next(),
@@ -230,6 +251,33 @@ mod tests {
         ] {
             assert_eq!(name(&text), Err(RequestError::Pem), "{text}");
             assert_eq!(name(&format!("{text}{second}")), Err(RequestError::Pem), "{text}");
+        }
+    }
+
+    #[test]
+    fn refuses_object_identifiers_that_go_cannot_read() {
+        // Each case replaces the last five bytes of this identifier, in the subject and in an extension.
+        let (arcs, placeholder) = ([1, 2, 3, 4, 5, 6, 7], [6, 6, 0x2a, 3, 4, 5, 6, 7]);
+        let (mut in_subject, mut in_extension) = (CertificateParams::default(), CertificateParams::default());
+        let kind = DnType::CustomDnType(arcs.to_vec());
+        in_subject.distinguished_name.push(kind, "a");
+        let extension = CustomExtension::from_oid_content(&arcs, vec![5, 0]);
+        in_extension.custom_extensions.push(extension);
+        for params in [in_subject, in_extension] {
+            let request = SigningRequest::from_pem(pem_of(&params).as_bytes()).unwrap();
+            let mut der = request.der().to_vec();
+            let at = der.windows(8).position(|bytes| bytes == placeholder).unwrap();
+            for (bytes, is_valid) in [
+                ([3, 4, 0x81, 0x80, 0], true),
+                ([0x87, 0xff, 0xff, 0xff, 0x7f], true),
+                ([0x88, 0x80, 0x80, 0x80, 0], false),
+                ([3, 4, 5, 0x80, 1], false),
+                ([3, 4, 5, 6, 0x81], false),
+            ] {
+                der[at + 3..at + 8].copy_from_slice(&bytes);
+                let pem = [BEGIN, BASE64.encode(&der).as_bytes(), END].join(&b'\n');
+                assert_eq!(SigningRequest::from_pem(&pem).is_ok(), is_valid, "{bytes:02x?}");
+            }
         }
     }
 
