@@ -215,7 +215,7 @@ pub mod static_pods {
 
     #[deprecated(since = "0.4.0")]
     pub async fn delete_mirror(host: &Host, pod: &Pod) {
-        current::delete_mirror(&host.into(), pod).await
+        current::delete_mirror(host.client.clone(), pod).await
     }
 }
 

@@ -250,14 +250,14 @@ impl Pods {
                 return;
             }
             // Its manifest was removed while the kubelet was down, or it never had one.
-            let (inputs, orphan) = (self.host.as_ref().into(), mirror.clone());
-            tokio::spawn(async move { static_pods::delete_mirror(&inputs, &orphan).await });
+            let (client, orphan) = (self.host.client.clone(), mirror.clone());
+            tokio::spawn(async move { static_pods::delete_mirror(client, &orphan).await });
             return;
         };
         if pod::deletion_time(mirror).is_some() {
             self.host.sender.set_mirror(&pod, None);
-            let inputs = self.host.as_ref().into();
-            tokio::spawn(async move { static_pods::delete_mirror(&inputs, &pod).await });
+            let client = self.host.client.clone();
+            tokio::spawn(async move { static_pods::delete_mirror(client, &pod).await });
             return;
         }
         self.host.sender.set_mirror(&pod, Some(mirror));

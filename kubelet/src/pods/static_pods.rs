@@ -4,6 +4,7 @@
 //! manifest is another pod. Its mirror is created, and created anew when someone deletes it.
 
 use crate::pods::Pods;
+use crate::resources::authorizer_lag;
 use crate::rules::pod;
 use crate::settings::limits;
 use crate::system::directories;
@@ -39,8 +40,8 @@ pub(crate) async fn follow(path: PathBuf, root: PathBuf, inputs: Inputs, pods: A
         for (uid, gone) in known.iter().filter(|(uid, _)| !found.contains_key(*uid)) {
             tracing::info!(uid, pod = %pod::full_name(gone), "static pod removed");
             pods.gone(gone);
-            let (inputs, gone) = (inputs.clone(), gone.clone());
-            tokio::spawn(async move { delete_mirror(&inputs, &gone).await });
+            let (client, gone) = (inputs.client.clone(), gone.clone());
+            tokio::spawn(async move { delete_mirror(client, &gone).await });
         }
         for (_, new) in found.iter().filter(|(uid, _)| !known.contains_key(*uid)) {
             pods.put(new);
@@ -92,7 +93,7 @@ pub(crate) async fn ensure_mirror(inputs: &Inputs, pod: &Pod) -> Option<Pod> {
             let hash = |p: &Pod| pod::annotation(p, pod::CONFIG_HASH).map(str::to_owned);
             let old = api.get_opt(pod::name(pod)).await.ok()??;
             if pod::is_mirror(&old) && hash(&old) != hash(&mirror) {
-                delete_mirror(inputs, &old).await;
+                delete_mirror(inputs.client.clone(), &old).await;
                 return api.create(&PostParams::default(), &mirror).await.ok();
             }
             Some(old)
@@ -105,9 +106,9 @@ pub(crate) async fn ensure_mirror(inputs: &Inputs, pod: &Pod) -> Option<Pod> {
     }
 }
 
-/// Deletes the mirror of this version of a static pod, retrying while the API server is unavailable.
-pub(crate) async fn delete_mirror(inputs: &Inputs, pod: &Pod) {
-    let api: Api<Pod> = Api::namespaced(inputs.client.clone(), pod::namespace(pod));
+/// Deletes this mirror, or that of this version of a static pod. Retries while the API server is unavailable.
+pub(crate) async fn delete_mirror(client: kube::Client, pod: &Pod) {
+    let api: Api<Pod> = Api::namespaced(authorizer_lag::retrying_client(client), pod::namespace(pod));
     while let Err(error) = try_delete_mirror(&api, pod).await {
         if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
             return;
@@ -121,7 +122,12 @@ pub(crate) async fn delete_mirror(inputs: &Inputs, pod: &Pod) {
 }
 
 async fn try_delete_mirror(api: &Api<Pod>, pod: &Pod) -> kube::Result<()> {
-    let mirror = api.get(pod::name(pod)).await?;
+    // Unlike a read, a deletion does not need the Node authorizer to know the pod.
+    let mirror = if pod::is_mirror(pod) {
+        pod.clone()
+    } else {
+        api.get(pod::name(pod)).await?
+    };
     if pod::is_mirror(&mirror)
         && pod::annotation(&mirror, pod::CONFIG_HASH) == pod::annotation(pod, pod::CONFIG_HASH)
     {
@@ -314,6 +320,7 @@ fn watch(path: &Path) -> Option<Receiver> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     const MANIFEST: &str =
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c, image: i}]}\n";
@@ -330,6 +337,46 @@ mod tests {
         let mirror = mirror(&pod, Some("node-uid".into()));
         assert!(pod::is_mirror(&mirror) && mirror.metadata.uid.is_none());
         assert!(parse("kind: Job\napiVersion: batch/v1\n", "n1").is_err());
+    }
+
+    /// Deletes the mirror of `pod` on a server that refuses the first reads. Returns the deleted UIDs.
+    async fn deleted_uids(pod: &Pod, stored: &Pod, mut refusals: usize) -> Vec<String> {
+        let (deleted, uids) = std::sync::mpsc::channel();
+        let stored = json!(stored);
+        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let is_read = request.method() == http::Method::GET;
+            let (code, answer) = if is_read && refusals > 0 {
+                refusals -= 1;
+                let message = "no relationship found between node 'n1' and this object";
+                (403, json!({"status": "Failure", "code": 403, "message": message}))
+            } else {
+                (200, stored.clone())
+            };
+            let deleted = deleted.clone();
+            async move {
+                let body = request.into_body().collect_bytes().await.unwrap();
+                if !is_read {
+                    let options: serde_json::Value = serde_json::from_slice(&body).unwrap();
+                    let uid = options["preconditions"]["uid"].as_str().unwrap();
+                    deleted.send(uid.to_owned()).unwrap();
+                }
+                let answer = kube::client::Body::from(answer.to_string().into_bytes());
+                http::Response::builder().status(code).body(answer)
+            }
+        });
+        delete_mirror(kube::Client::new(server, "default"), pod).await;
+        uids.try_iter().collect()
+    }
+
+    #[tokio::test]
+    async fn deletes_a_mirror_that_the_authorizer_does_not_know_yet() {
+        let pod = parse(MANIFEST, "n1").unwrap();
+        let mut stored = mirror(&pod, None);
+        stored.metadata.uid = Some("mirror-uid".into());
+        assert_eq!(deleted_uids(&stored, &stored, usize::MAX).await, ["mirror-uid"]);
+        assert_eq!(deleted_uids(&pod, &stored, 1).await, ["mirror-uid"]);
+        let other_version = parse(&MANIFEST.replace("image: i", "image: j"), "n1").unwrap();
+        assert_eq!(deleted_uids(&other_version, &stored, 0).await, [""; 0]);
     }
 
     #[test]
@@ -366,7 +413,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\n\
                     spec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  containers: [{env: [{name: A, \
                     value: yes}], resources: {limits: {cpu: 1}}}]";
-        let spec = serde_json::json!(parse(text, "node").unwrap().spec);
+        let spec = json!(parse(text, "node").unwrap().spec);
         assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 0o644);
         assert_eq!(spec["containers"][0]["resources"]["requests"]["cpu"], "1");
     }

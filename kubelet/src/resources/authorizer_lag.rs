@@ -10,7 +10,7 @@ use tower::BoxError;
 
 const REFUSAL: &str = "no relationship found between node";
 
-/// A client for the tokens, Secrets, ConfigMaps, claims and volumes of pods.
+/// A client for pods and their tokens, Secrets, ConfigMaps, claims and volumes.
 pub(crate) fn retrying_client(client: kube::Client) -> kube::Client {
     let namespace = client.default_namespace().to_owned();
     let service = tower::service_fn(move |request| send(client.clone(), request));
