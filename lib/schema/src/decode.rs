@@ -1,22 +1,26 @@
-//! Decodes JSON or YAML into the value that upstream would store.
+//! Decodes JSON, YAML or protobuf into the value that upstream would store.
 //!
-//! `text` parses JSON. `walk` then checks types, makes quantities and times canonical, drops empty optional fields
-//! and adds those that Go always writes. `fieldValidation` decides whether unknown and duplicate fields are errors,
-//! warnings or ignored.
+//! Each encoding is first read into a JSON value. `walk` then checks types, makes quantities and times canonical, drops
+//! empty optional fields and adds those that Go always writes. `fieldValidation` decides whether unknown and duplicate
+//! fields are errors, warnings or ignored.
 
 pub(crate) mod bytes;
+mod invalid;
 mod prune;
 mod syntax;
 mod text;
 mod walk;
 
+pub(crate) use text::lossy_utf8;
 pub use walk::prune;
 pub(crate) use walk::{fill, go_kind, is_empty, zero};
 
 use keelson_machinery::Status;
 use serde_json::Value;
 
-use crate::types::TypeDef;
+use crate::protobuf;
+use crate::types::{self, TypeDef};
+use invalid::Allowed;
 
 /// What to do about unknown and duplicate fields: the `fieldValidation` parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +42,20 @@ impl Strictness {
     }
 }
 
+/// The encoding of a request body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Encoding {
+    Json,
+    Yaml,
+    Protobuf,
+}
+
+/// Why a value does not fit its definition. The text is Go's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct FitError(String);
+
 /// A decoded object.
 #[derive(Debug, PartialEq)]
 pub struct Decoded {
@@ -54,11 +72,38 @@ const STRICT_ERRORS_MAX: usize = 100;
 /// Greatest depth of nesting, as serde_json's own limit.
 pub const DEPTH_MAX: usize = 128;
 
+/// Decodes a request body into an object of `def`. It may keep the invalid values of the `stored` object.
+///
+/// # Errors
+/// As [`json`].
+pub fn body(
+    bytes: &[u8],
+    encoding: Encoding,
+    def: &TypeDef,
+    strictness: Strictness,
+    stored: Option<&Value>,
+) -> Result<Decoded, Status> {
+    match encoding {
+        Encoding::Json => from_json(bytes, def, strictness, stored.into()),
+        Encoding::Yaml => from_yaml(bytes, def, strictness, stored.into()),
+        Encoding::Protobuf => from_protobuf(bytes, def, stored.into()),
+    }
+}
+
 /// Decodes JSON text into an object of `def`.
 ///
 /// # Errors
 /// 400 with upstream's text: broken JSON, a value of the wrong type, or (strict) unknown and duplicate fields.
 pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
+    from_json(bytes, def, strictness, Allowed::None)
+}
+
+fn from_json(
+    bytes: &[u8],
+    def: &TypeDef,
+    strictness: Strictness,
+    allowed: Allowed<'_>,
+) -> Result<Decoded, Status> {
     let syntax = |why| {
         unreadable(
             bytes,
@@ -68,7 +113,7 @@ pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decod
     };
     if def.custom.is_some() {
         let (value, duplicates) = text::parse(bytes).map_err(syntax)?;
-        return fitted(value, duplicates, def, strictness);
+        return fitted(value, duplicates, def, strictness, allowed);
     }
     let (mut value, mut strict) = text::parse_struct(bytes, &[]).map_err(syntax)?;
     if !value.is_object() {
@@ -77,7 +122,8 @@ pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decod
             walk::go_kind(&value)
         )));
     }
-    let unknown = fit_noting_unknown(&mut value, def).map_err(|why| unhandled(&value, def, &why))?;
+    let mut unknown = Vec::new();
+    walk::fit(&mut value, def, allowed, &mut unknown).map_err(|why| unhandled(&value, def, &why))?;
     if !unknown.is_empty() && strictness != Strictness::Ignore {
         // The value has lost the order of its keys.
         strict = text::parse_struct(bytes, &unknown).map_err(syntax)?.1;
@@ -90,6 +136,15 @@ pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decod
 /// # Errors
 /// As [`json`].
 pub fn yaml(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
+    from_yaml(bytes, def, strictness, Allowed::None)
+}
+
+fn from_yaml(
+    bytes: &[u8],
+    def: &TypeDef,
+    strictness: Strictness,
+    allowed: Allowed<'_>,
+) -> Result<Decoded, Status> {
     let (parsed, mut duplicates) =
         crate::yaml::to_value_noting_duplicates(bytes).map_err(|why| unreadable(bytes, def, &why))?;
     if !duplicates.is_empty() {
@@ -98,7 +153,31 @@ pub fn yaml(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decod
             duplicates = vec![format!("yaml: unmarshal errors:\n  {}", duplicates.join("\n  "))];
         }
     }
-    fitted(parsed, duplicates, def, strictness)
+    fitted(parsed, duplicates, def, strictness, allowed)
+}
+
+/// The result has the `kind` and `apiVersion` of the frame, which the caller compares with those that it expects.
+fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<Decoded, Status> {
+    let (kind, raw) = protobuf::unframe(bytes).map_err(|error| Status::bad_request(error.to_string()))?;
+    let def = types::of_kind(&kind)
+        .filter(|named| named.has_kind)
+        .unwrap_or(def);
+    let refuse = |why: &str| unhandled(&Value::Null, def, why);
+    let value = protobuf::decode_typed(raw, &kind, def).map_err(|error| refuse(&error.to_string()))?;
+    // The messages and the JSON within them each have a limit, but only their sum says whether the result can be parsed.
+    if is_deeper_than(&value, DEPTH_MAX - 1) {
+        return Err(refuse("exceeded max depth"));
+    }
+    fitted(value, Vec::new(), def, Strictness::Ignore, allowed)
+}
+
+/// Whether objects and lists are nested more than `limit` levels deep. It descends no further than that.
+pub(crate) fn is_deeper_than(value: &Value, limit: usize) -> bool {
+    match value {
+        Value::Array(items) => limit == 0 || items.iter().any(|item| is_deeper_than(item, limit - 1)),
+        Value::Object(map) => limit == 0 || map.values().any(|item| is_deeper_than(item, limit - 1)),
+        _ => false,
+    }
 }
 
 /// Turns `2.0` into `2` throughout, as Go does when it converts untyped data.
@@ -128,7 +207,7 @@ pub fn complete(value: &mut Value, def: &TypeDef) {
 /// # Errors
 /// As [`json`].
 pub fn value(value: Value, def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    fitted(value, Vec::new(), def, strictness)
+    fitted(value, Vec::new(), def, strictness, Allowed::None)
 }
 
 /// Fits a value that the server made to a definition, dropping what the definition does not know.
@@ -136,7 +215,15 @@ pub fn value(value: Value, def: &TypeDef, strictness: Strictness) -> Result<Deco
 /// # Errors
 /// Go's text of the first value of a wrong type, without a frame around it.
 pub fn normalize(value: &mut Value, def: &TypeDef) -> Result<(), String> {
-    walk::fit(value, def, &mut Vec::new())
+    walk::fit(value, def, Allowed::None, &mut Vec::new())
+}
+
+/// As [`normalize`] for an object from the store, which keeps quantities and times that cannot be read.
+///
+/// # Errors
+/// The first value of a wrong type.
+pub fn normalize_stored(value: &mut Value, def: &TypeDef) -> Result<(), FitError> {
+    walk::fit(value, def, Allowed::Texts, &mut Vec::new()).map_err(FitError)
 }
 
 /// Fits a patched object to its definition; also what a strict decoder says against it.
@@ -144,8 +231,16 @@ pub fn normalize(value: &mut Value, def: &TypeDef) -> Result<(), String> {
 /// # Errors
 /// Go's text of the first value of a wrong type, without a frame around it.
 pub fn fit_noting_unknown(value: &mut Value, def: &TypeDef) -> Result<Vec<String>, String> {
+    fit_update(value, None, def).map_err(|error| error.0)
+}
+
+/// As [`fit_noting_unknown`] for a new version, which may keep the invalid values of the `stored` one.
+///
+/// # Errors
+/// The first value of a wrong type.
+pub fn fit_update(value: &mut Value, stored: Option<&Value>, def: &TypeDef) -> Result<Vec<String>, FitError> {
     let mut strict = Vec::new();
-    walk::fit(value, def, &mut strict)?;
+    walk::fit(value, def, stored.into(), &mut strict).map_err(FitError)?;
     Ok(strict)
 }
 
@@ -170,9 +265,10 @@ fn fitted(
     duplicates: Vec<String>,
     def: &TypeDef,
     strictness: Strictness,
+    allowed: Allowed<'_>,
 ) -> Result<Decoded, Status> {
     let mut strict = duplicates;
-    walk::fit(&mut value, def, &mut strict).map_err(|why| unhandled(&value, def, &why))?;
+    walk::fit(&mut value, def, allowed, &mut strict).map_err(|why| unhandled(&value, def, &why))?;
     report(value, strict, def, strictness)
 }
 
@@ -239,5 +335,7 @@ fn summary(bytes: &[u8]) -> String {
     }
 }
 
+#[cfg(test)]
+mod encoding_tests;
 #[cfg(test)]
 mod tests;

@@ -433,7 +433,8 @@ fn merged(
         false => request.now.to_owned(),
     };
     // Ownership is decided on the values as they were sent, so `0.5` conflicts with `500m`.
-    decode::normalize(&mut result, def).map_err(|why| unconvertible(config, &why))?;
+    decode::fit_update(&mut result, Some(live), def)
+        .map_err(|why| unconvertible(config, &why.to_string()))?;
 
     if writer.api_version.is_empty() {
         meta::api_version(&result).clone_into(&mut writer.api_version);

@@ -46,8 +46,15 @@ pub enum Error {
     Value { field: String, why: String },
 }
 
-/// The names of the `RawExtension` fields of stored kinds.
-const RAW_EXTENSIONS: [&str; 2] = ["data", "parameters"];
+impl Error {
+    fn value(field: &str, why: impl std::fmt::Display) -> Self {
+        const SHOWN_MAX: usize = 200;
+        Self::Value {
+            field: field.to_owned(),
+            why: why.to_string().chars().take(SHOWN_MAX).collect(),
+        }
+    }
+}
 
 /// The bytes claim to be a framed object.
 pub fn is_framed(bytes: &[u8]) -> bool {
@@ -93,20 +100,28 @@ pub fn unframe(bytes: &[u8]) -> Result<(GroupVersionKind, &[u8]), Error> {
     ))
 }
 
-/// A framed object as JSON of its kind, `apiVersion` and `kind` included.
+/// A framed object as JSON of its kind, `apiVersion` and `kind` included. Read a request's body with
+/// [`crate::decode::body`], which also checks the values.
 ///
 /// # Errors
 /// Bytes that are no frame, a kind the table does not have, a broken message.
 pub fn decode(bytes: &[u8]) -> Result<Value, Error> {
     let (kind, raw) = unframe(bytes)?;
-    let (api_version, name) = (kind.api_version(), kind.kind.to_string());
     let def = types::of_kind(&kind).ok_or_else(|| Error::UnknownKind {
-        api_version: api_version.clone(),
-        kind: name.clone(),
+        api_version: kind.api_version(),
+        kind: kind.kind.to_string(),
     })?;
+    decode_typed(raw, &kind, def)
+}
+
+/// A bare message as JSON of a definition, with the `apiVersion` and `kind` of its frame.
+pub(crate) fn decode_typed(raw: &[u8], kind: &GroupVersionKind, def: &TypeDef) -> Result<Value, Error> {
     let mut value = decode_as(raw, def)?;
     if let (true, Value::Object(map)) = (def.has_kind, &mut value) {
-        for (field, text) in [("apiVersion", api_version), ("kind", name)] {
+        for (field, text) in [
+            ("apiVersion", kind.api_version()),
+            ("kind", kind.kind.to_string()),
+        ] {
             if !text.is_empty() {
                 map.insert(field.to_owned(), text.into());
             }
@@ -120,7 +135,7 @@ pub fn decode(bytes: &[u8]) -> Result<Value, Error> {
 /// # Errors
 /// A broken message.
 pub fn decode_as(raw: &[u8], def: &TypeDef) -> Result<Value, Error> {
-    reader::object(raw, def)
+    reader::object(raw, def, crate::decode::DEPTH_MAX)
 }
 
 /// An object as framed bytes, by its own `apiVersion` and `kind`.

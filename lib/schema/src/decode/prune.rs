@@ -8,7 +8,7 @@ use super::walk::{Walk, Wrong};
 use crate::structural::Structural;
 use crate::types::{self, Shape};
 
-impl Walk<'_> {
+impl Walk<'_, '_> {
     /// Drops what the schema does not know, and notes it.
     pub(super) fn prune(&mut self, value: &mut Value, schema: &Structural) -> Result<(), Wrong> {
         match value {

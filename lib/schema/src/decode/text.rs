@@ -1,5 +1,6 @@
 //! Parses JSON as Go does, and reports duplicate and unknown fields in document order.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
@@ -34,8 +35,21 @@ fn read(bytes: &[u8], unknown: Option<&[String]>) -> Result<(Value, Vec<String>)
         Ok((value.map_err(|why| syntax::describe(text, &why))?, notes.errors))
     };
     // Go replaces invalid UTF-8 and unpaired surrogates instead of rejecting them.
-    let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into);
+    let text = lossy_utf8(bytes);
     attempt(&text).or_else(|_: String| attempt(&without_unpaired_surrogates(&text)))
+}
+
+/// Replaces each byte that is not UTF-8 with U+FFFD, as Go's JSON does.
+pub(crate) fn lossy_utf8(bytes: &[u8]) -> Cow<'_, str> {
+    if let Ok(text) = str::from_utf8(bytes) {
+        return text.into();
+    }
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    text.into()
 }
 
 fn without_unpaired_surrogates(mut rest: &str) -> String {

@@ -2,23 +2,30 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use keelson_machinery::time::TimeError;
 use keelson_machinery::{Quantity, time};
 use serde_json::{Map, Value};
 
+use super::invalid::Allowed;
 use super::{DEPTH_MAX, STRICT_ERRORS_MAX};
 use crate::types::{FieldDef, Shape, TypeDef};
+
+/// The first second of year 0. An earlier time has no RFC 3339 form in UTC, so no client could read it.
+const TIME_S_MIN: i64 = -62_167_219_200;
 
 /// Fits `value`, adding `unknown field "path"` to `strict`.
 ///
 /// # Errors
 /// Go's text for the first value of a wrong type.
-pub(super) fn fit(value: &mut Value, def: &TypeDef, strict: &mut Vec<String>) -> Result<(), String> {
-    let mut walk = Walk {
-        path: String::new(),
-        strict,
-        embedded: Vec::new(),
-        depth: 0,
-    };
+pub(super) fn fit(
+    value: &mut Value,
+    def: &TypeDef,
+    mut allowed: Allowed<'_>,
+    strict: &mut Vec<String>,
+) -> Result<(), String> {
+    // A stored custom resource has no invalid values: malformed metadata are dropped when it is read.
+    let allows_some = def.custom.is_none() && !matches!(allowed, Allowed::None);
+    let mut walk = Walk::new(strict, allows_some.then_some((&mut allowed, def)));
     if !value.is_object() {
         return Err(format!(
             "json: cannot unmarshal {} into Go value of type {}",
@@ -38,13 +45,7 @@ pub(super) fn fit(value: &mut Value, def: &TypeDef, strict: &mut Vec<String>) ->
 /// Drops the fields of a custom resource that `schema` does not know. It stops at malformed metadata, which it leaves for
 /// [`super::normalize`] to report.
 pub fn prune(value: &mut Value, schema: &crate::structural::Structural) {
-    let mut walk = Walk {
-        path: String::new(),
-        strict: &mut Vec::new(),
-        embedded: Vec::new(),
-        depth: 0,
-    };
-    _ = walk.prune(value, schema);
+    _ = Walk::new(&mut Vec::new(), None).prune(value, schema);
 }
 
 /// Why a value does not fit.
@@ -118,15 +119,27 @@ pub(crate) fn go_kind(value: &Value) -> String {
     }
 }
 
-pub(super) struct Walk<'a> {
+pub(super) struct Walk<'a, 'b> {
     pub(super) path: String,
     pub(super) strict: &'a mut Vec<String>,
     /// Unknown fields in the metadata of embedded resources, which are reported last.
     pub(super) embedded: Vec<String>,
     depth: usize,
+    /// With the definition of the whole object.
+    allowed: Option<(&'a mut Allowed<'b>, &'a TypeDef)>,
 }
 
-impl Walk<'_> {
+impl<'a, 'b> Walk<'a, 'b> {
+    fn new(strict: &'a mut Vec<String>, allowed: Option<(&'a mut Allowed<'b>, &'a TypeDef)>) -> Self {
+        Self {
+            path: String::new(),
+            strict,
+            embedded: Vec::new(),
+            depth: 0,
+            allowed,
+        }
+    }
+
     fn object(&mut self, value: &mut Value, def: &TypeDef) -> Result<(), Wrong> {
         let Value::Object(map) = value else {
             let wanted = def.go_type();
@@ -156,7 +169,7 @@ impl Walk<'_> {
             if value.is_null() {
                 return false;
             }
-            if value.is_object() || value.is_array() {
+            if value.is_object() || value.is_array() || self.allowed.is_some() {
                 self.push(name);
             }
             let outcome = self.shape(value, &field.shape);
@@ -196,7 +209,7 @@ impl Walk<'_> {
 
     pub(super) fn shape(&mut self, value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
         match (shape, &mut *value) {
-            (Shape::Object(def), _) => self.object(value, def),
+            (Shape::Object(def), Value::Object(_)) => self.object(value, def),
             (Shape::List(item), Value::Array(items)) => self.items(items, item),
             (Shape::Map(item), Value::Object(entries)) => self.entries(entries, item),
             (Shape::Strings, Value::Array(items)) => self.items(items, &Shape::String),
@@ -210,7 +223,12 @@ impl Walk<'_> {
             ) => self.object(value, schema),
             (Shape::SchemaOrBool(_), Value::Bool(_)) => Ok(()),
             (Shape::SchemaOrStrings(_), Value::Array(items)) => self.items(items, &Shape::String),
-            _ => scalar(value, shape),
+            _ => scalar(value, shape).or_else(|wrong| {
+                let allowed = self.allowed.as_mut();
+                let is_kept =
+                    allowed.is_some_and(|(allowed, def)| allowed.keeps(def, &self.path, value, shape));
+                if is_kept { Ok(()) } else { Err(wrong) }
+            }),
         }
     }
 
@@ -281,16 +299,12 @@ fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
                 .into();
             Ok(())
         }
-        (Shape::Time | Shape::MicroTime | Shape::Duration, Value::String(text)) => {
-            let canonical = temporal(text, shape).map_err(Wrong::Own)?;
-            *value = canonical;
+        (Shape::Quantity | Shape::Time | Shape::MicroTime | Shape::Duration, Value::String(text)) => {
+            *text = canonical_text(text, shape)?;
             Ok(())
         }
         (Shape::Quantity, _) => {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            *value = Quantity::stored_text(text.trim())
-                .map_err(|error| Wrong::Own(error.to_string()))?
-                .into();
+            *value = canonical_text(&value.to_string(), shape)?.into();
             Ok(())
         }
         (Shape::IntOrString, Value::String(_)) => Ok(()),
@@ -299,14 +313,25 @@ fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
     }
 }
 
-fn temporal(text: &str, shape: &Shape) -> Result<Value, String> {
-    Ok(match shape {
-        Shape::Time => time::format_rfc3339(time::parse(text)?).into(),
-        Shape::MicroTime => {
-            time::format_micro(time::parse_micro(text).map_err(|error| error.to_string())?).into()
-        }
-        _ => time::format_duration(time::parse_duration(text)?).into(),
-    })
+/// The stored form of a quantity, time or duration.
+fn canonical_text(text: &str, shape: &Shape) -> Result<String, Wrong> {
+    let in_range = |at: jiff::Timestamp| {
+        let is_writable = at.as_duration() >= jiff::SignedDuration::from_secs(TIME_S_MIN);
+        is_writable.then_some(at).ok_or_else(|| {
+            let (text, part) = (text.to_owned(), "year");
+            TimeError::Range { text, part }.to_string()
+        })
+    };
+    let canonical = match shape {
+        Shape::Quantity => Quantity::stored_text(text.trim()).map_err(|error| error.to_string()),
+        Shape::Time => time::parse(text).and_then(in_range).map(time::format_rfc3339),
+        Shape::MicroTime => time::parse_micro(text)
+            .map_err(|error| error.to_string())
+            .and_then(in_range)
+            .map(time::format_micro),
+        _ => time::parse_duration(text).map(time::format_duration),
+    };
+    canonical.map_err(Wrong::Own)
 }
 
 /// What Go leaves out with `omitempty`; structs it never does.

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use crate::decode::DEPTH_MAX;
+use crate::decode::{DEPTH_MAX, is_deeper_than};
 
 /// Maximum JSON text that the `copy` operations of one patch may add; each one can double the object.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -96,12 +96,4 @@ fn put(object: &mut Value, pointer: &str, value: Value, replace: bool) -> Option
         (other, key) => drop(other.as_object_mut()?.insert(key, value)),
     }
     Some(())
-}
-
-fn is_deeper_than(value: &Value, limit: usize) -> bool {
-    match value {
-        Value::Array(items) => limit == 0 || items.iter().any(|item| is_deeper_than(item, limit - 1)),
-        Value::Object(map) => limit == 0 || map.values().any(|item| is_deeper_than(item, limit - 1)),
-        _ => false,
-    }
 }

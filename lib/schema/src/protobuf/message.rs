@@ -33,7 +33,7 @@ fn put_object(out: &mut Writer<'_>, value: &Value, def: &TypeDef, depth: usize) 
     let map = match value {
         Value::Object(map) => map,
         Value::Null => &empty,
-        _ => return Err(misfit(&def.name, "is not an object")),
+        _ => return Err(Error::value(&def.name, "is not an object")),
     };
     for entry in &def.wire {
         match &entry.target {
@@ -83,7 +83,7 @@ fn put_value(
     field: &str,
     depth: usize,
 ) -> Result<(), Error> {
-    let wrong = || misfit(field, &format!("{value} is not of type {}", shape.go_type()));
+    let wrong = || Error::value(field, format_args!("{value} is not of type {}", shape.go_type()));
     match shape {
         Shape::String => {
             let text = if value.is_null() {
@@ -123,11 +123,7 @@ fn put_value(
             let bytes = STANDARD
                 .decode(text)
                 .or_else(|_| STANDARD.decode(text.replace(['\r', '\n'], "")));
-            wire::put_bytes(
-                out,
-                number,
-                &bytes.map_err(|why| misfit(field, &why.to_string()))?,
-            );
+            wire::put_bytes(out, number, &bytes.map_err(|why| Error::value(field, why))?);
         }
         Shape::Object(def) => {
             return out.put_message(number, |out| put_object(out, value, def, depth));
@@ -145,25 +141,26 @@ fn put_special(
     field: &str,
     depth: usize,
 ) -> Result<(), Error> {
-    let wrong = || misfit(field, &format!("{value} is not of type {}", shape.go_type()));
+    let wrong = || Error::value(field, format_args!("{value} is not of type {}", shape.go_type()));
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep(DEPTH_MAX))?;
     match (shape, value) {
         (Shape::Quantity, Value::Null) => wire::put_bytes(out, 1, b"0"),
         (Shape::Quantity, Value::String(text)) => {
-            let quantity = Quantity::parse(text).map_err(|why| misfit(field, &why))?;
+            let quantity = Quantity::parse(text.trim()).map_err(|why| Error::value(field, why))?;
             wire::put_bytes(out, 1, quantity.to_string().as_bytes());
         }
         (Shape::Quantity, Value::Number(number)) => wire::put_bytes(out, 1, number.to_string().as_bytes()),
         (Shape::Time | Shape::MicroTime | Shape::Any, Value::Null) => {}
         (Shape::Time | Shape::MicroTime, Value::String(text)) => {
-            put_time(out, shape, time::parse(text).map_err(|why| misfit(field, &why))?);
+            let at = time::parse(text).or_else(|why| before_year_zero(text).ok_or(why));
+            put_time(out, shape, at.map_err(|why| Error::value(field, why))?);
         }
         (Shape::Duration, Value::Null) => wire::put_int(out, 1, 0),
         (Shape::Duration, Value::String(text)) => {
             wire::put_int(
                 out,
                 1,
-                time::parse_duration(text).map_err(|why| misfit(field, &why))?,
+                time::parse_duration(text).map_err(|why| Error::value(field, why))?,
             );
         }
         (Shape::IntOrString, Value::String(text)) => put_int_or_string(out, 1, 0, text),
@@ -200,6 +197,7 @@ fn put_schema(
         (Shape::SchemaOrStrings(_), Value::Array(items)) => items
             .iter()
             .try_for_each(|one| put_value(out, 2, &Shape::String, one, field, depth)),
+        (Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), Value::Null) => Ok(()),
         (Shape::SchemaOrBool(def), Value::Object(_)) => {
             wire::put_int(out, 1, 1);
             out.put_message(2, |out| put_object(out, value, def, depth))
@@ -208,11 +206,17 @@ fn put_schema(
             wire::put_int(out, 1, i64::from(value == &Value::Bool(true)));
             Ok(())
         }
-        _ => Err(misfit(
+        _ => Err(Error::value(
             field,
-            &format!("{value} is not of type {}", shape.go_type()),
+            format_args!("{value} is not of type {}", shape.go_type()),
         )),
     }
+}
+
+/// A stored time such as `-001-12-31T10:00:00Z`. Upstream and releases up to 0.5.0 accepted it, and protobuf can hold it.
+fn before_year_zero(text: &str) -> Option<Timestamp> {
+    let (year, rest) = text.strip_prefix('-')?.split_once('-')?;
+    format!("-{year:0>6}-{rest}").parse().ok()
 }
 
 fn put_time(out: &mut Writer<'_>, shape: &Shape, at: Timestamp) {
@@ -234,13 +238,4 @@ fn put_int_or_string(out: &mut Writer<'_>, kind: i64, number: i64, text: &str) {
     wire::put_int(out, 1, kind);
     wire::put_int(out, 2, number);
     wire::put_bytes(out, 3, text.as_bytes());
-}
-
-fn misfit(field: &str, why: &str) -> Error {
-    const SHOWN_MAX: usize = 200;
-    let why: String = why.chars().take(SHOWN_MAX).collect();
-    Error::Value {
-        field: field.to_owned(),
-        why,
-    }
 }

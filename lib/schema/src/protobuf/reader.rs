@@ -1,25 +1,24 @@
 //! Protobuf messages to JSON values.
+//!
+//! Embedded bytes are read as JSON, never as another message, so one depth limit covers every message of an object.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Timestamp;
-use keelson_machinery::time;
+use jiff::{SignedDuration, Timestamp};
+use keelson_machinery::{Quantity, time};
+use serde::de::IgnoredAny;
 use serde_json::{Map, Number, Value};
 
+use super::Error;
 use super::wire::{self, Payload};
-use super::{Error, RAW_EXTENSIONS, is_framed};
 use crate::decode::{self, DEPTH_MAX};
 use crate::types::{FieldDef, Shape, TypeDef, WireTarget};
 
-/// The JSON of a message, with the fields Go always writes.
-pub(super) fn object(message: &[u8], def: &TypeDef) -> Result<Value, Error> {
-    let mut map = Map::new();
-    read_into(&mut map, message, def, DEPTH_MAX)?;
-    decode::fill(&mut map, def);
-    Ok(Value::Object(map))
-}
+/// The names of the `RawExtension` fields of stored kinds.
+const RAW_EXTENSIONS: [&str; 2] = ["data", "parameters"];
 
-fn nested(message: &[u8], def: &TypeDef, depth: usize) -> Result<Value, Error> {
+/// The JSON of a message, with the fields Go always writes. `depth` is the number of message levels that are left.
+pub(super) fn object(message: &[u8], def: &TypeDef, depth: usize) -> Result<Value, Error> {
     let mut map = Map::new();
     read_into(&mut map, message, def, depth)?;
     decode::fill(&mut map, def);
@@ -61,7 +60,7 @@ fn read_field(
             let (mut key, mut value) = (String::new(), None);
             wire::each_field(payload.bytes(&field.name)?, |number, payload| {
                 match number {
-                    1 => payload.str(&field.name)?.clone_into(&mut key),
+                    1 => key = payload.text(&field.name)?,
                     2 => value = Some(read(item, payload, &field.name, depth)?),
                     _ => {}
                 }
@@ -107,16 +106,18 @@ fn integer(value: u64, shape: &Shape) -> Value {
 
 fn read(shape: &Shape, payload: Payload<'_>, field: &str, depth: usize) -> Result<Value, Error> {
     Ok(match shape {
-        Shape::String => payload.str(field)?.into(),
+        Shape::String => payload.text(field)?.into(),
         Shape::Bool | Shape::Int32 | Shape::Int64 => integer(payload.varint(field)?, shape),
         Shape::Double => match payload {
             Payload::Fixed64(bits) => {
-                Number::from_f64(f64::from_bits(bits)).map_or(Value::Null, Value::Number)
+                let float = f64::from_bits(bits);
+                let unsupported = || Error::value(field, format_args!("json: unsupported value: {float}"));
+                Number::from_f64(float).ok_or_else(unsupported)?.into()
             }
             other => return Err(other.wrong(field)),
         },
         Shape::Bytes => STANDARD.encode(payload.bytes(field)?).into(),
-        Shape::Object(def) => nested(payload.bytes(field)?, def, depth)?,
+        Shape::Object(def) => object(payload.bytes(field)?, def, depth)?,
         Shape::List(_) | Shape::Map(_) => return Err(payload.wrong(field)),
         _ => special(shape, payload.bytes(field)?, field, depth)?,
     })
@@ -126,10 +127,12 @@ fn special(shape: &Shape, message: &[u8], field: &str, depth: usize) -> Result<V
     match shape {
         Shape::Time | Shape::MicroTime => read_time(shape, message, field),
         Shape::Quantity => {
-            let mut text = "0";
+            let mut text = "0".to_owned();
             wire::each_field(message, |number, payload| {
                 if number == 1 {
-                    text = payload.str(field)?;
+                    // Unlike in JSON, upstream allows no surrounding spaces here.
+                    text = Quantity::stored_text(&payload.text(field)?)
+                        .map_err(|why| Error::value(field, why))?;
                 }
                 Ok(())
             })?;
@@ -150,7 +153,7 @@ fn special(shape: &Shape, message: &[u8], field: &str, depth: usize) -> Result<V
             let mut items = Vec::new();
             wire::each_field(message, |number, payload| {
                 if number == 1 {
-                    items.push(payload.str(field)?.into());
+                    items.push(payload.text(field)?.into());
                 }
                 Ok(())
             })?;
@@ -174,24 +177,24 @@ fn read_time(shape: &Shape, message: &[u8], field: &str) -> Result<Value, Error>
         }
         Ok(())
     })?;
-    let misfit = |why: jiff::Error| Error::Value {
-        field: field.to_owned(),
-        why: why.to_string(),
-    };
-    let at = Timestamp::new(seconds, nanos).map_err(misfit)?;
+    let invalid = |why: jiff::Error| Error::value(field, why);
+    let at = Timestamp::from_second(seconds).map_err(invalid)?;
     Ok(match shape {
-        Shape::MicroTime => time::format_micro(at).into(),
+        Shape::MicroTime => {
+            let fraction = SignedDuration::from_micros((nanos / 1000).into());
+            time::format_micro(at.checked_add(fraction).map_err(invalid)?).into()
+        }
         _ => time::format_rfc3339(at).into(),
     })
 }
 
 fn read_int_or_string(message: &[u8], field: &str) -> Result<Value, Error> {
-    let (mut is_text, mut whole, mut text) = (false, 0, "");
+    let (mut is_text, mut whole, mut text) = (false, 0, String::new());
     wire::each_field(message, |number, payload| {
         match number {
             1 => is_text = payload.varint(field)? == 1,
             2 => whole = payload.varint(field)? as i32,
-            3 => text = payload.str(field)?,
+            3 => text = payload.text(field)?,
             _ => {}
         }
         Ok(())
@@ -199,7 +202,7 @@ fn read_int_or_string(message: &[u8], field: &str) -> Result<Value, Error> {
     Ok(if is_text { text.into() } else { whole.into() })
 }
 
-/// Embedded JSON, or an object framed like this one.
+/// Embedded JSON.
 fn read_raw(message: &[u8], field: &str) -> Result<Value, Error> {
     let mut raw: Option<&[u8]> = None;
     wire::each_field(message, |number, payload| {
@@ -211,19 +214,16 @@ fn read_raw(message: &[u8], field: &str) -> Result<Value, Error> {
     let Some(raw) = raw else {
         return Ok(Value::Null);
     };
-    if RAW_EXTENSIONS.contains(&field) && !is_framed(raw) {
-        serde_json::from_slice::<serde::de::IgnoredAny>(raw).map_err(|error| Error::Value {
-            field: field.to_owned(),
-            why: format!("invalid JSON: {error}"),
-        })?;
+    match decode::untyped(raw) {
+        Ok(value) => Ok(value),
+        Err(why) if RAW_EXTENSIONS.contains(&field) => {
+            Err(Error::value(field, format_args!("invalid JSON: {why}")))
+        }
+        Err(_) if raw.is_empty() => Ok(Value::Null),
+        // Upstream accepts any bytes, and then ignores the managedFields as malformed. A string has that effect too.
+        Err(_) if field == "fieldsV1" && serde_json::from_slice::<IgnoredAny>(raw).is_err() => Ok("".into()),
+        Err(why) => Err(Error::EmbeddedJson(why)),
     }
-    if raw.is_empty() {
-        return Ok(Value::Null);
-    }
-    if is_framed(raw) {
-        return super::decode(raw);
-    }
-    decode::untyped(raw).map_err(Error::EmbeddedJson)
 }
 
 /// apiextensions' unions.
@@ -234,10 +234,10 @@ fn read_schema(shape: &Shape, message: &[u8], field: &str, depth: usize) -> Resu
             (Shape::SchemaOrArray(def), 1)
             | (Shape::SchemaOrStrings(def), 1)
             | (Shape::SchemaOrBool(def), 2) => {
-                schema = Some(nested(payload.bytes(field)?, def, depth)?);
+                schema = Some(object(payload.bytes(field)?, def, depth)?);
             }
-            (Shape::SchemaOrArray(def), 2) => list.push(nested(payload.bytes(field)?, def, depth)?),
-            (Shape::SchemaOrStrings(_), 2) => list.push(payload.str(field)?.into()),
+            (Shape::SchemaOrArray(def), 2) => list.push(object(payload.bytes(field)?, def, depth)?),
+            (Shape::SchemaOrStrings(_), 2) => list.push(payload.text(field)?.into()),
             (Shape::SchemaOrBool(_), 1) => allows = payload.varint(field)? != 0,
             _ => {}
         }

@@ -32,6 +32,7 @@ pub struct Sparse {
 pub fn encode_sparse(object: &Value, def: &TypeDef, lengths: &[usize]) -> Result<Option<Sparse>, Error> {
     let mut out = Writer {
         lengths,
+        is_sparse: true,
         ..Writer::default()
     };
     message::put(&mut out, object, def)?;
@@ -58,6 +59,8 @@ pub fn metadata_len(message: &[u8]) -> usize {
 #[derive(Default)]
 pub(super) struct Writer<'a> {
     bytes: Vec<u8>,
+    /// Otherwise `LEFT_OUT` is a client's string like any other.
+    is_sparse: bool,
     lengths: &'a [usize],
     places: Vec<usize>,
     /// Whether a text was left out of which no length was told.
@@ -71,7 +74,7 @@ impl Writer<'_> {
 
     /// A field of JSON.
     pub(super) fn put_json(&mut self, number: u32, value: &Value) {
-        if value.as_str() != Some(LEFT_OUT) {
+        if !self.is_sparse || value.as_str() != Some(LEFT_OUT) {
             return wire::put_bytes(&mut self.bytes, number, &crate::json::to_vec_untyped(value));
         }
         let length = self.lengths.get(self.places.len());

@@ -44,6 +44,11 @@ impl<'a> Payload<'a> {
         std::str::from_utf8(self.bytes(field)?).map_err(|_| Error::Utf8)
     }
 
+    /// A string of an object. Go does not check it, and replaces invalid bytes when it writes JSON.
+    pub(super) fn text(self, field: &str) -> Result<String, Error> {
+        Ok(crate::decode::lossy_utf8(self.bytes(field)?).into_owned())
+    }
+
     pub(super) fn varint(self, field: &str) -> Result<u64, Error> {
         match self {
             Self::Varint(value) => Ok(value),
