@@ -4,12 +4,14 @@ mod extended;
 mod scopes;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod usage;
 
 pub use extended::{extended_claim_pod, extended_usage};
-use keelson_machinery::{GroupResource, meta};
+use keelson_machinery::{GroupResource, Quantity, meta};
 pub use scopes::in_scopes;
 use serde_json::Value;
+pub use unreadable::{unreadable_amount, unreadable_names};
 pub use usage::{PLAIN_COUNTS, tracks, usage, usage_at};
 
 use crate::json::{items, str_of};
@@ -90,6 +92,12 @@ fn add_usage(
     refuses_excess: bool,
 ) -> Result<Option<Value>, QuotaError> {
     let mut hard = list_from_json(&quota["status"]["hard"]);
+    // A limit that cannot be read allows nothing.
+    let limits = ["spec", "status"].into_iter().filter(|_| refuses_excess);
+    let unreadable: Vec<&str> = limits
+        .flat_map(|part| unreadable_names(&quota[part]["hard"]))
+        .collect();
+    hard.extend(unreadable.iter().map(|name| ((*name).to_owned(), Quantity::ZERO)));
     hard.retain(|name, _| tracks(resource, name) || more.contains_key(name));
     if hard.is_empty() || !in_scopes(resource, quota, object) {
         return Ok(None);
@@ -102,18 +110,20 @@ fn add_usage(
     }
     requested.retain(|name, quantity| quantity.sign() > 0 && hard.contains_key(name));
     let quota_name = || meta::name(quota).to_owned();
-    let is_pod = resource.group.is_empty() && resource.resource == "pods";
-    if is_pod && counted.is_none_or(|old| is_resized(&object["spec"], &old["spec"])) {
-        let missing = missing_resources(&object["spec"], &hard).join("; ");
-        if !missing.is_empty() {
-            return Err(QuotaError::MissingResources {
-                quota: quota_name(),
-                missing,
-            });
-        }
+    let must_specify = |missing: String| QuotaError::MissingResources {
+        quota: quota_name(),
+        missing,
+    };
+    if let Some(missing) = unspecified(resource, object, old, counted, &hard) {
+        return Err(must_specify(missing));
     }
     if old.is_some() && requested.is_empty() {
         return Ok(None);
+    }
+    if let Some(name) = unreadable.iter().find(|name| hard.contains_key(**name)) {
+        return Err(must_specify(format!(
+            "a valid quantity for the quota's hard limit of {name}"
+        )));
     }
     let used = list_from_json(&quota["status"]["used"]);
     let unknown: Vec<&str> = hard
@@ -145,6 +155,26 @@ fn add_usage(
         used: render(&used, &exceeded),
         limited: render(&hard, &exceeded),
     })
+}
+
+/// The amounts that a pod or claim must state before it can be charged. `counted` is `old` if that was in the quota's scope.
+fn unspecified(
+    resource: &GroupResource,
+    object: &Value,
+    old: Option<&Value>,
+    counted: Option<&Value>,
+    hard: &ResourceList,
+) -> Option<String> {
+    if !resource.group.is_empty() || !matches!(&*resource.resource, "pods" | "persistentvolumeclaims") {
+        return None;
+    }
+    if let Some(amount) = unreadable_amount(object, old) {
+        return Some(format!("a valid quantity for {amount}"));
+    }
+    let spec = &object["spec"];
+    let is_checked = resource.resource == "pods" && counted.is_none_or(|old| is_resized(spec, &old["spec"]));
+    let missing = is_checked.then(|| missing_resources(spec, hard).join("; "));
+    missing.filter(|missing| !missing.is_empty())
 }
 
 fn render(list: &ResourceList, names: &[&str]) -> String {

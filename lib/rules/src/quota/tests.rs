@@ -87,3 +87,39 @@ fn resize_must_specify_what_the_quota_limits() {
     );
     assert_eq!(charge(&PODS, &quota, &pod("1"), Some(&pod("1"))), Ok(None));
 }
+
+fn pod_with_memory(memory: &str) -> Value {
+    json!({"spec": {"containers": [{"name": "c", "resources": {"limits": {"memory": memory}}}]}})
+}
+
+#[test]
+fn refuses_an_unreadable_amount_unless_it_is_unchanged() {
+    let quota = json!({"metadata": {"name": "q"},
+        "status": {"hard": {"limits.memory": "32Mi"}, "used": {"limits.memory": "0"}}});
+    let junk = pod_with_memory("junk");
+    for old in [None, Some(&pod_with_memory("1Mi"))] {
+        assert_eq!(
+            charge(&PODS, &quota, &junk, old).unwrap_err().to_string(),
+            "failed quota: q: must specify a valid quantity for limits.memory of container c"
+        );
+    }
+    assert_eq!(charge(&PODS, &quota, &junk, Some(&junk)), Ok(None));
+    let padded = charge(&PODS, &quota, &pod_with_memory(" 64Mi"), None);
+    assert!(matches!(padded, Err(QuotaError::Exceeded { .. })), "{padded:?}");
+}
+
+#[test]
+fn unreadable_hard_limit_refuses_only_new_usage() {
+    let (small, large) = (pod_with_memory("1Mi"), pod_with_memory("2Mi"));
+    for part in ["spec", "status"] {
+        let quota = json!({"metadata": {"name": "q"}, part: {"hard": {"limits.memory": "junk"}}});
+        for old in [None, Some(&small)] {
+            assert_eq!(
+                charge(&PODS, &quota, &large, old).unwrap_err().to_string(),
+                "failed quota: q: must specify a valid quantity for the quota's hard limit of limits.memory"
+            );
+        }
+        assert_eq!(charge(&PODS, &quota, &small, Some(&large)), Ok(None));
+        assert_eq!(charge(&CLAIMS, &quota, &json!({}), None), Ok(None));
+    }
+}

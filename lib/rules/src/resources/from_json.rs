@@ -6,16 +6,11 @@ use serde_json::Value;
 use super::{Amounts, Container, PodResources, ResourceList};
 use crate::json::items;
 
-/// Parses a resource list. Invalid quantities are left out; validation reports them.
+/// Parses a resource list. Invalid quantities are left out, so a guard must refuse them first.
 pub fn list_from_json(list: &Value) -> ResourceList {
-    let parse = |value: &Value| match value {
-        Value::String(text) => Quantity::parse(text).ok(),
-        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
-        _ => None,
-    };
     let entries = list.as_object().into_iter().flatten();
     entries
-        .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
+        .filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value)?)))
         .collect()
 }
 
