@@ -38,6 +38,8 @@ pub(crate) const BIND_RETRY_PAUSES: [Duration; 3] = [
     Duration::from_millis(200),
     Duration::from_millis(400),
 ];
+/// The pause between the tries to learn whether a victim's deletion took effect, while the API server does not answer.
+pub(crate) const CONFIRMATION_PAUSE: Duration = Duration::from_secs(1);
 /// Devices allocated for one pod; this bounds the depth of the search.
 pub const DEVICES_PER_POD_MAX: usize = 256;
 /// The default `httpTimeout` of an extender.

@@ -226,6 +226,16 @@ impl Queue {
         }
     }
 
+    /// Treats a refused pod as if its attempt had just ended with an error.
+    pub(crate) fn retry_after_backoff(&mut self, uid: &Uid, now: Millis) {
+        if self.unschedulable.contains(uid)
+            && let Some(mut entry) = self.take(uid)
+        {
+            entry.failed_at = now;
+            self.back_off(uid.clone(), entry, true);
+        }
+    }
+
     /// When `pop` may next give a pod that it does not give now; `None` when only a change can bring one.
     pub fn next_due(&self) -> Option<Millis> {
         let backoff = self.backing_off.first().map(|((at, ..), _)| *at);

@@ -31,7 +31,7 @@ pub(crate) struct Details {
     pub required_drivers: HashMap<Box<str>, ()>,
     pub free_storage_bytes: HashMap<ObjectKey, i64>,
     pub claim_controllers: HashMap<ObjectKey, Box<str>>,
-    /// The pods that terminate because a scheduler preempted them.
+    /// The victims of preemption. Those of this scheduler count from the decision on, unless their deletion fails.
     pub preempted: HashSet<Uid>,
 }
 

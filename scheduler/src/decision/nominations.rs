@@ -49,20 +49,22 @@ impl Nominations {
         self.node_of.is_empty()
     }
 
+    /// The pods nominated to a node.
+    pub(crate) fn on(&self, node: &str) -> impl Iterator<Item = &Arc<Pod>> {
+        self.by_node.get(node).into_iter().flatten()
+    }
+
     /// Other pods nominated to a node whose priority is not below the pod's.
     pub fn ahead_of(&self, pod: &Pod, node: &str) -> Vec<Arc<Pod>> {
-        let Some(pods) = self.by_node.get(node) else {
-            return Vec::new();
-        };
-        let ahead = pods
-            .iter()
+        let ahead = self
+            .on(node)
             .filter(|p| p.uid != pod.uid && p.class.priority >= pod.class.priority);
         ahead.cloned().collect()
     }
 
     /// Pods nominated to a node whose priority is below this: they must look for another place.
     pub fn below(&self, priority: i32, node: &str) -> Vec<Arc<Pod>> {
-        let pods = self.by_node.get(node).into_iter().flatten();
-        pods.filter(|p| p.class.priority < priority).cloned().collect()
+        let lower = self.on(node).filter(|p| p.class.priority < priority);
+        lower.cloned().collect()
     }
 }

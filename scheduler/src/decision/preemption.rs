@@ -1,6 +1,7 @@
 //! DefaultPreemption: which pods of lower priority to delete so that a pod fits.
 //!
 //! Pure: it proposes a node and its victims; the driver deletes them, and the pod is tried again when they are gone.
+//! The watch shows a deletion late, so the victims count as preempted from the decision on (`Details::preempted`).
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1 as api;
 
 use crate::cache::cluster::NodeIndex;
-use crate::cache::objects::{Budget, ObjectKey, Objects};
+use crate::cache::objects::{Budget, ObjectKey};
 use crate::decision::diagnosis::{Diagnosis, histogram};
 use crate::decision::evaluate::{Input, full_check, shift_all};
 use crate::framework::plugins::{Cycle, NodeView, Reason};
@@ -119,18 +120,15 @@ fn try_node(input: Input, cycle: &mut Cycle, pod: &Pod, index: NodeIndex) -> Res
     shift_all(input.profile, cycle, &pod.class, index, &ahead, 1);
     let (verdict, _) = full_check(input.profile, cycle, &pod.class, NodeView { index, node: &node });
     let result = if verdict.fits() {
-        let (violating, harmless) = split_by_budgets(&input.cluster.objects, &lower);
         let mut victims = Vec::new();
         let mut violations = 0;
-        for (list, violates) in [(violating, 1), (harmless, 0)] {
-            for one in list {
-                if !put_back(input, cycle, pod, &mut node, index, &one) {
-                    violations += violates;
-                    victims.push(one);
-                }
+        for (one, violates) in reprieve_order(input, &lower) {
+            if !put_back(input, cycle, pod, &mut node, index, &one) {
+                violations += usize::from(violates);
+                victims.push(one);
             }
         }
-        Ok(victims).map(|victims| (victims, violations))
+        Ok((victims, violations))
     } else {
         Err(verdict.reasons().to_vec())
     };
@@ -173,20 +171,22 @@ fn importance(pod: &Pod) -> (Reverse<i32>, i64) {
     (Reverse(pod.class.priority), pod.started_s.unwrap_or(i64::MAX))
 }
 
-/// Pods whose deletion would break a disruption budget, and the others; budgets are used up in order.
-fn split_by_budgets(objects: &Objects, pods: &[Arc<Pod>]) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
+/// The order in which pods are spared, and whether the deletion of each would violate a disruption budget.
+///
+/// Violating pods come first. Pods that are already preempted come last, because sparing them saves nothing.
+fn reprieve_order(input: Input, by_importance: &[Arc<Pod>]) -> Vec<(Arc<Pod>, bool)> {
     let mut left: Vec<(ObjectKey, i32)> = Vec::new();
-    let violates = |pod: &Arc<Pod>, left: &mut Vec<(ObjectKey, i32)>| {
+    let mut order = Vec::from_iter(by_importance.iter().map(|pod| {
         let mut violates = false;
-        for (key, budget) in objects.budgets_of(pod) {
-            if budget.disrupted.iter().any(|name| *name == pod.name) {
-                continue;
+        for (key, budget) in input.cluster.objects.budgets_of(pod) {
+            if !budget.disrupted.contains(&pod.name) {
+                violates |= take(&mut left, key, budget) < 0;
             }
-            violates |= take(left, key, budget) < 0;
         }
-        violates
-    };
-    pods.iter().cloned().partition(|pod| violates(pod, &mut left))
+        (pod.clone(), violates)
+    }));
+    order.sort_by_key(|(pod, violates)| (input.cluster.details.preempted.contains(&pod.uid), !violates));
+    order
 }
 
 fn take(left: &mut Vec<(ObjectKey, i32)>, key: &ObjectKey, budget: &Budget) -> i32 {

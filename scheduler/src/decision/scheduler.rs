@@ -1,7 +1,7 @@
 //! The scheduler's state and decisions: takes in events, gives out one decision per waiting pod.
 //!
-//! Pure: no clock, no client. A decided pod is assumed to be on its node at once, so that the next decision counts it;
-//! the driver reports what became of the binding.
+//! Pure: no clock, no client. A decided pod is assumed to be on its node at once, and a victim to be terminating, so
+//! that the next decision counts them. The driver reports the writes that failed.
 //!
 //! Invariants: a pod is in the queue, under way (popped, its decision not yet reported), assumed, or placed, and never
 //! in two of these; what is assumed counts on its node exactly once, also after the watch shows it.
@@ -168,8 +168,6 @@ impl Scheduler {
         let pod = Arc::new(Pod::new(pod, &mut self.classes));
         if is_preempted {
             self.cluster.details.preempted.insert(pod.uid.clone());
-        } else {
-            self.cluster.details.preempted.remove(&pod.uid);
         }
         let wanted = pod
             .class
@@ -241,17 +239,16 @@ impl Scheduler {
         self.queue.upsert(pod, gated, now);
     }
 
-    /// Where a pod is nominated to, given its new version. Our own nomination stays while the API does not show it yet.
+    /// Where a pod is nominated to, given its new version. Our own nomination stays until the watch has shown it,
+    /// because events until then may carry an earlier one.
     fn nominated_node(&self, pod: &Pod) -> Option<Box<str>> {
         let own = self.nominations.node_of(&pod.uid);
         let before = self
             .queue
             .get(&pod.uid)
             .and_then(|old| old.nominated_node.as_deref());
-        let shown = pod.nominated_node.as_deref();
-        let keeps_own = own.is_some() && (shown == before || (shown.is_none() && own != before));
-        let node = if keeps_own { own } else { shown };
-        node.map(Box::from)
+        let unconfirmed = own.filter(|_| own != before);
+        unconfirmed.or(pod.nominated_node.as_deref()).map(Box::from)
     }
 
     fn pod_gone(&mut self, uid: &Uid, now: Millis) {
@@ -428,7 +425,7 @@ impl Scheduler {
                 }
                 self.end_nomination(&pod.uid, Some(&node), now);
                 self.nominations.set(&pod, Some(&node));
-                victims = candidate.victims;
+                victims = self.assume_preempted(candidate.victims);
                 let message = format!(
                     "{} preemption: found a potential placement for pod on node {node}, preempting {} victims",
                     diagnosis.message(None),
@@ -462,6 +459,30 @@ impl Scheduler {
         }
     }
 
+    /// Marks the victims of an earlier decision as deleting, so that only one deletion of a pod is under way.
+    fn assume_preempted(&mut self, mut victims: Vec<Arc<Pod>>) -> Vec<Arc<Pod>> {
+        for victim in victims.iter_mut().filter(|victim| !victim.deleting) {
+            if !self.cluster.details.preempted.insert(victim.uid.clone()) {
+                Arc::make_mut(victim).deleting = true;
+            }
+        }
+        victims
+    }
+
+    /// The driver could not make room for a pod, and did not delete the `spared` victims. The pod is tried again after
+    /// its backoff, and so are the other pods that waited for these victims.
+    pub(crate) fn making_room_failed(&mut self, uid: &Uid, spared: &[Arc<Pod>], now: Millis) {
+        for victim in spared {
+            self.cluster.details.preempted.remove(&victim.uid);
+        }
+        self.queue.retry_after_backoff(uid, now);
+        if let Some(node) = spared.first().and_then(|victim| victim.node.as_deref()) {
+            for waiting in self.nominations.on(node) {
+                self.queue.retry_after_backoff(&waiting.uid, now);
+            }
+        }
+    }
+
     /// The binding of a pod ended. After a failure the pod is tried again.
     pub fn bound(&mut self, uid: &Uid, success: bool, now: Millis) {
         if let Some(reservation) = self.cluster.objects.reservations.remove(uid) {
@@ -480,6 +501,7 @@ impl Scheduler {
             return;
         };
         self.node_of.remove(uid);
+        self.cluster.details.preempted.remove(uid);
         let removed = self.cluster.remove_pod(&assumed.node, uid);
         if !assumed.popped.pod.deleting {
             self.queue.requeue(assumed.popped, Failure::Error, now);

@@ -1,8 +1,8 @@
 //! The scheduling loop: hands events to the scheduler, asks it for decisions, and carries them out.
 //!
-//! One task owns the scheduler. Writes run beside it, at most `limits::WRITES_MAX` at a time; what became of a binding
-//! comes back through the same channel as the watches' events. Pods with a reservation may wait for minutes, so they are
-//! not counted as writes: `Context::volume_waits` limits their requests.
+//! One task owns the scheduler. Writes run beside it, at most `limits::WRITES_MAX` at a time; the results of bindings
+//! and deletions come back through the same channel as the watches' events. Pods with a reservation may wait for
+//! minutes, so they are not counted as writes: `Context::volume_waits` limits their requests.
 
 pub mod metrics;
 mod pod_fields;
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use keelson_base::Shutdown;
 use keelson_client::set_aside;
 use kube::Client;
@@ -142,6 +143,10 @@ impl Driver {
                 );
                 return;
             }
+            Input::NoRoomMade(uid, spared) => {
+                self.scheduler.making_room_failed(&uid, &spared, now);
+                Message::Written(uid)
+            }
         };
         match message {
             Message::Observed(observed) => {
@@ -183,7 +188,7 @@ impl Driver {
             return false;
         };
         let (context, pod, attempts) = (self.context.clone(), popped.pod.clone(), popped.attempts);
-        let decision = match self.decide(popped.clone()).await {
+        let mut decision = match self.decide(popped.clone()).await {
             Ok(decision) => decision,
             Err(error) => {
                 let now = self.now();
@@ -192,18 +197,23 @@ impl Driver {
                 self.write(pod.uid.clone(), async move {
                     report_error(&context, &pod, keelson_base::error::chain(error.as_ref())).await;
                     count(&context, &pod, "error", began);
-                    Message::Written(pod.uid.clone())
+                    Input::Message(Message::Written(pod.uid.clone()))
                 });
                 return true;
             }
         };
         context.metrics.algorithm.observe(began.elapsed().as_secs_f64());
-        let waiter = match &decision {
+        let waiter = match &mut decision {
             Decision::Bind {
                 reservation: Some(reservation),
                 ..
             } => Some(self.waits.add(&pod, reservation, context.volume_waits.clone())),
-            _ => None,
+            Decision::Bind { .. } => None,
+            Decision::Refuse { victims, .. } => {
+                // A victim that still waits for its volumes or devices only has to give up the node.
+                victims.retain(|victim| !self.waits.cancel(&victim.uid));
+                None
+            }
         };
         self.writes += usize::from(waiter.is_none());
         self.write(
@@ -229,7 +239,7 @@ impl Driver {
     }
 
     /// Runs a pod's write in the background, after its previous one.
-    fn write(&mut self, uid: Uid, write: impl Future<Output = Message> + Send + 'static) {
+    fn write(&mut self, uid: Uid, write: impl Future<Output = Input> + Send + 'static) {
         let (ends, ended) = oneshot::channel();
         let (previous, sender) = (self.written.insert(uid, ended), self.sender.clone());
         tokio::spawn(async move {
@@ -237,10 +247,10 @@ impl Driver {
                 // Nothing is ever sent: the sender is dropped when the write has ended.
                 _ = previous.await;
             }
-            let message = write.await;
+            let result = write.await;
             drop(ends);
             // The loop may be gone at shutdown.
-            _ = sender.send(Input::Message(message)).await;
+            _ = sender.send(result).await;
         });
     }
 }
@@ -251,7 +261,7 @@ async fn carry_out(
     waiter: Option<Waiter>,
     began: Instant,
     attempts: u32,
-) -> Message {
+) -> Input {
     match decision {
         Decision::Bind {
             pod,
@@ -272,10 +282,8 @@ async fn carry_out(
                 let age_s = jiff::Timestamp::now().as_second() - pod.created_s;
                 context.metrics.observe_scheduled(attempts, age_s.max(0) as f64);
             }
-            Message::Bound {
-                uid: pod.uid.clone(),
-                success,
-            }
+            let uid = pod.uid.clone();
+            Input::Message(Message::Bound { uid, success })
         }
         Decision::Refuse {
             pod,
@@ -285,16 +293,17 @@ async fn carry_out(
             deallocation,
         } => {
             count(&context, &pod, "unschedulable", began);
-            refuse(&context, &pod, message, nomination, &victims).await;
-            if let Some(claim) = deallocation
-                && let Err(error) = writes::deallocate(&context.client, &claim).await
-            {
-                tracing::warn!(
-                    pod = pod.full_name(),
-                    "cannot deallocate a ResourceClaim: {error}"
-                );
+            // The nomination is written first, because it reserves the room that is about to be made.
+            report_refusal(&context, &pod, message, &nomination).await;
+            let made = match (&nomination, deallocation) {
+                (Nomination::Node(node), _) => preempt(&context, &pod, node, victims).await,
+                (_, Some(claim)) => deallocate(&context, &pod, &claim).await,
+                _ => Ok(()),
+            };
+            match made {
+                Ok(()) => Input::Message(Message::Written(pod.uid.clone())),
+                Err(Spared(victims)) => Input::NoRoomMade(pod.uid.clone(), victims),
             }
-            Message::Written(pod.uid.clone())
         }
     }
 }
@@ -333,12 +342,13 @@ async fn bind_reserved(
         serde_json::json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}});
     write_status(context, pod, Some(nomination)).await;
     let prepared = tokio::select! {
-        prepared = prebind::prepare(&context.client, pod, reservation, &mut waiter) => prepared,
-        () = signals.pod_gone.notified() => {
-            let note = "the pod was deleted while its volumes and devices were being prepared".to_owned();
-            context.recorder.record(Occurrence::new(pod, "Warning", "FailedScheduling", "Scheduling", note));
-            return false;
-        }
+        prepared = prebind::prepare(&context.client, pod, reservation, &mut waiter) => Some(prepared),
+        () = signals.cancelled.notified() => None,
+    };
+    let Some(prepared) = prepared.filter(|_| signals.end_wait()) else {
+        let note = "the pod was deleted or preempted while its volumes and devices were being prepared";
+        record_failure(context, pod, note.to_owned());
+        return false;
     };
     // A timeout ends the wait without a permit.
     waiter.acquire().await;
@@ -386,61 +396,61 @@ async fn report_error(context: &Context, pod: &Arc<Pod>, error: String) {
         &Nomination::Keep,
         jiff::Timestamp::now(),
     );
-    context.recorder.record(Occurrence::new(
-        pod,
-        "Warning",
-        "FailedScheduling",
-        "Scheduling",
-        error,
-    ));
+    record_failure(context, pod, error);
     write_status(context, pod, patch).await;
 }
 
-async fn refuse(
-    context: &Context,
-    pod: &Arc<Pod>,
-    message: String,
-    nomination: Nomination,
-    victims: &[Arc<Pod>],
-) {
+async fn report_refusal(context: &Context, pod: &Pod, message: String, nomination: &Nomination) {
     tracing::debug!(pod = pod.full_name(), message, "unschedulable");
-
-    let note = message.clone();
-    context.recorder.record(Occurrence::new(
-        pod,
-        "Warning",
-        "FailedScheduling",
-        "Scheduling",
-        note,
-    ));
-    // The nomination first: it is what makes the room that is about to be made this pod's.
-    let patch = writes::refusal_patch(
-        pod,
-        "Unschedulable",
-        &message,
-        &nomination,
-        jiff::Timestamp::now(),
-    );
+    let patch = writes::refusal_patch(pod, "Unschedulable", &message, nomination, jiff::Timestamp::now());
+    record_failure(context, pod, message);
     write_status(context, pod, patch).await;
-    let Nomination::Node(node) = &nomination else {
-        return;
-    };
+}
+
+fn record_failure(context: &Context, pod: &Pod, note: String) {
+    let occurrence = Occurrence::new(pod, "Warning", "FailedScheduling", "Scheduling", note);
+    context.recorder.record(occurrence);
+}
+
+/// The victims that were not deleted, after a failure to make room.
+struct Spared(Vec<Arc<Pod>>);
+
+/// Deletes the victims in order. After a failure the pod cannot fit, so the remaining ones are spared.
+async fn preempt(context: &Context, pod: &Pod, node: &str, mut victims: Vec<Arc<Pod>>) -> Result<(), Spared> {
     context.metrics.preemption_attempts.inc();
     context.metrics.preemption_victims.observe(victims.len() as f64);
-    for victim in victims.iter().filter(|v| !v.deleting) {
-        match writes::evict(&context.client, pod, victim).await {
-            Ok(()) => {
-                let note = format!("Preempted by pod {} on node {node}", pod.uid.0);
-                context
-                    .recorder
-                    .record(Occurrence::new(victim, "Normal", "Preempted", "Preempting", note));
-            }
-            Err(error) => {
-                let (error, victim) = (keelson_base::error::chain(&error), victim.full_name());
-                tracing::warn!(pod = pod.full_name(), victim, error, "cannot preempt");
-            }
+    victims.retain(|victim| !victim.deleting);
+    for (at, victim) in victims.iter().enumerate() {
+        if let Err(error) = writes::evict(&context.client, pod, victim).await {
+            let error = keelson_base::error::chain(&error);
+            tracing::warn!(
+                pod = pod.full_name(),
+                victim = victim.full_name(),
+                error,
+                "cannot preempt"
+            );
+            // The error may describe a pod of another namespace, so the event leaves it out.
+            let note = format!("cannot delete a victim on node {node}; see the scheduler's log");
+            record_failure(context, pod, note);
+            return Err(Spared(victims.split_off(at)));
         }
+        let note = format!("Preempted by pod {} on node {node}", pod.uid.0);
+        let occurrence = Occurrence::new(victim, "Normal", "Preempted", "Preempting", note);
+        context.recorder.record(occurrence);
     }
+    Ok(())
+}
+
+async fn deallocate(context: &Context, pod: &Pod, claim: &ResourceClaim) -> Result<(), Spared> {
+    writes::deallocate(&context.client, claim).await.map_err(|error| {
+        let note = format!(
+            "cannot deallocate a ResourceClaim: {}",
+            keelson_base::error::chain(&error)
+        );
+        tracing::warn!(pod = pod.full_name(), "{note}");
+        record_failure(context, pod, note);
+        Spared(Vec::new())
+    })
 }
 
 async fn write_status(context: &Context, pod: &Pod, patch: Option<serde_json::Value>) {

@@ -24,7 +24,7 @@ use crate::cache::observed::{ObjectChange, Observed};
 use crate::limits::EVENTS_MAX;
 use crate::model::labels::{Labels, Selector};
 use crate::model::node::Node;
-use crate::model::pod::Uid;
+use crate::model::pod::{Pod, Uid};
 use crate::model::volume::{BoundVolume, Capacity, Claim, Class, installed_drivers};
 
 /// What the loop's channel carries.
@@ -48,6 +48,8 @@ pub(crate) enum Input {
     Detail(Detail),
     /// What follows from the change of one object, with its name.
     Object(String, Vec<Input>),
+    /// Like `Message::Written`, but room could not be made for the pod. These victims were not deleted.
+    NoRoomMade(Uid, Vec<Arc<Pod>>),
 }
 
 fn observed(event: Observed) -> [Input; 1] {

@@ -13,7 +13,7 @@ use crate::decision::preemption::DISRUPTION_REASON;
 use crate::decision::scheduler::Nomination;
 use crate::driver::prebind::{PrebindError, extended};
 use crate::extenders::ExtenderError;
-use crate::limits::BIND_RETRY_PAUSES;
+use crate::limits::{BIND_RETRY_PAUSES, CONFIRMATION_PAUSE};
 use crate::model::pod::Pod;
 use crate::requests::Objects;
 
@@ -122,7 +122,7 @@ fn preemption_patch(preemptor: &Pod, victim: &Pod, now: Timestamp) -> Value {
     json!({"metadata": {"uid": victim.uid.0}, "status": {"conditions": [condition]}})
 }
 
-/// Deletes a victim, saying why in its status first.
+/// Deletes a victim, saying why in its status first. After an error, the victim has not been deleted.
 pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(), kube::Error> {
     patch_status(
         client,
@@ -139,7 +139,24 @@ pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(),
         preconditions: Some(same),
         ..DeleteParams::default()
     };
-    ignore_missing(pods.delete(&victim.name, &params).await)
+    match ignore_missing(pods.delete(&victim.name, &params).await) {
+        Err(_) if is_deleted(&pods, victim).await => Ok(()),
+        result => result,
+    }
+}
+
+/// A deletion can take effect although its request fails, so this waits until the API server says which is the case.
+async fn is_deleted(pods: &Objects<api::Pod>, victim: &Pod) -> bool {
+    loop {
+        match pods.get_opt(&victim.name).await {
+            Ok(found) => {
+                let same = found.filter(|pod| pod.metadata.uid.as_deref() == Some(&victim.uid.0));
+                return same.is_none_or(|pod| pod.metadata.deletion_timestamp.is_some());
+            }
+            Err(error) if is_transient(&error) => tokio::time::sleep(CONFIRMATION_PAUSE).await,
+            Err(_) => return false,
+        }
+    }
 }
 
 fn ignore_missing(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
@@ -151,8 +168,50 @@ fn ignore_missing(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::vec::IntoIter;
+
+    use parking_lot::Mutex;
+
     use super::*;
     use crate::testing::pod;
+
+    type Answer = (u16, Value);
+
+    fn status(code: u16) -> Answer {
+        let reason = if code == 404 { "NotFound" } else { "" };
+        (code, json!({"kind": "Status", "code": code, "reason": reason}))
+    }
+
+    /// A client whose requests get these answers in order, and the answers that are still unused.
+    fn answering(answers: Vec<Answer>) -> (Client, Arc<Mutex<IntoIter<Answer>>>) {
+        let answers = Arc::new(Mutex::new(answers.into_iter()));
+        let remaining = answers.clone();
+        let server = tower::service_fn(move |_| {
+            let (code, body) = answers.lock().next().expect("no further request is expected");
+            let body = kube::client::Body::from(body.to_string().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        (Client::new(server, "default"), remaining)
+    }
+
+    #[tokio::test]
+    async fn reads_the_victim_after_a_failed_deletion() {
+        let found = |metadata| (200, json!({"metadata": metadata}));
+        let terminating = json!({"uid": "victim", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        for (answers, is_deleted) in [
+            (vec![status(403), found(json!({"uid": "victim"}))], false),
+            (vec![status(504), status(503), found(terminating)], true),
+            (vec![status(500), status(404)], true),
+            (vec![status(409), found(json!({"uid": "successor"}))], true),
+            (vec![status(500), status(403)], false),
+        ] {
+            let (client, remaining) = answering([vec![status(200)], answers.clone()].concat());
+            let evicted = evict(&client, &pod("a", "{}"), &pod("victim", "{}")).await;
+            assert_eq!(evicted.is_ok(), is_deleted, "{answers:?}: {evicted:?}");
+            assert_eq!(remaining.lock().len(), 0, "{answers:?}");
+        }
+    }
 
     #[tokio::test]
     async fn retries_binding_on_transient_errors_only() {
@@ -162,15 +221,8 @@ mod tests {
             (vec![500, 409], false),
             (vec![404], false),
         ] {
-            let answers = std::sync::Arc::new(parking_lot::Mutex::new(codes.clone().into_iter()));
-            let remaining = answers.clone();
-            let server = tower::service_fn(move |_| {
-                let code: u16 = answers.lock().next().unwrap_or(201);
-                let status = json!({"kind": "Status", "code": code}).to_string();
-                let body = kube::client::Body::from(status.into_bytes());
-                std::future::ready(http::Response::builder().status(code).body(body))
-            });
-            let bound = bind(&Client::new(server, "default"), &pod("a", "{}"), "n").await;
+            let (client, remaining) = answering(Vec::from_iter(codes.iter().copied().map(status)));
+            let bound = bind(&client, &pod("a", "{}"), "n").await;
             assert_eq!(bound.is_ok(), is_bound, "{codes:?}: {bound:?}");
             assert_eq!(remaining.lock().len(), 0, "{codes:?}");
         }

@@ -2,6 +2,7 @@
 
 mod devices;
 mod nominations;
+mod preemption;
 mod storage;
 
 use serde_json::{Value, json};

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use keelson_rules::extended_resources;
 use kube::ResourceExt;
@@ -27,7 +28,15 @@ pub(crate) struct Waits {
 #[derive(Default)]
 pub(crate) struct Signals {
     pub(super) claim_changed: Notify,
-    pub(crate) pod_gone: Notify,
+    pub(crate) cancelled: Notify,
+    has_ended: AtomicBool,
+}
+
+impl Signals {
+    /// Ends the wait, to bind the pod or to cancel it. Returns false if the other has come first.
+    pub(crate) fn end_wait(&self) -> bool {
+        !self.has_ended.swap(true, Ordering::Relaxed)
+    }
 }
 
 /// One pod's side of the wait. It holds a permit only while the pod makes requests.
@@ -78,6 +87,13 @@ impl Waits {
         true
     }
 
+    /// Keeps a waiting pod from being bound. Returns false if it does not wait, or its binding has begun.
+    pub(crate) fn cancel(&self, uid: &Uid) -> bool {
+        let signals = self.pods.get(uid).map(|(_, signals)| signals);
+        let ended = signals.filter(|signals| signals.end_wait());
+        ended.inspect(|signals| signals.cancelled.notify_one()).is_some()
+    }
+
     /// Wakes the pods that an event concerns.
     pub(crate) fn observe(&self, event: &Observed) {
         let signals = |uid: &Uid| self.pods.get(uid).map(|(_, signals)| signals);
@@ -87,7 +103,7 @@ impl Waits {
             pod.claim_changed.notify_one();
         }
         match event {
-            Observed::PodGone(uid) => signals(uid).into_iter().for_each(|pod| pod.pod_gone.notify_one()),
+            Observed::PodGone(uid) => _ = self.cancel(uid),
             Observed::Object(
                 ObjectChange::Claim(key, _) | ObjectChange::Devices(DeviceChange::Claim(key, _)),
             ) => self.wake(key),
@@ -215,13 +231,25 @@ mod tests {
     }
 
     #[test]
+    fn wait_ends_with_either_a_binding_or_a_cancellation() {
+        let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
+        let [binding, waiting] = ["a", "b"].map(|name| add(&mut waits, name, "shared", &permits));
+        assert!(binding.signals.end_wait());
+        assert_eq!(
+            ["a", "b", "c"].map(|uid| waits.cancel(&Uid(uid.into()))),
+            [false, true, false]
+        );
+        assert!(!waiting.signals.end_wait());
+    }
+
+    #[test]
     fn keeps_early_signals_and_forgets_removed_pods() {
         let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
         let [first, mut second] = ["a", "b"].map(|name| add(&mut waits, name, "shared", &permits));
         let [a, b] = ["a", "b"].map(|uid| Uid(uid.into()));
         waits.observe(&Observed::PodGone(a.clone()));
-        assert!(is_ready(pin!(first.signals.pod_gone.notified())));
-        assert!(!is_ready(pin!(second.signals.pod_gone.notified())));
+        assert!(is_ready(pin!(first.signals.cancelled.notified())));
+        assert!(!is_ready(pin!(second.signals.cancelled.notified())));
         assert!(waits.remove(&a));
         waits.observe(&claim_event("shared"));
         assert!(is_ready(pin!(second.wait_for_change())));

@@ -32,7 +32,16 @@ fn preemptor_waits_only_for_preempted_pods() {
         };
         assert!(message.ends_with(end), "{message}");
         world.see(Observed::PodGone(Uid("ending".into())));
-        assert!(world.scheduler.cluster.details.preempted.is_empty());
+        let preempted = Vec::from_iter(
+            world
+                .scheduler
+                .cluster
+                .details
+                .preempted
+                .iter()
+                .map(|uid| &*uid.0),
+        );
+        assert_eq!(preempted, if waits { vec![] } else { vec!["running"] });
     }
 }
 
