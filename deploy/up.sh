@@ -12,6 +12,7 @@
 . "$repo/deploy/lib/build.sh"
 . "$repo/deploy/lib/workers.sh"
 . "$repo/deploy/lib/autostart.sh"
+. "$repo/deploy/images/programs.sh"
 
 build=yes profile=local sample=yes autostart=yes runtime= crun= node= nodes= subnet=
 addons=()
@@ -66,10 +67,11 @@ apt_install() {
 
 install_missing() {
     local missing=() pair
-    for pair in gcc:build-essential containerd:containerd runc:runc nft:nftables ip:iproute2 \
-        conntrack:conntrack busybox:busybox-static; do
+    for pair in containerd:containerd runc:runc nft:nftables ip:iproute2 conntrack:conntrack; do
         command -v "${pair%%:*}" > /dev/null || missing+=("${pair##*:}")
     done
+    gcc_links_statically || missing+=(build-essential)
+    busybox_has_httpd || missing+=(busybox-static)
     [ $build = no ] || command -v protoc > /dev/null || missing+=(protobuf-compiler)
     [ $build = no ] || [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
@@ -136,7 +138,7 @@ runs_containers() {
     local bundle id=keelson-probe-$$ oci_version=1.0.0
     # containerd 2 writes a version that older builds of crun reject.
     ! containerd --version | grep -qE ' v?2\.[0-9]' || oci_version=1.2.0
-    bundle=$(mktemp -d) && mkdir "$bundle/rootfs" && cp "$(command -v busybox)" "$bundle/rootfs/busybox" &&
+    bundle=$(mktemp -d) && install_program busybox "$bundle/rootfs" / &&
         "$1" spec --bundle "$bundle" &&
         sed -i 's|"sh"|"/busybox", "true"|; s|"terminal": true|"terminal": false|' "$bundle/config.json" &&
         sed -i "s|\"ociVersion\": \"[^\"]*|\"ociVersion\": \"$oci_version|" "$bundle/config.json" &&

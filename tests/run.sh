@@ -153,7 +153,7 @@ fi
 
 # Each of these uses one core. shellcheck takes longest, and continues beside the build.
 in_turn shellcheck &
-in_turn rustfmt dashboard-checks workflows book kubectl-choice runner release-resume dependencies python-lints
+in_turn rustfmt dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies python-lints
 if [[ $mode = due || ! -e $logs/failures ]] && selects 'build|cluster|machines|qemu'; then prepare; fi
 wait
 [ "$mode" = due ] || stop_on_failure

@@ -12,6 +12,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 . "$here/archive.sh"
+. "$here/programs.sh"
 
 if [ ! "$out/pause.tar" -nt "$here/pause.c" ] || [ ! "$out/pause.tar" -nt "$here/build.sh" ]; then
     mkdir -p "$work/pause"
@@ -20,10 +21,11 @@ if [ ! "$out/pause.tar" -nt "$here/pause.c" ] || [ ! "$out/pause.tar" -nt "$here
 fi
 [ "${2:-}" != pause ] || exit 0
 if [ ! "$out/web.tar" -nt "$here/web-init" ] || [ ! "$out/web.tar" -nt "$here/fetch" ] || [ ! "$out/web.tar" -nt "$here/build.sh" ]; then
+    busybox_has_httpd || { echo "error: the image needs a busybox with httpd: install busybox-static" >&2; exit 1; }
     root=$work/web
     mkdir -p "$root"/{bin,sbin,etc,tmp,www,root,var}
     chmod 1777 "$root/tmp"
-    cp "$(command -v busybox)" "$root/bin/busybox"
+    install_program busybox "$root" /bin
     for applet in $("$root/bin/busybox" --list); do
         [ -e "$root/bin/$applet" ] || ln -s busybox "$root/bin/$applet"
     done
@@ -32,10 +34,7 @@ if [ ! "$out/web.tar" -nt "$here/web-init" ] || [ ! "$out/web.tar" -nt "$here/fe
     install -m 755 "$here/web-init" "$root/web-init"
     install -m 755 "$here/fetch" "$root/bin/fetch"
     # A resolver that follows resolv.conf's search list as programs do: glibc's, by getent.
-    install -m 755 "$(command -v getent)" "$root/bin/getent"
-    for library in $(ldd "$(command -v getent)" | grep -o '/[^ ]*'); do
-        install -D "$library" "$root$library"
-    done
+    install_program getent "$root" /bin
     printf 'hosts: files dns\n' > "$root/etc/nsswitch.conf"
     archive web:1 "$root" '["/web-init"]'
 fi

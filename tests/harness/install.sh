@@ -2,6 +2,8 @@
 # Installs the Debian packages and the test runner that the quick and ci tiers need, where they are missing. Needs root.
 #   install.sh [PACKAGE...]      these packages too
 set -euo pipefail
+# shellcheck source=deploy/images/programs.sh
+. "$(dirname "$(realpath "$0")")/../../deploy/images/programs.sh"
 
 missing=()
 for name; do
@@ -9,7 +11,7 @@ for name; do
 done
 command -v protoc > /dev/null || missing+=(protobuf-compiler)
 [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
-command -v gcc > /dev/null || missing+=(build-essential)
+gcc_links_statically || missing+=(build-essential)
 command -v etcd > /dev/null || missing+=(etcd-server)
 command -v etcdctl > /dev/null || missing+=(etcd-client)
 command -v nft > /dev/null || missing+=(nftables)
@@ -21,7 +23,7 @@ command -v mkfs.ext4 > /dev/null || missing+=(e2fsprogs)
 command -v containerd > /dev/null || missing+=(containerd runc)
 command -v crun > /dev/null || missing+=(crun)
 [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-command -v busybox > /dev/null || missing+=(busybox-static)
+busybox_has_httpd || missing+=(busybox-static)
 command -v debootstrap > /dev/null || missing+=(debootstrap)
 command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
 command -v openssl > /dev/null || missing+=(openssl)

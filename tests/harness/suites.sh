@@ -77,6 +77,7 @@ run_suite() {
 
         clippy) lint_rust ;;
         kubectl-choice) deploy/kubectl/test.sh ;;
+        sample-image) deploy/images/test.sh ;;
         runner) tests/harness/test.sh && $machines/test-steps.sh ;;
         release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;

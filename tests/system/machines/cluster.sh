@@ -12,6 +12,8 @@ key=$(printf '%064d' 7)
 . "$here/assert.sh"
 # shellcheck source=tests/system/machines/steps.sh
 . "$here/steps.sh"
+# shellcheck source=deploy/images/programs.sh
+. "$repo/deploy/images/programs.sh"
 
 # configure_systemd_cgroups NAME: takes effect at containerd's next start.
 configure_systemd_cgroups() {
@@ -108,13 +110,7 @@ add_programs() {
 }
 
 # add_curl NAME: this host's, because the base system has none.
-add_curl() {
-    local file
-    install "$(command -v curl)" "$work/$1/usr/bin/"
-    ldd "$(command -v curl)" | grep -o '/[^ ]*' | while read -r file; do
-        [ -e "$work/$1$file" ] || install -D "$file" "$work/$1$file"
-    done
-}
+add_curl() { install_program curl "$work/$1" /usr/bin; }
 
 # write_broken_program FILE: it accepts any settings, so that only the health gate finds that it does not start.
 write_broken_program() {

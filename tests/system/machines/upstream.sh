@@ -2,14 +2,16 @@
 # Makes machines into a cluster of upstream's kubeadm, without a registry; sourced after cluster.sh, not run.
 # shellcheck source=deploy/images/archive.sh
 . "$repo/deploy/images/archive.sh"
+# shellcheck source=deploy/images/programs.sh
+. "$repo/deploy/images/programs.sh"
 reference=$("$repo/tests/harness/reference/fetch.sh" kubernetes)
 
 # pack_programs IMAGE ENTRYPOINT FILE...: an image with these programs and their libraries, and what is in $work/rootfs.
 pack_programs() {
-    local out=$work/images root=$work/rootfs library
+    local out=$work/images root=$work/rootfs
     mkdir -p "$root"/{bin,run}
     cp "${@:3}" "$root/bin/"
-    for library in $(ldd "${@:3}" 2> /dev/null | grep -o '\s/[^ ]*' | sort -u); do install -D "$library" "$root$library"; done
+    add_libraries "$root" "${@:3}"
     archive "$1:1" "$root" "$2"
     rm -r "$root" "$work/archive"
 }

@@ -2,9 +2,11 @@
 # Runs a command under Debian's kernel, for tests that need modules which the host lacks. qemu emulates the machine in
 # software, without a network card. It sees the host's files, and its writes stay in memory.
 #   kernel.sh COMMAND...
-# Needs qemu-system-x86, busybox-static and kmod. The kernel is cached in $KEELSON_KERNEL.
+# Needs qemu-system-x86, busybox and kmod. The kernel is cached in $KEELSON_KERNEL.
 # While it computes, its clock counts a nanosecond per instruction, so slow emulation causes no timeouts.
 set -euo pipefail
+# shellcheck source=deploy/images/programs.sh
+. "$(dirname "$(realpath "$0")")/../../../deploy/images/programs.sh"
 kernel=${KEELSON_KERNEL:-/var/lib/keelson/kernel}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -18,7 +20,7 @@ fi
 version=$(basename "$kernel"/lib/modules/*)
 
 mkdir -p "$work"/initrd/{modules,host,memory,new}
-cp "$(command -v busybox)" "$work/initrd/"
+install_program busybox "$work/initrd" /
 number=10
 while read -r module; do
     cp "$module" "$work/initrd/modules/$((number++)).ko"
