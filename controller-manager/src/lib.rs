@@ -23,6 +23,7 @@ pub mod controllers;
 mod trigger_time;
 
 mod claims;
+mod clock;
 mod conditions;
 mod discovery;
 mod history;

@@ -1,9 +1,11 @@
 //! Objects and a fake API client for tests.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::clock::Now;
 use crate::pod_cache::CachedPod;
 
 /// A pod as the cache holds it after decoding.
@@ -19,6 +21,20 @@ pub fn object<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
 /// A time in Unix seconds.
 pub fn at(second: i64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(second).expect("the time is in range")
+}
+
+/// A time on the monotonic clock, in seconds from an arbitrary origin.
+pub fn instant(second: i64) -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *ORIGIN + Duration::from_secs(second.try_into().expect("the time is not negative"))
+}
+
+/// The same second on both clocks.
+pub fn both_clocks(second: i64) -> Now {
+    Now {
+        wall: at(second),
+        monotonic: instant(second),
+    }
 }
 
 /// A client whose requests `respond` answers, given the method and URL.

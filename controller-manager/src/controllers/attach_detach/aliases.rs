@@ -62,7 +62,7 @@ mod tests {
 
     use super::super::decide::reconcile;
     use super::*;
-    use crate::testing::{at, object};
+    use crate::testing::{both_clocks, object};
 
     fn alias(name: &str, nodes: &[&str]) -> (Arc<PersistentVolume>, Vec<Wanted>) {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "h"}});
@@ -90,7 +90,7 @@ mod tests {
             former_nodes: Vec::new(),
             forces: true,
         };
-        let actions = reconcile(&seen, at(0)).actions;
+        let actions = reconcile(&seen, both_clocks(0)).actions;
         assert_eq!(actions.len(), 1);
         assert_eq!(actions[0].body["spec"]["source"]["persistentVolumeName"], "b");
     }
@@ -107,7 +107,7 @@ mod tests {
                 forces: true,
             };
             assert!(lacks_attachment(&seen));
-            assert!(reconcile(&seen, at(0)).actions.is_empty(), "{node}");
+            assert!(reconcile(&seen, both_clocks(0)).actions.is_empty(), "{node}");
         }
     }
 }

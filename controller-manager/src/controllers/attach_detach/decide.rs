@@ -1,7 +1,7 @@
 //! Decides to which nodes one volume is attached. Pure.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume};
@@ -14,6 +14,7 @@ use keelson_rules::taints::{self, OUT_OF_SERVICE};
 use serde_json::json;
 
 use super::{names, refusal};
+use crate::clock::{Now, time_left};
 use crate::controllers::node_lifecycle::ready;
 use crate::pod_cache::CachedPod;
 
@@ -38,7 +39,7 @@ pub struct Attachment {
     /// Its node, if there is one.
     pub node: Option<Arc<Node>>,
     /// Since when no pod needs it.
-    pub idle_since: Timestamp,
+    pub idle_since: Instant,
 }
 
 /// The observed state of one volume.
@@ -61,7 +62,7 @@ impl Observed {
 
 /// Attaches the volume where pods need it, and detaches it where none does and the node has unmounted it. A node's
 /// status lists the volume only while it is attached: it is updated after an attach and before a detach.
-pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
+pub fn reconcile(seen: &Observed, now: Now) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(source) = seen.source() {
         attach(seen, source, &mut plan);
@@ -74,10 +75,10 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         ) {
             (Some((node, wanted)), false) => {
                 plan.actions.extend(report_attached(seen, attachment, node));
-                report_timeout(seen, &attachment.object, wanted, now, &mut plan);
+                report_timeout(seen, &attachment.object, wanted, now.wall, &mut plan);
             }
             (_, true) => {}
-            _ => detach(seen, attachment, now, &mut plan),
+            _ => detach(seen, attachment, now.monotonic, &mut plan),
         }
     }
     plan
@@ -222,7 +223,7 @@ pub fn prune(node: &Node, attachment_exists: impl Fn(&str) -> bool) -> Plan {
     ))
 }
 
-fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut Plan) {
+fn detach(seen: &Observed, attachment: &Attachment, now: Instant, plan: &mut Plan) {
     let delete = Action::delete(attachment.object.as_ref());
     let left = unmount_wait_left(attachment.idle_since, now);
     let Some(node) = &attachment.node else {
@@ -254,9 +255,8 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
 }
 
 /// The time until a force-detach from an unready node; `None` once it has passed.
-pub fn unmount_wait_left(idle_since: Timestamp, now: Timestamp) -> Option<Duration> {
-    let idle_for = Duration::try_from(now.duration_since(idle_since)).unwrap_or_default();
-    UNMOUNT_WAIT.checked_sub(idle_for).filter(|left| !left.is_zero())
+pub fn unmount_wait_left(idle_since: Instant, now: Instant) -> Option<Duration> {
+    Some(time_left(UNMOUNT_WAIT, idle_since, now)).filter(|left| !left.is_zero())
 }
 
 /// Whether an unneeded volume can be detached from the node now. If not, the plan waits.
@@ -347,6 +347,7 @@ pub(super) mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::testing::{at, both_clocks, instant};
 
     const VOLUME: &str = "kubernetes.io/csi/d^h";
 
@@ -371,7 +372,7 @@ pub(super) mod tests {
         Attachment {
             object: read(json!({"metadata": {"name": name}, "spec": spec, "status": {"attached": attached}})),
             node: Some(node.clone()),
-            idle_since: Timestamp::UNIX_EPOCH,
+            idle_since: instant(0),
         }
     }
 
@@ -382,16 +383,24 @@ pub(super) mod tests {
         }
     }
 
-    fn plan(mode: &str, wanted: Vec<Wanted>, attachments: Vec<Attachment>, seconds: i64) -> Plan {
+    fn observed(mode: &str) -> Observed {
         let spec = json!({"accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h"}});
-        let seen = Observed {
+        Observed {
             volume: Some(read(json!({"metadata": {"name": "pv"}, "spec": spec}))),
-            wanted,
-            attachments,
+            wanted: Vec::new(),
+            attachments: Vec::new(),
             former_nodes: Vec::new(),
             forces: true,
+        }
+    }
+
+    fn plan(mode: &str, wanted: Vec<Wanted>, attachments: Vec<Attachment>, seconds: i64) -> Plan {
+        let seen = Observed {
+            wanted,
+            attachments,
+            ..observed(mode)
         };
-        reconcile(&seen, Timestamp::from_second(seconds).unwrap())
+        reconcile(&seen, both_clocks(seconds))
     }
 
     /// The verb and target of each action; for nodes, also the number of attached volumes.
@@ -504,7 +513,7 @@ pub(super) mod tests {
                 former_nodes: Vec::new(),
                 forces: true,
             };
-            events(&reconcile(&seen, Timestamp::UNIX_EPOCH))
+            events(&reconcile(&seen, both_clocks(0)))
         };
         assert!(after(VOLUME).is_empty());
         let detached = after("kubernetes.io/csi/d^other");
@@ -557,6 +566,20 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn step_of_the_wall_clock_forces_no_detach() {
+        let silent = node("a", "Unknown", &[VOLUME], &[VOLUME]);
+        let seen = Observed {
+            attachments: vec![attachment(&silent, true)],
+            ..observed("ReadWriteOnce")
+        };
+        let now = Now {
+            wall: at(9999),
+            monotonic: instant(60),
+        };
+        assert_eq!(reconcile(&seen, now), Plan::after(Duration::from_secs(300)));
+    }
+
+    #[test]
     fn deleted_node_keeps_its_volume_without_force_detach() {
         let mut lost = attachment(&node("a", "Unknown", &[VOLUME], &[VOLUME]), true);
         lost.node = None;
@@ -567,6 +590,6 @@ pub(super) mod tests {
             former_nodes: Vec::new(),
             forces: false,
         };
-        assert!(reconcile(&seen, crate::testing::at(9999)).actions.is_empty());
+        assert!(reconcile(&seen, both_clocks(9999)).actions.is_empty());
     }
 }

@@ -4,8 +4,8 @@
 //! mounting a ReadWriteOnce disk.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use keelson_controller::Plan;
 use keelson_rules::iscsi::{PREFIX, volume_name};
@@ -48,7 +48,7 @@ pub struct Holder {
     /// The Node object was deleted or replaced; the machine may still have the disk mounted.
     pub is_deleted: bool,
     /// Since when no pod there wants the volume.
-    pub idle_since: Option<Timestamp>,
+    pub idle_since: Option<Instant>,
 }
 
 /// What is known of one volume.
@@ -63,7 +63,7 @@ pub struct Observed {
 }
 
 /// The holders now, given those of the previous round.
-pub fn next_holders(seen: &Observed, before: &[Holder], now: Timestamp) -> Vec<Holder> {
+pub fn next_holders(seen: &Observed, before: &[Holder], now: Instant) -> Vec<Holder> {
     let same = |a: &Node, b: &Node| a.metadata.name == b.metadata.name;
     let present = seen.attached.iter().map(|node| {
         let since = before
@@ -89,7 +89,7 @@ pub fn next_holders(seen: &Observed, before: &[Holder], now: Timestamp) -> Vec<H
 }
 
 /// Detaches the volume from nodes that have released it, and attaches it where its access modes allow.
-pub fn reconcile(seen: &Observed, holders: &[Holder], now: Timestamp) -> Plan {
+pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Plan {
     let mut plan = Plan::nothing();
     for holder in holders {
         let Some(since) = holder.idle_since else { continue };
@@ -131,6 +131,7 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Timestamp) -> Plan {
 mod tests {
     use super::decide::tests::{events, node, read, wanted};
     use super::*;
+    use crate::testing::instant;
 
     const DISK: &str = "kubernetes.io/iscsi/p:iqn.x:1";
 
@@ -148,10 +149,7 @@ mod tests {
     }
 
     fn after(seconds: i64, seen: &Observed, before: &[Holder]) -> Vec<String> {
-        let (first, now) = (
-            next_holders(seen, before, Timestamp::UNIX_EPOCH),
-            Timestamp::from_second(seconds).unwrap(),
-        );
+        let (first, now) = (next_holders(seen, before, instant(0)), instant(seconds));
         events(&reconcile(seen, &next_holders(seen, &first, now), now))
     }
 

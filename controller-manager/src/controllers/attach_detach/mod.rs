@@ -12,18 +12,19 @@ mod users;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Instant;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Controller, Failure, Plan, Queue};
+use keelson_controller::{Failure, Plan, Queue};
 use keelson_rules::taints;
 use parking_lot::Mutex;
 
 use self::decide::{Attachment, Observed, Wanted};
 use self::users::UsedClaim;
 use super::{node_lifecycle, persistentvolume_binder as binder};
+use crate::clock::{Now, Timed, TimedController};
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
@@ -69,7 +70,7 @@ pub fn start(context: &Context) {
     attacher.wake(&queue);
     attacher.wake_recreated(&queue);
     attacher.wake_iscsi(&queue);
-    context.run(Arc::new(attacher), queue, SOURCE, WORKERS);
+    context.run(Arc::new(Timed(attacher)), queue, SOURCE, WORKERS);
 }
 
 fn queue_iscsi(queue: &Queue<Key>, names: Vec<String>) {
@@ -98,7 +99,7 @@ struct Attacher {
     drivers: Informer<CSIDriver>,
     forces: bool,
     /// Since when no pod has needed each attachment, by name.
-    idle: Mutex<HashMap<String, Timestamp>>,
+    idle: Mutex<HashMap<String, Instant>>,
     /// The nodes that had each iSCSI volume when it was last planned.
     holders: Mutex<HashMap<String, Vec<iscsi::Holder>>>,
 }
@@ -217,7 +218,7 @@ impl Attacher {
         });
     }
 
-    fn plan_iscsi(&self, name: &str, now: Timestamp) -> Plan {
+    fn plan_iscsi(&self, name: &str, now: Instant) -> Plan {
         let volumes = self.volumes.by_index(iscsi::INDEX, name);
         let mut pods = self.pods.by_index(iscsi::INDEX, name);
         pods.extend(
@@ -250,17 +251,17 @@ impl Attacher {
     }
 
     /// A volume that needs attachment is planned with its disk. Any other only loses its attachments.
-    fn plan_volume(&self, name: &str, now: Timestamp) -> Plan {
+    fn plan_volume(&self, name: &str, now: Now) -> Plan {
         let volume = self.volumes.get("", name);
         if let Some(volume) = volume.as_deref().filter(|volume| self.attaches(volume)) {
             queue_disk(&self.queue, volume);
             return Plan::nothing();
         }
         let attachments = self.attachments.by_index(BY_VOLUME, name);
-        decide::reconcile(&self.observe(volume, Vec::new(), attachments, now), now)
+        decide::reconcile(&self.observe(volume, Vec::new(), attachments, now.monotonic), now)
     }
 
-    fn plan_disk(&self, disk: &str, now: Timestamp) -> Plan {
+    fn plan_disk(&self, disk: &str, now: Now) -> Plan {
         let (mut all, mut attachments) = (Vec::new(), Vec::new());
         for volume in self.volumes.by_index(aliases::INDEX, disk) {
             if self.attaches(&volume) {
@@ -271,7 +272,7 @@ impl Attacher {
             }
         }
         let (volume, wanted) = aliases::merge(all);
-        let mut seen = self.observe(volume, wanted, attachments, now);
+        let mut seen = self.observe(volume, wanted, attachments, now.monotonic);
         seen.former_nodes = self.former_nodes(disk, &seen);
         decide::reconcile(&seen, now)
     }
@@ -307,7 +308,7 @@ impl Attacher {
         volume: Option<Arc<PersistentVolume>>,
         wanted: Vec<Wanted>,
         mut attachments: Vec<Arc<VolumeAttachment>>,
-        now: Timestamp,
+        now: Instant,
     ) -> Observed {
         let is_wanted = |attachment: &VolumeAttachment| {
             let nodes = wanted.iter().map(|wanted| &wanted.node.metadata.name);
@@ -433,14 +434,12 @@ impl Attacher {
     }
 }
 
-impl Controller for Attacher {
-    fn name(&self) -> &'static str {
-        "persistentvolume-attach-detach-controller"
-    }
+impl TimedController for Attacher {
+    const NAME: &'static str = "persistentvolume-attach-detach-controller";
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plan(&self, key: &Key, now: Now, _: Option<&Failure>) -> Plan {
         match key.namespace.as_str() {
-            iscsi::INDEX => self.plan_iscsi(&key.name, now),
+            iscsi::INDEX => self.plan_iscsi(&key.name, now.monotonic),
             ATTACHMENT_CHANGED => self.record_on_pods(&key.name),
             NODE => self.nodes.get("", &key.name).map_or_else(Plan::nothing, |node| {
                 decide::prune(&node, |name| self.attachments.get("", name).is_some())

@@ -1,31 +1,29 @@
 //! The growing delay between replacements of a daemon pod that keeps failing on a node.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use jiff::{SignedDuration, Timestamp};
-
-const INITIAL: SignedDuration = SignedDuration::from_secs(1);
-const MAX: SignedDuration = SignedDuration::from_mins(15);
+const INITIAL: Duration = Duration::from_secs(1);
+const MAX: Duration = Duration::from_secs(15 * 60);
 /// An entry is dropped after this long without a failure, which also bounds the map.
-const RESET_AFTER: SignedDuration = SignedDuration::from_mins(30);
+const RESET_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// A DaemonSet's UID and generation, and a node's name.
 pub(super) type BackoffKey = (String, i64, String);
 
 /// The time of the last replacement, and the delay before the next.
 #[derive(Default)]
-pub(super) struct Backoff(HashMap<BackoffKey, (Timestamp, SignedDuration)>);
+pub(super) struct Backoff(HashMap<BackoffKey, (Instant, Duration)>);
 
 impl Backoff {
     /// Records a replacement, or returns the time until one is allowed. The first is not delayed.
-    pub(super) fn try_replace(&mut self, key: BackoffKey, now: Timestamp) -> Result<(), Duration> {
+    pub(super) fn try_replace(&mut self, key: BackoffKey, now: Instant) -> Result<(), Duration> {
         self.0
             .retain(|_, (last, _)| now.duration_since(*last) < RESET_AFTER);
         let delay = match self.0.get(&key) {
             None => INITIAL,
             Some(&(last, delay)) if now.duration_since(last) < delay => {
-                return Err((delay - now.duration_since(last)).unsigned_abs());
+                return Err(delay - now.duration_since(last));
             }
             Some(&(_, delay)) => (delay * 2).min(MAX),
         };
@@ -37,14 +35,14 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::at;
+    use crate::testing::instant;
 
     #[test]
     fn delay_doubles_and_resets() {
         let mut backoff = Backoff::default();
         let mut replace = |second| {
             backoff
-                .try_replace(BackoffKey::default(), at(second))
+                .try_replace(BackoffKey::default(), instant(second))
                 .map_err(|left| left.as_secs())
         };
         assert_eq!(

@@ -10,18 +10,19 @@ mod rollout;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::selector;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use self::backoff::Backoff;
+use crate::clock::{Now, Timed, TimedController};
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
 use crate::pod_cache::CachedPod;
@@ -67,7 +68,7 @@ pub fn start(context: &Context) {
         revisions,
         backoff: Mutex::default(),
     };
-    context.run(Arc::new(controller), queue, NAME, workers);
+    context.run(Arc::new(Timed(controller)), queue, NAME, workers);
 }
 
 fn selects(set: &DaemonSet, labels: Option<&selector::Labels>) -> bool {
@@ -83,12 +84,10 @@ struct Sets {
     backoff: Mutex<Backoff>,
 }
 
-impl Controller for Sets {
-    fn name(&self) -> &'static str {
-        NAME
-    }
+impl TimedController for Sets {
+    const NAME: &'static str = NAME;
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plan(&self, key: &Key, now: Now, _: Option<&Failure>) -> Plan {
         let Some(set) = self.sets.get_key(key) else {
             return Plan::nothing();
         };
@@ -138,7 +137,7 @@ struct NodeState {
     pods: Vec<Arc<CachedPod>>,
 }
 
-fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
+fn reconcile(seen: &Observed, now: Now) -> Plan {
     let set = seen.set;
     let Some(spec) = &set.spec else {
         return Plan::nothing();
@@ -175,9 +174,9 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     let hash = history::hash(&current);
     let node_states = node_states(seen, spec);
     let mut plan = Plan::nothing();
-    let (mut create, mut delete) = manage(seen, &node_states, hash, &mut plan, now);
+    let (mut create, mut delete) = manage(seen, &node_states, hash, &mut plan, now.monotonic);
     if create.is_empty() && delete.is_empty() {
-        (create, delete) = rollout::step(spec, &node_states, hash, now);
+        (create, delete) = rollout::step(spec, &node_states, hash, now.wall);
     }
     delete.extend(unscheduled_without_node(seen));
     let failed = |verb: &str| format!("Error {verb}: {{error}}");
@@ -193,7 +192,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
             .on_failure(Note::warning(set, "FailedCreate", failed("creating")))
     }));
     plan.actions.extend(surplus_revisions(seen, spec, &current));
-    status(seen, spec, &node_states, hash, &mut plan, now);
+    status(seen, spec, &node_states, hash, &mut plan, now.wall);
     plan
 }
 
@@ -314,7 +313,7 @@ fn manage(
     node_states: &[NodeState],
     hash: &str,
     plan: &mut Plan,
-    now: Timestamp,
+    now: Instant,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut create, mut delete) = (Vec::new(), Vec::new());
     let surges = seen
@@ -364,7 +363,7 @@ fn replace_finished(
     node: &str,
     plan: &mut Plan,
     delete: &mut Vec<Arc<CachedPod>>,
-    now: Timestamp,
+    now: Instant,
 ) {
     let set = seen.set;
     if pods::phase(pod) == "Failed" {

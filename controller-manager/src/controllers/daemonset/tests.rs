@@ -100,7 +100,7 @@ fn decide(
         name_taken: &|_| false,
         backoff: &Mutex::default(),
     };
-    reconcile(&seen, Timestamp::from_second(1000).unwrap())
+    reconcile(&seen, crate::testing::both_clocks(1000))
 }
 
 fn writes(plan: &Plan) -> Vec<String> {

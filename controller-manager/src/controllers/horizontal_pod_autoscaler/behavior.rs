@@ -1,14 +1,13 @@
 //! Limits the rate of scaling by stabilization windows, policies and replica bounds.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerSpec,
 };
 
 /// The longest window and period that the API accepts.
-const HISTORY_S: i64 = 3600;
+const HISTORY_S: i32 = 3600;
 /// The most entries in each list of a history.
 const HISTORY_MAX: usize = 512;
 
@@ -17,9 +16,9 @@ pub struct History {
     /// The scale-down window of an autoscaler that sets none.
     default_window_s: i32,
     /// The latest time of each recommended count.
-    recommendations: Vec<(i64, i32)>,
+    recommendations: Vec<(Instant, i32)>,
     /// Pods added, or removed where negative.
-    changes: Vec<(i64, i32)>,
+    changes: Vec<(Instant, i32)>,
 }
 
 /// A condition's reason and message.
@@ -79,17 +78,17 @@ fn down(behavior: Option<&HorizontalPodAutoscalerBehavior>, default_window_s: i3
 
 impl History {
     /// Earlier recommendations are unknown, so the current count stands in for them and delays the first scale-down.
-    pub fn new(default_window: Duration, current: i32, now: Timestamp) -> Self {
+    pub fn new(default_window: Duration, current: i32, now: Instant) -> Self {
         Self {
             default_window_s: i32::try_from(default_window.as_secs()).unwrap_or(i32::MAX),
-            recommendations: vec![(now.as_second(), current)],
+            recommendations: vec![(now, current)],
             changes: Vec::new(),
         }
     }
 
     /// Records a scaling event.
-    pub fn changed(&mut self, by: i32, now: Timestamp) {
-        remember(&mut self.changes, by, now.as_second(), HISTORY_S);
+    pub fn changed(&mut self, by: i32, now: Instant) {
+        remember(&mut self.changes, by, now, HISTORY_S);
     }
 
     /// Applies stabilization and limits to `desired`.
@@ -98,12 +97,11 @@ impl History {
         spec: &HorizontalPodAutoscalerSpec,
         current: i32,
         desired: i32,
-        now: Timestamp,
+        now: Instant,
     ) -> Allowed {
-        let now_s = now.as_second();
         let behavior = spec.behavior.as_ref();
         let (up, down) = (up(behavior), down(behavior, self.default_window_s));
-        let (lowest, highest) = self.recent_range(&up, &down, desired, now_s);
+        let (lowest, highest) = self.recent_range(&up, &down, desired, now);
         // Without a behavior, an earlier recommendation also drives a scale-up that the rate limit cut short.
         let stable = if behavior.is_some() {
             current.clamp(lowest, highest)
@@ -114,8 +112,8 @@ impl History {
         remember(
             &mut self.recommendations,
             desired,
-            now_s,
-            HISTORY_S.max(self.default_window_s.into()),
+            now,
+            HISTORY_S.max(self.default_window_s),
         );
         let able = match stable == desired {
             true => ("ReadyForNewScale", "recommended size matches current size"),
@@ -129,8 +127,8 @@ impl History {
             ),
         };
         let (replicas, limited) = match stable.cmp(&current) {
-            std::cmp::Ordering::Greater => self.bounded_up(spec, &up, current, stable, now_s),
-            std::cmp::Ordering::Less => self.bounded_down(spec, &down, current, stable, now_s),
+            std::cmp::Ordering::Greater => self.bounded_up(spec, &up, current, stable, now),
+            std::cmp::Ordering::Less => self.bounded_down(spec, &down, current, stable, now),
             std::cmp::Ordering::Equal => (stable, None),
         };
         let free = (
@@ -150,12 +148,12 @@ impl History {
         up: &HPAScalingRules,
         down: &HPAScalingRules,
         desired: i32,
-        now_s: i64,
+        now: Instant,
     ) -> (i32, i32) {
         let recent = |rules: &HPAScalingRules| {
-            let since = now_s - i64::from(rules.stabilization_window_seconds.unwrap_or(0));
+            let window_s = rules.stabilization_window_seconds.unwrap_or(0);
             let all = self.recommendations.iter();
-            all.filter(move |(at, _)| *at > since)
+            all.filter(move |(at, _)| is_within(window_s, *at, now))
                 .map(|(_, replicas)| *replicas)
         };
         (
@@ -165,9 +163,11 @@ impl History {
     }
 
     /// The replica count at the start of a policy's period.
-    fn before(&self, policy: &HPAScalingPolicy, current: i32, now_s: i64) -> i32 {
-        let since = now_s - i64::from(policy.period_seconds);
-        let recent = self.changes.iter().filter(|(at, _)| *at > since);
+    fn before(&self, policy: &HPAScalingPolicy, current: i32, now: Instant) -> i32 {
+        let recent = self
+            .changes
+            .iter()
+            .filter(|(at, _)| is_within(policy.period_seconds, *at, now));
         recent.fold(current, |before, (_, by)| before.saturating_sub(*by))
     }
 
@@ -177,10 +177,10 @@ impl History {
         rules: &HPAScalingRules,
         current: i32,
         desired: i32,
-        now_s: i64,
+        now: Instant,
     ) -> (i32, Option<Explanation>) {
         let limit = |policy: &HPAScalingPolicy| {
-            let before = self.before(policy, current, now_s);
+            let before = self.before(policy, current, now);
             match policy.type_.as_str() {
                 "Pods" => before.saturating_add(policy.value),
                 _ => (f64::from(before) * (1.0 + f64::from(policy.value) / 100.0)).ceil() as i32,
@@ -220,10 +220,10 @@ impl History {
         rules: &HPAScalingRules,
         current: i32,
         desired: i32,
-        now_s: i64,
+        now: Instant,
     ) -> (i32, Option<Explanation>) {
         let limit = |policy: &HPAScalingPolicy| {
-            let before = self.before(policy, current, now_s);
+            let before = self.before(policy, current, now);
             match policy.type_.as_str() {
                 "Pods" => before.saturating_sub(policy.value),
                 _ => (f64::from(before) * (1.0 - f64::from(policy.value) / 100.0)) as i32,
@@ -257,21 +257,22 @@ impl History {
     }
 }
 
-fn remember(list: &mut Vec<(i64, i32)>, value: i32, now_s: i64, keep_s: i64) {
-    list.retain(|(at, _)| *at > now_s - keep_s);
+fn is_within(window_s: i32, at: Instant, now: Instant) -> bool {
+    u64::try_from(window_s).is_ok_and(|window_s| now.duration_since(at).as_secs() < window_s)
+}
+
+fn remember(list: &mut Vec<(Instant, i32)>, value: i32, now: Instant, keep_s: i32) {
+    list.retain(|(at, _)| is_within(keep_s, *at, now));
     if list.len() >= HISTORY_MAX {
         list.remove(0);
     }
-    list.push((now_s, value));
+    list.push((now, value));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn at(seconds: i64) -> Timestamp {
-        Timestamp::from_second(seconds).unwrap()
-    }
+    use crate::testing::instant as at;
 
     fn history(current: i32) -> History {
         History::new(Duration::from_secs(300), current, at(0))
@@ -330,7 +331,7 @@ mod tests {
     #[test]
     fn history_is_bounded() {
         let mut list = Vec::new();
-        (0..1000).for_each(|value| remember(&mut list, value, 0, HISTORY_S));
+        (0..1000).for_each(|value| remember(&mut list, value, at(0), HISTORY_S));
         assert_eq!((list.len(), list[0].1), (HISTORY_MAX, 1000 - HISTORY_MAX as i32));
     }
 

@@ -16,7 +16,7 @@ mod usage;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
@@ -33,6 +33,7 @@ use self::cached::CachedAutoscaler;
 use self::read::ScaleTarget;
 use self::reading::Reading;
 use self::status::Outcome;
+use crate::clock::Now;
 use crate::context::Context;
 use crate::discovery;
 use crate::pod_cache::CachedPod;
@@ -172,9 +173,9 @@ impl Autoscaler {
         scale: Scale,
         path: String,
     ) -> (Outcome, Vec<Note>) {
-        let (spec, now) = (&scaler.spec, Timestamp::now());
+        let (spec, now) = (&scaler.spec, Now::read());
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
-        let history = self.history(key, current, now);
+        let history = self.history(key, current, now.monotonic);
         let (mut outcome, mut notes) = (Outcome::new(current), Vec::new());
         let (wanted, why) = match status::check_bounds(scaler, current) {
             Some(status::WithoutMetrics::Off) => {
@@ -191,7 +192,7 @@ impl Autoscaler {
                     pods: self.selected(&key.namespace, selector),
                     replicas: (current, status.replicas),
                     tolerances: status::tolerances(spec.behavior.as_ref(), self.settings.tolerance),
-                    now,
+                    now: now.wall,
                 };
                 outcome.readings = read::all(&self.client, spec, &scale_target).await;
                 notes = failures(scaler, &outcome.readings);
@@ -202,7 +203,7 @@ impl Autoscaler {
                         return (outcome, notes);
                     }
                 };
-                let allowed = history.lock().allow(spec, current, desired, now);
+                let allowed = history.lock().allow(spec, current, desired, now.monotonic);
                 outcome.allowed = Some(allowed);
                 (allowed.replicas, why)
             }
@@ -216,7 +217,7 @@ impl Autoscaler {
         let message = format!("New size: {wanted}; reason: {why}");
         notes.push(match &result {
             Ok(()) => {
-                history.lock().changed(wanted - current, now);
+                history.lock().changed(wanted - current, now.monotonic);
                 Note::normal(scaler, "SuccessfulRescale", message)
             }
             Err(error) => Note::warning(scaler, "FailedRescale", format!("{message}; error: {error}")),
@@ -225,7 +226,7 @@ impl Autoscaler {
         (outcome, notes)
     }
 
-    fn history(&self, key: &Key, current: i32, now: Timestamp) -> Arc<Mutex<History>> {
+    fn history(&self, key: &Key, current: i32, now: Instant) -> Arc<Mutex<History>> {
         let new = || {
             Arc::new(Mutex::new(History::new(
                 self.downscale_stabilization,

@@ -183,11 +183,11 @@ fn bounds_apply_without_metrics() {
 fn rescale_is_reported() {
     let scaler = scaler();
     let mut outcome = Outcome::new(2);
-    outcome.allowed = Some(History::new(Duration::ZERO, 2, Timestamp::UNIX_EPOCH).allow(
+    outcome.allowed = Some(History::new(Duration::ZERO, 2, crate::testing::instant(0)).allow(
         &scaler.spec,
         2,
         4,
-        Timestamp::UNIX_EPOCH,
+        crate::testing::instant(0),
     ));
     outcome.set = Some(Ok(4));
     let next = status::next(&scaler, outcome, Timestamp::UNIX_EPOCH);
