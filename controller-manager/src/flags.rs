@@ -158,7 +158,7 @@ struct SigningFlags {
 /// Node lifecycle and pod garbage.
 #[derive(Debug, Args)]
 struct NodeFlags {
-    /// No effect: each node is checked when its grace period expires.
+    /// Time for which a node must be unready before it may be tainted NoExecute.
     #[arg(long, value_parser = duration::parse, default_value = "5s")]
     node_monitor_period: Duration,
     /// Time without a heartbeat after which a node's status becomes Unknown.
@@ -190,11 +190,6 @@ impl TryFrom<Flags> for Config {
     fn try_from(flags: Flags) -> anyhow::Result<Self> {
         table::check_names(&flags.controllers)?;
         flags.unused.warn();
-        if flags.node.node_monitor_period != Duration::from_secs(5) {
-            tracing::warn!(
-                "--node-monitor-period has no effect here: each node is checked when its grace period expires"
-            );
-        }
         if flags.cluster_name != "kubernetes" {
             tracing::warn!("--cluster-name has no effect here: only cloud controllers use it");
         }

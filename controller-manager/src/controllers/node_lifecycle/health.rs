@@ -1,27 +1,9 @@
-//! Heartbeat timeouts, and the taints and labels derived from a node's conditions.
+//! A node's conditions, and the taints and labels derived from them.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_rules::taints;
-
-/// The heartbeat timeouts.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
-    pub grace_s: i64,
-    pub startup_grace_s: i64,
-}
-
-impl Timeouts {
-    /// Seconds until the node's heartbeat times out; zero or less once it has.
-    pub(super) fn left_s(&self, node: &Node, since: Timestamp, heartbeat: Timestamp, now: Timestamp) -> i64 {
-        // A node that never posted its status is starting.
-        if condition(node, "Ready").is_none() {
-            return self.startup_grace_s - (now.as_second() - since.as_second());
-        }
-        self.grace_s - (now.as_second() - heartbeat.as_second())
-    }
-}
+use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 
 fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
@@ -31,6 +13,11 @@ fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
 /// Status of the Ready condition; "Unknown" when there is none.
 pub(in crate::controllers) fn ready(node: &Node) -> &str {
     condition(node, "Ready").map_or("Unknown", |c| c.status.as_str())
+}
+
+/// Whether the node has a Ready condition. One without it is starting.
+pub(super) fn has_posted(node: &Node) -> bool {
+    condition(node, "Ready").is_some()
 }
 
 /// Whether the node itself posted its status between two versions.
@@ -104,10 +91,15 @@ pub(super) fn no_execute(node: &Node) -> Option<&'static str> {
     }
 }
 
-/// Whether this controller manages the NoSchedule taints with this key.
-pub(super) fn is_managed(key: &str) -> bool {
-    matches!(
-        key,
+/// Whether this is one of the two NoExecute taints of unready nodes.
+pub(in crate::controllers) fn is_readiness_taint(taint: &Taint) -> bool {
+    taint.effect == NO_EXECUTE && matches!(taint.key.as_str(), taints::NOT_READY | taints::UNREACHABLE)
+}
+
+/// Whether this controller adds and removes the taint.
+pub(super) fn is_managed(taint: &Taint) -> bool {
+    let is_of_condition = matches!(
+        taint.key.as_str(),
         taints::NOT_READY
             | taints::UNREACHABLE
             | taints::UNSCHEDULABLE
@@ -115,7 +107,8 @@ pub(super) fn is_managed(key: &str) -> bool {
             | taints::DISK_PRESSURE
             | taints::PID_PRESSURE
             | taints::NETWORK_UNAVAILABLE
-    )
+    );
+    (is_of_condition && taint.effect == NO_SCHEDULE) || is_readiness_taint(taint)
 }
 
 /// The node with its beta OS and architecture labels set from the stable ones; `None` if they match.

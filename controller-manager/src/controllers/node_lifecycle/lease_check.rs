@@ -1,7 +1,7 @@
 //! Reads a node's Lease from the API server before the node is marked unhealthy, because the cache may be behind.
 
-use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -11,7 +11,7 @@ use kube::Api;
 use kube::api::ListParams;
 use parking_lot::Mutex;
 
-use super::Heartbeat;
+use super::monitor::{Heartbeat, Monitor};
 use crate::context::Context;
 
 /// Leases that are read at once.
@@ -22,24 +22,24 @@ pub(super) fn start(
     context: &Context,
     api: Api<Lease>,
     cache: Informer<Lease>,
-    heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>>,
+    monitor: Arc<Mutex<Monitor>>,
     nodes: Queue<Key>,
 ) -> Queue<Key> {
     let queue = Queue::default();
     context.drive("node_lease_check", queue.clone(), WORKERS, move |node: Key| {
-        let (api, cache, heartbeats, nodes) = (api.clone(), cache.clone(), heartbeats.clone(), nodes.clone());
+        let (api, cache, monitor, nodes) = (api.clone(), cache.clone(), monitor.clone(), nodes.clone());
         async move {
-            let expired = heartbeats.lock().get(&node.name).map(|heartbeat| heartbeat.at);
+            let expired = monitor.lock().heartbeat(&node.name).map(|heartbeat| heartbeat.at);
             // The controller manager may list all Leases, but get only its own.
             let named = ListParams::default().fields(&format!("metadata.name={}", node.name));
             let live = api.list(&named).await?.items.first().and_then(renewal);
             let cached = cache
                 .get(super::LEASE_NAMESPACE, &node.name)
                 .and_then(|lease| renewal(&lease));
-            if let Some(heartbeat) = heartbeats.lock().get_mut(&node.name)
+            if let Some(heartbeat) = monitor.lock().heartbeat(&node.name)
                 && Some(heartbeat.at) == expired
             {
-                *heartbeat = checked(*heartbeat, live, cached, Timestamp::now());
+                *heartbeat = checked(*heartbeat, live, cached, Instant::now());
             }
             nodes.add(node);
             Ok(None)
@@ -62,18 +62,12 @@ pub(super) fn is_renewal(event: &Event<Lease>) -> bool {
 }
 
 /// A renewal that neither the cache nor the last check has shown is a heartbeat.
-fn checked(
-    before: Heartbeat,
-    live: Option<Timestamp>,
-    cached: Option<Timestamp>,
-    now: Timestamp,
-) -> Heartbeat {
+fn checked(before: Heartbeat, live: Option<Timestamp>, cached: Option<Timestamp>, now: Instant) -> Heartbeat {
     let is_renewed = live.is_some() && live != cached && live != before.checked_renewal;
     Heartbeat {
         at: if is_renewed { now } else { before.at },
         confirmed_last: (!is_renewed).then_some(before.at),
         checked_renewal: live,
-        ..before
     }
 }
 
@@ -82,7 +76,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::at;
+    use crate::testing::{at, instant};
 
     #[test]
     fn only_a_new_renewal_time_is_a_heartbeat() {
@@ -102,10 +96,10 @@ mod tests {
     #[test]
     fn renewal_that_the_cache_lacks_counts_once() {
         let (cached, live) = (Some(at(1)), Some(at(40)));
-        assert!(checked(Heartbeat::default(), cached, cached, at(50)).is_confirmed_last());
-        assert!(checked(Heartbeat::default(), None, cached, at(50)).is_confirmed_last());
-        let renewed = checked(Heartbeat::default(), live, cached, at(50));
-        assert_eq!((renewed.at, renewed.is_confirmed_last()), (at(50), false));
-        assert!(checked(renewed, live, cached, at(100)).is_confirmed_last());
+        assert!(checked(Heartbeat::new(instant(0)), cached, cached, instant(50)).is_confirmed_last());
+        assert!(checked(Heartbeat::new(instant(0)), None, cached, instant(50)).is_confirmed_last());
+        let renewed = checked(Heartbeat::new(instant(0)), live, cached, instant(50));
+        assert_eq!((renewed.at, renewed.is_confirmed_last()), (instant(50), false));
+        assert!(checked(renewed, live, cached, instant(100)).is_confirmed_last());
     }
 }

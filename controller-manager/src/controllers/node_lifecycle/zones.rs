@@ -1,11 +1,12 @@
-//! Limits the rate at which nodes are tainted NoExecute, by the health of their zone.
+//! Limits the rate at which nodes are tainted NoExecute, by the health of their zone. Pure.
 
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
 use super::health;
+use crate::clock::time_left;
 
 /// Nodes per second.
 #[derive(Clone, Copy, Debug)]
@@ -19,124 +20,129 @@ pub(super) struct Rates {
 }
 
 /// Nodes with this label do not count towards the health of their zone.
-const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
+pub(super) const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 
-/// The state of all zones.
+/// The state of all zones that have a node.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    /// When each zone last had a node tainted.
-    last: HashMap<String, Timestamp>,
-    /// Ready and unready nodes of each zone that has any.
-    counts: HashMap<String, (i32, i32)>,
+    by_name: HashMap<String, Zone>,
+    is_all_down: bool,
+}
+
+#[derive(Debug, Default)]
+struct Zone {
+    ready: i32,
+    unready: i32,
+    excluded: i32,
+    /// `None` until the first refresh.
+    limit: Option<Limit>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    /// The time between two taints; `None` while no node may be tainted.
+    interval: Option<Duration>,
+    /// When the current interval began, if one has.
+    since: Option<Instant>,
+}
+
+impl Limit {
+    fn wait(&self, now: Instant) -> Option<Duration> {
+        let interval = self.interval?;
+        Some(
+            self.since
+                .map_or(Duration::ZERO, |since| time_left(interval, since, now)),
+        )
+    }
+}
+
+impl Zone {
+    fn interval(&self, rates: &Rates) -> Option<Duration> {
+        let size = self.ready + self.unready;
+        let share = self.unready as f32 / size.max(1) as f32;
+        let is_partly_down = self.ready > 0 && self.unready > 2 && share >= rates.unhealthy_share;
+        let rate = match is_partly_down {
+            false => rates.normal,
+            true if size > rates.large => rates.secondary,
+            true => 0.0,
+        };
+        Duration::try_from_secs_f32(1.0 / rate).ok()
+    }
 }
 
 impl Zones {
     /// Adds a node to the counts (`change` is 1) or removes it (-1).
     pub(super) fn count(&mut self, node: &Node, change: i32) {
-        if node
-            .metadata
-            .labels
-            .as_ref()
-            .is_some_and(|labels| labels.contains_key(EXCLUDE_DISRUPTION))
-        {
-            return;
-        }
-        let (ready, unready) = self.counts.entry(zone(node)).or_default();
-        *(if health::ready(node) == "True" {
-            ready
+        let zone = self.by_name.entry(zone_of(node)).or_default();
+        if label(node, EXCLUDE_DISRUPTION).is_some() {
+            zone.excluded += change;
+        } else if health::ready(node) == "True" {
+            zone.ready += change;
         } else {
-            unready
-        }) += change;
-        self.counts.retain(|_, counts| *counts != (0, 0));
+            zone.unready += change;
+        }
     }
 
-    pub(super) fn tainted(&mut self, node: &Node, now: Timestamp) {
-        self.last.insert(zone(node), now);
+    /// Derives the limits from the counts, and returns whether any has changed.
+    pub(super) fn refresh(&mut self, rates: &Rates, now: Instant) -> bool {
+        self.by_name
+            .retain(|_, zone| zone.ready + zone.unready + zone.excluded > 0);
+        let is_all_down = self.by_name.values().all(|zone| zone.ready == 0)
+            && self.by_name.values().any(|zone| zone.unready > 0);
+        let mut has_changed = std::mem::replace(&mut self.is_all_down, is_all_down) != is_all_down;
+        for zone in self.by_name.values_mut() {
+            let interval = zone.interval(rates).filter(|_| !is_all_down);
+            if zone.limit.is_none_or(|old| old.interval != interval) {
+                // A zone that had to wait begins a whole interval, in which more nodes may return.
+                let had_to_wait = zone
+                    .limit
+                    .is_some_and(|old| old.wait(now) != Some(Duration::ZERO));
+                let since = had_to_wait.then_some(now);
+                zone.limit = Some(Limit { interval, since });
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Whether no counted node was ready at the last refresh.
+    pub(super) fn is_all_down(&self) -> bool {
+        self.is_all_down
+    }
+
+    /// The time until the node's zone allows another taint; `None` while it allows none.
+    pub(super) fn wait(&self, node: &Node, now: Instant) -> Option<Duration> {
+        self.by_name.get(&zone_of(node))?.limit?.wait(now)
+    }
+
+    pub(super) fn note_taint(&mut self, node: &Node, now: Instant) {
+        let zone = self.by_name.get_mut(&zone_of(node));
+        if let Some(limit) = zone.and_then(|zone| zone.limit.as_mut()) {
+            limit.since = Some(now);
+        }
     }
 }
 
-fn zone(node: &Node) -> String {
-    let label = |key: &str| {
-        node.metadata
-            .labels
-            .as_ref()
-            .and_then(|l| l.get(key))
-            .map_or("", String::as_str)
+fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
+}
+
+/// As upstream, the deprecated labels take precedence.
+fn zone_of(node: &Node) -> String {
+    let part = |deprecated, stable| {
+        label(node, deprecated)
+            .or(label(node, stable))
+            .unwrap_or_default()
     };
     format!(
         "{}:{}",
-        label("topology.kubernetes.io/region"),
-        label("topology.kubernetes.io/zone")
+        part(
+            "failure-domain.beta.kubernetes.io/region",
+            "topology.kubernetes.io/region"
+        ),
+        part(
+            "failure-domain.beta.kubernetes.io/zone",
+            "topology.kubernetes.io/zone"
+        )
     )
-}
-
-/// Seconds until a node may be tainted; `None` while all zones are down or the rate is zero.
-pub(super) fn pause_s(node: &Node, rates: &Rates, zones: &Zones, now: Timestamp) -> Option<i64> {
-    let own = zone(node);
-    let (ready, unready) = zones.counts.get(&own).copied().unwrap_or_default();
-    if zones.counts.values().all(|(ready, _)| *ready == 0) {
-        return None;
-    }
-    let share = unready as f32 / (ready + unready).max(1) as f32;
-    let partly_down = ready > 0 && unready > 2 && share >= rates.unhealthy_share;
-    let rate = match partly_down {
-        false => rates.normal,
-        true if ready + unready > rates.large => rates.secondary,
-        true => 0.0,
-    };
-    if rate <= 0.0 {
-        return None;
-    }
-    let last = zones.last.get(&own);
-    let pause = (1.0 / rate).ceil() as i64;
-    Some(last.map_or(0, |last| last.as_second() + pause - now.as_second()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
-    use std::sync::Arc;
-
-    fn node(ready: bool) -> Arc<Node> {
-        Arc::new(Node {
-            status: Some(NodeStatus {
-                conditions: Some(vec![NodeCondition {
-                    type_: "Ready".into(),
-                    status: if ready { "True" } else { "Unknown" }.into(),
-                    ..NodeCondition::default()
-                }]),
-                ..NodeStatus::default()
-            }),
-            ..Node::default()
-        })
-    }
-
-    #[test]
-    fn rates_follow_the_zone() {
-        let rates = Rates {
-            normal: 0.1,
-            secondary: 0.01,
-            unhealthy_share: 0.55,
-            large: 50,
-        };
-        let now = Timestamp::from_second(1000).unwrap();
-        let mut excluded = node(true).as_ref().clone();
-        excluded.metadata.labels = Some([(EXCLUDE_DISRUPTION.to_owned(), String::new())].into());
-        let ask = |ready, unready, tainted_s: Option<i64>| {
-            let mut zones = Zones::default();
-            zones.count(&node(true), ready);
-            zones.count(&node(false), unready);
-            zones.count(&excluded, 100);
-            if let Some(s) = tainted_s {
-                zones.tainted(&node(false), Timestamp::from_second(s).unwrap());
-            }
-            pause_s(&node(false), &rates, &zones, now)
-        };
-        assert_eq!(ask(1, 1, None), Some(0));
-        assert_eq!(ask(1, 1, Some(996)), Some(6));
-        assert_eq!(ask(0, 3, None), None, "all down");
-        assert_eq!(ask(2, 8, None), None, "a small cluster, mostly down");
-        assert_eq!(ask(20, 80, Some(996)), Some(96), "a large one, slowly");
-    }
 }
