@@ -5,9 +5,8 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_rules::taints;
@@ -17,6 +16,7 @@ use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::clock::time_left;
 use crate::context::Context;
 use crate::controllers::node_lifecycle::{BY_NODE, ready};
 use crate::pod_cache::CachedPod;
@@ -24,9 +24,9 @@ use crate::pods;
 
 const NAME: &str = "pod-garbage-collector-controller";
 /// How long a node must be missing.
-const QUARANTINE_S: i64 = 40;
+const QUARANTINE: Duration = Duration::from_secs(40);
 /// By then a missing node's pods are deleted. One that is left waits through another quarantine.
-const FORGOTTEN_AFTER_S: i64 = 600;
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// Index of finished pods, under the empty value.
 const FINISHED: &str = "finished";
@@ -45,11 +45,14 @@ pub fn start(context: &Context) {
             changed.add(Key::of(event.object().as_ref()));
         }
     });
-    let (lost, all) = (queue.clone(), pods.clone());
+    let missing: Arc<Mutex<Missing>> = Arc::default();
+    let (lost, all, quarantined) = (queue.clone(), pods.clone(), missing.clone());
     nodes.on(move |event| {
         let node = event.object();
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        // The node existed until now, so an earlier absence does not count.
+        quarantined.lock().remove(name);
         if matches!(event, Event::Deleted(_)) || is_out_of_service(node) {
-            let name = node.metadata.name.as_deref().unwrap_or_default();
             all.by_index(BY_NODE, name)
                 .iter()
                 .for_each(|pod| lost.add(Key::of(pod.as_ref())));
@@ -60,13 +63,13 @@ pub fn start(context: &Context) {
         nodes,
         pods,
         client: context.client.clone(),
-        missing: Mutex::default(),
+        missing,
     });
     let executor = context.executor(NAME);
     context.drive(NAME, queue, 4, move |key: Key| {
         let (collector, executor) = (collector.clone(), executor.clone());
         async move {
-            let plan = collector.decide(&key, Timestamp::now()).await?;
+            let plan = collector.decide(&key, Instant::now()).await?;
             let again = plan.retry_after;
             executor.execute(plan).await?;
             Ok(again)
@@ -74,47 +77,46 @@ pub fn start(context: &Context) {
     });
 }
 
+/// Since when each node has been missing.
+type Missing = HashMap<String, Instant>;
+
 struct Collector {
     nodes: Informer<Node>,
     pods: Informer<CachedPod>,
     client: Client,
-    /// Since when each node has been missing.
-    missing: Mutex<HashMap<String, Timestamp>>,
+    missing: Arc<Mutex<Missing>>,
 }
 
 impl Collector {
-    async fn decide(&self, key: &Key, now: Timestamp) -> Result<Plan, kube::Error> {
+    async fn decide(&self, key: &Key, now: Instant) -> Result<Plan, kube::Error> {
         let Some(pod) = self.pods.get_key(key) else {
             return Ok(Plan::nothing());
         };
         let node = pods::node_name(&pod);
-        let missing_s = if node.is_empty() || self.nodes.get("", node).is_some() {
-            self.missing.lock().remove(node);
-            None
-        } else {
-            Some(note_missing(&mut self.missing.lock(), node, now))
-        };
-        if missing_s.is_some_and(|s| s >= QUARANTINE_S) {
-            let api: Api<Node> = Api::all(self.client.clone());
-            if api.get_opt(node).await?.is_some() {
-                return Ok(Plan::nothing());
+        let is_missing = !node.is_empty() && self.nodes.get("", node).is_none();
+        let quarantine = is_missing.then(|| quarantine_left(&mut self.missing.lock(), node, now));
+        if quarantine == Some(Duration::ZERO) {
+            let live = Api::<Node>::all(self.client.clone()).get_opt(node).await;
+            if !matches!(live, Ok(None)) {
+                // The cache is behind, or the API server is down and the node cannot register. The wait begins again.
+                self.missing.lock().remove(node);
+                return live.map(|_| Plan::after(QUARANTINE));
             }
         }
         let out_of_service = self
             .nodes
             .get("", node)
             .is_some_and(|node| is_out_of_service(&node));
-        Ok(reconcile(&pod, missing_s, out_of_service))
+        Ok(reconcile(&pod, quarantine, out_of_service))
     }
 }
 
-/// Returns for how many seconds the node has been missing.
-fn note_missing(missing: &mut HashMap<String, Timestamp>, node: &str, now: Timestamp) -> i64 {
-    let age_s = |since: &Timestamp| now.as_second() - since.as_second();
+/// Notes that a node is missing. Returns the time until it may count as deleted.
+fn quarantine_left(missing: &mut Missing, node: &str, now: Instant) -> Duration {
     if !missing.contains_key(node) {
-        missing.retain(|_, since| age_s(since) < FORGOTTEN_AFTER_S);
+        missing.retain(|_, since| now.duration_since(*since) < FORGOTTEN_AFTER);
     }
-    age_s(missing.entry(node.to_owned()).or_insert(now))
+    time_left(QUARANTINE, *missing.entry(node.to_owned()).or_insert(now), now)
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -160,13 +162,14 @@ fn sweep(mut finished: Vec<Arc<CachedPod>>, threshold: usize) -> Plan {
     Plan::of(finished[..surplus].iter().map(|pod| removed(pod)).collect())
 }
 
-fn reconcile(pod: &CachedPod, node_missing_s: Option<i64>, out_of_service: bool) -> Plan {
+/// `quarantine` is the time left for a missing node.
+fn reconcile(pod: &CachedPod, quarantine: Option<Duration>, out_of_service: bool) -> Plan {
     let leaving = pod.identity.deletion_timestamp.is_some();
     let unscheduled = pods::node_name(pod).is_empty();
-    match node_missing_s {
-        Some(missing_s) if missing_s < QUARANTINE_S => {
+    match quarantine {
+        Some(left) if !left.is_zero() => {
             let mut plan = Plan::waiting("the pod's node is missing");
-            plan.again_after(Duration::from_secs((QUARANTINE_S - missing_s).unsigned_abs()));
+            plan.again_after(left);
             return plan;
         }
         Some(_) => return Plan::of(ended(pod, "PodGC: node no longer exists")),
@@ -206,7 +209,8 @@ fn ended(pod: &CachedPod, disruption: &str) -> Vec<Action> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cached;
+    use crate::testing::{cached, instant};
+    use jiff::Timestamp;
     use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -229,13 +233,41 @@ mod tests {
     #[test]
     fn forgets_nodes_that_were_deleted_long_ago() {
         let mut missing = HashMap::new();
-        for (node, now_s, expected_s) in [("a", 0, 0), ("b", 30, 0), ("a", 40, 40), ("c", 1_000, 0)] {
+        for (node, now_s, expected_s) in [("a", 0, 40), ("b", 30, 40), ("a", 40, 0), ("c", 1_000, 40)] {
             assert_eq!(
-                note_missing(&mut missing, node, crate::testing::at(now_s)),
+                quarantine_left(&mut missing, node, instant(now_s)).as_secs(),
                 expected_s
             );
         }
         assert_eq!(Vec::from_iter(missing.keys()), ["c"]);
+    }
+
+    #[tokio::test]
+    async fn quarantine_restarts_if_only_the_cache_lacks_the_node() {
+        let client = crate::testing::client(|request| async move {
+            let list = |items| json!({"metadata": {"resourceVersion": "1"}, "items": items});
+            match request {
+                _ if request.contains("watch=true") => std::future::pending().await,
+                _ if request.contains("/pods") => list(json!([pod("n", "Running", false)])),
+                _ if request.contains("/nodes/n") => json!({}),
+                _ => list(json!([])),
+            }
+        });
+        let informers = keelson_client::Informers::new(client.clone());
+        let collector = Collector {
+            nodes: informers.get(),
+            pods: informers.get(),
+            client,
+            missing: Arc::default(),
+        };
+        collector.pods.synced().await;
+        for second in [0, 40, 41] {
+            let plan = collector
+                .decide(&Key::new("", ""), instant(second))
+                .await
+                .unwrap();
+            assert_eq!((plan.actions.len(), plan.retry_after), (0, Some(QUARANTINE)));
+        }
     }
 
     #[test]
@@ -245,11 +277,11 @@ mod tests {
             (pod("n", "Running", false), Some(10), false, vec![]),
             (
                 pod("n", "Running", false),
-                Some(40),
+                Some(0),
                 false,
                 vec![Verb::StrategicPatch, Verb::Delete],
             ),
-            (pod("n", "Failed", false), Some(40), false, vec![Verb::Delete]),
+            (pod("n", "Failed", false), Some(0), false, vec![Verb::Delete]),
             (
                 pod("", "Pending", true),
                 None,
@@ -266,12 +298,16 @@ mod tests {
             (pod("n", "Running", false), None, true, vec![]),
             (pod("n", "Running", true), None, false, vec![]),
         ];
-        for (pod, missing_s, out_of_service, expected) in table {
-            let verbs: Vec<Verb> = reconcile(&cached(pod.clone()), missing_s, out_of_service)
-                .actions
-                .iter()
-                .map(|a| a.verb)
-                .collect();
+        for (pod, left_s, out_of_service, expected) in table {
+            let verbs: Vec<Verb> = reconcile(
+                &cached(pod.clone()),
+                left_s.map(Duration::from_secs),
+                out_of_service,
+            )
+            .actions
+            .iter()
+            .map(|a| a.verb)
+            .collect();
             assert_eq!(verbs, expected, "{pod:?}");
         }
     }
