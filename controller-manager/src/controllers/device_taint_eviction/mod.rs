@@ -23,6 +23,7 @@ use serde_json::json;
 
 use self::rule_status::Selected;
 use crate::context::Context;
+use crate::controllers::resource_claim::{BY_CONSUMER, by_consumer};
 use crate::pod_cache::CachedPod;
 use crate::{pods, triggers};
 
@@ -38,6 +39,18 @@ fn pool_of_slice(slice: &ResourceSlice) -> String {
 
 fn pool_of_device(device: &DeviceRequestAllocationResult) -> String {
     format!("{}/{}", device.driver, device.pool)
+}
+
+fn may_use_devices(pod: &CachedPod) -> bool {
+    pods::is_active(pod) && !pods::node_name(pod).is_empty()
+}
+
+/// The uid of a pod that becomes a user of its claims by this event. The claims need not change with it.
+fn new_user(event: &Event<CachedPod>) -> Option<&str> {
+    let (before, after) = triggers::before_and_after(event);
+    let pod = after.filter(|pod| may_use_devices(pod))?;
+    let was_user = before.is_some_and(|old| old.identity.uid == pod.identity.uid && may_use_devices(old));
+    pod.identity.uid.as_deref().filter(|_| !was_user)
 }
 
 /// Starts the controller.
@@ -56,7 +69,12 @@ pub fn start(context: &Context) {
     claims.add_index(BY_POOL, |claim| {
         devices::allocated(claim).iter().map(pool_of_device).collect()
     });
+    claims.add_index(BY_CONSUMER, by_consumer);
     triggers::on_self(&claims, &queue);
+    let all = claims.clone();
+    triggers::on_change(&devices.pods, &queue, move |event| {
+        new_user(event).map_or_else(Vec::new, |uid| triggers::keys(&all.by_index(BY_CONSUMER, uid)))
+    });
     let all = claims.clone();
     triggers::on_change(&devices.slices, &queue, move |event| {
         triggers::keys(&all.by_index(BY_POOL, &pool_of_slice(event.object())))
@@ -161,11 +179,11 @@ impl Devices {
         Plan::of(users.iter().flat_map(|pod| evict(pod, now)).collect())
     }
 
-    /// The active pods that have reserved the claim.
+    /// The bound, active pods that have reserved the claim.
     fn users(&self, claim: &ResourceClaim) -> Vec<Arc<CachedPod>> {
         let users = devices::reserving_pods(claim).filter_map(|user| {
             let pod = self.pods.get(&Key::of(claim).namespace, &user.name)?;
-            (pod.identity.uid.as_ref() == Some(&user.uid) && pods::is_active(&pod)).then_some(pod)
+            (pod.identity.uid.as_ref() == Some(&user.uid) && may_use_devices(&pod)).then_some(pod)
         });
         users.collect()
     }
@@ -256,18 +274,16 @@ fn rule_deadline_s(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Option<i64>
     deadlines.min()
 }
 
-/// `None` if the taint is tolerated without a time limit.
+/// `None` if any toleration of the taint has no time limit. As upstream, the limit counts from `timeAdded`.
 fn taint_deadline_s(allocated: &DeviceRequestAllocationResult, taint: &DeviceTaint) -> Option<i64> {
     let tolerations = allocated.tolerations.iter().flatten();
-    let mut matching = tolerations
-        .filter(|toleration| devices::tolerates(toleration, taint))
-        .peekable();
-    let tolerated_s = match matching.peek() {
-        None => 0,
-        Some(_) => matching
-            .filter_map(|toleration| toleration.toleration_seconds)
-            .min()?,
-    };
+    let mut limits = Vec::new();
+    for toleration in tolerations.filter(|toleration| devices::tolerates(toleration, taint)) {
+        let is_for_any_effect = toleration.effect.as_deref() != Some(taints::NO_EXECUTE);
+        limits.push((is_for_any_effect, toleration.toleration_seconds?));
+    }
+    // Upstream ignores tolerations without an effect here, so they must not shorten one that names it.
+    let tolerated_s = limits.into_iter().min().map_or(0, |(_, seconds)| seconds);
     let added_s = taint.time_added.as_ref().map_or(0, |time| time.0.as_second());
     Some(added_s.saturating_add(tolerated_s.max(0)))
 }
@@ -295,7 +311,34 @@ mod tests {
     use crate::testing::{at, object};
 
     #[test]
+    fn pod_becomes_a_user_when_it_is_first_seen_bound() {
+        let pod = |node: &str| {
+            Arc::new(object(
+                json!({"metadata": {"uid": "1"}, "spec": {"nodeName": node}}),
+            ))
+        };
+        let change = |old, new| Event::Modified {
+            old: pod(old),
+            new: pod(new),
+        };
+        let events = [
+            Event::Added(pod("")),
+            change("", "n"),
+            Event::Added(pod("n")),
+            change("n", "n"),
+        ];
+        assert_eq!(
+            events.each_ref().map(new_user),
+            [None, Some("1"), Some("1"), None]
+        );
+    }
+
+    #[test]
     fn tolerations_delay_or_prevent_eviction() {
+        let of_effect = |seconds: Option<i64>| {
+            json!({"operator": "Exists", "effect": "NoExecute",
+            "tolerationSeconds": seconds})
+        };
         for (effect, tolerations, expected) in [
             ("NoSchedule", json!([]), None),
             ("NoExecute", json!([]), Some(100)),
@@ -305,6 +348,17 @@ mod tests {
                 Some(130),
             ),
             ("NoExecute", json!([{"operator": "Exists"}]), None),
+            ("NoExecute", json!([of_effect(Some(30)), of_effect(None)]), None),
+            (
+                "NoExecute",
+                json!([of_effect(Some(60)), of_effect(Some(30))]),
+                Some(130),
+            ),
+            (
+                "NoExecute",
+                json!([of_effect(Some(60)), {"operator": "Exists", "tolerationSeconds": 30}]),
+                Some(160),
+            ),
         ] {
             let device =
                 json!({"name": "d", "taints": [{"key": "k", "effect": effect, "timeAdded": at(100)}]});

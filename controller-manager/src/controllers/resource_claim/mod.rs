@@ -12,6 +12,7 @@ use keelson_controller::{Action, Note, Plan, Queue, Verb};
 use keelson_rules::devices::{self, ClaimName};
 use serde_json::json;
 
+pub(super) use self::release::{BY_CONSUMER, by_consumer};
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};

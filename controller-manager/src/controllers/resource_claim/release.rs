@@ -15,14 +15,16 @@ use crate::pod_cache::CachedPod;
 use crate::{owner, pods, protection, triggers};
 
 /// Index of claims by the uids of the pods that have reserved them.
-const BY_CONSUMER: &str = "consumer";
+pub(in crate::controllers) const BY_CONSUMER: &str = "consumer";
+
+pub(in crate::controllers) fn by_consumer(claim: &ResourceClaim) -> Vec<String> {
+    devices::reserving_pods(claim)
+        .map(|pod| pod.uid.clone())
+        .collect()
+}
 
 pub(super) fn start(context: &Context, pods: &Informer<CachedPod>, claims: &Informer<ResourceClaim>) {
-    claims.add_index(BY_CONSUMER, |claim| {
-        devices::reserving_pods(claim)
-            .map(|pod| pod.uid.clone())
-            .collect()
-    });
+    claims.add_index(BY_CONSUMER, by_consumer);
     let (all, queue) = (claims.clone(), Queue::default());
     triggers::on_self(claims, &queue);
     triggers::on_change(pods, &queue, move |event| {
