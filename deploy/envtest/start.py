@@ -27,9 +27,11 @@ HOST = "127.0.0.1"
 
 def write_certificates(directory: Path) -> None:
     def issue(name: str, subject: str, *options: str) -> None:
-        command = f"openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj {subject}"
-        files = ["-keyout", f"{name}.key", "-out", f"{name}.crt"]
-        subprocess.run([*command.split(), *files, *options], cwd=directory, check=True, capture_output=True)
+        # `req -newkey` would write PKCS #8, which Java clients take for RSA.
+        key = f"ecparam -genkey -noout -name prime256v1 -out {name}.key".split()
+        certificate = f"req -x509 -key {name}.key -subj {subject} -out {name}.crt".split()
+        for arguments in (key, [*certificate, *options]):
+            subprocess.run(["openssl", *arguments], cwd=directory, check=True, capture_output=True)
 
     leaf = ["-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
     issue("ca", "/CN=envtest")

@@ -6,6 +6,7 @@
 mod cert_dir;
 mod hints;
 mod key_proof;
+mod private_key;
 mod roots;
 mod settings;
 mod sni;
@@ -29,6 +30,7 @@ use rustls::{
 pub use cert_dir::certificate_in;
 pub use hints::subjects_of;
 pub(crate) use hints::{Hints, following_subjects};
+pub use private_key::{parse_key, pkcs8_of, render_key};
 pub use roots::ServerRoots;
 pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};

@@ -224,6 +224,7 @@ mod tests {
         // The pair in the file belongs together, is for this node and lives on.
         let certs = keelson_base::tls::load_certs(&current).unwrap();
         let key = keelson_base::tls::load_key(&current).unwrap();
+        assert!(matches!(key, rustls::pki_types::PrivateKeyDer::Sec1(_)));
         let pair =
             rustls::sign::CertifiedKey::from_der(certs.clone(), key, &keelson_base::tls::provider()).unwrap();
         pair.keys_match().unwrap();

@@ -95,7 +95,7 @@ impl Purpose {
         let cert = tokio::time::timeout(SIGNED_WITHIN, signed(api, &name))
             .await
             .with_context(|| format!("certificate signing request {name} was not signed in time"))??;
-        Ok(format!("{cert}{}", key.serialize_pem()))
+        Ok(format!("{cert}{}", keelson_base::tls::render_key(&key)))
     }
 }
 

@@ -28,7 +28,7 @@ pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(Pa
     if cert.exists() {
         fs::remove_file(&cert).with_context(|| format!("cannot remove {}", cert.display()))?;
     }
-    write_private(&key, &pair.serialize_pem())?;
+    write_private(&key, &keelson_base::tls::render_key(&pair))?;
     replace(&cert, &made.pem(), 0o644)?;
     Ok((cert, key))
 }
@@ -76,6 +76,7 @@ mod tests {
             [cert, key].map(|path| fs::read_to_string(path).unwrap())
         };
         assert_eq!(generate(), generate());
+        assert!(generate()[1].starts_with("-----BEGIN EC PRIVATE KEY-----\n"));
         for name in ["kubelet.crt", "kubelet.key"] {
             fs::write(dir.path().join(name), "").unwrap();
             assert!(generate().iter().all(|text| text.contains("BEGIN")));

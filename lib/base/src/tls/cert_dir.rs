@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
+use super::{parse_key, render_key};
+
 /// The paths of `NAME.crt` and `NAME.key` in `dir`. If the certificate is missing, one is generated for `hosts`.
 /// Its file also holds the CA that signed it, so clients can use the file as their CA bundle.
 ///
@@ -22,7 +24,7 @@ pub fn certificate_in(dir: &Path, name: &str, hosts: Vec<String>) -> io::Result<
     if !key.try_exists()? {
         write(
             &key,
-            &KeyPair::generate().map_err(io::Error::other)?.serialize_pem(),
+            &render_key(&KeyPair::generate().map_err(io::Error::other)?),
             0o600,
         )?;
     }
@@ -44,7 +46,7 @@ fn sign(name: &str, hosts: Vec<String>, key_pem: &str) -> Result<String, rcgen::
     leaf.distinguished_name.push(DnType::CommonName, name);
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(leaf
-        .signed_by(&KeyPair::from_pem(key_pem)?, &Issuer::new(ca, ca_key))?
+        .signed_by(&parse_key(key_pem)?, &Issuer::new(ca, ca_key))?
         .pem()
         + &ca_pem)
 }
@@ -75,6 +77,11 @@ mod tests {
             || certificate_in(&dir.path().join("new"), "apiserver", vec!["localhost".to_owned()]).unwrap();
         let (cert, key) = ensure();
         assert!(crate::tls::following_certificate(&cert, &key).is_ok());
+        assert!(
+            fs::read(&key)
+                .unwrap()
+                .starts_with(b"-----BEGIN EC PRIVATE KEY-----\n")
+        );
         assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::read(cert).unwrap(), fs::read(ensure().0).unwrap());
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use keelson_base::kubeconfig::Kubeconfig;
-use rcgen::{KeyPair, PublicKeyData};
+use rcgen::PublicKeyData;
 
 use super::{certs, services};
 use crate::certificates::kubeconfig;
@@ -12,24 +12,20 @@ use crate::io::files;
 use crate::model::settings::Settings;
 use crate::render::units;
 
-fn blocks(text: &[u8], tag: &str) -> Vec<pem::Pem> {
-    let mut all = pem::parse_many(text).unwrap_or_default();
-    all.retain(|block| block.tag().ends_with(tag));
-    all
-}
-
 /// The public key of each certificate in a PEM text.
 fn certified_keys(text: &[u8]) -> Vec<Vec<u8>> {
     let key = |block: &pem::Pem| {
         let (_, cert) = x509_parser::parse_x509_certificate(block.contents()).ok()?;
         Some(cert.public_key().subject_public_key.data.to_vec())
     };
-    blocks(text, "CERTIFICATE").iter().filter_map(key).collect()
+    let blocks = pem::parse_many(text).unwrap_or_default();
+    let certificates = blocks.iter().filter(|block| block.tag().ends_with("CERTIFICATE"));
+    certificates.filter_map(key).collect()
 }
 
 /// The public half of the private key in a PEM text.
 fn public_key(text: &[u8]) -> Option<Vec<u8>> {
-    let pair = KeyPair::try_from(blocks(text, "PRIVATE KEY").first()?.contents()).ok()?;
+    let pair = keelson_base::tls::parse_key(&String::from_utf8_lossy(text)).ok()?;
     Some(pair.der_bytes().to_vec())
 }
 
@@ -240,7 +236,7 @@ mod tests {
         let mut leaf = pki::leaves(&settings).unwrap().remove(0);
         leaf.sans.push("kept.example".into());
         pki::renew_leaf(&settings.layout.pki(), &leaf, Policy::default()).unwrap();
-        let key = KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         files::write_secret(&settings.layout.pki_file("apiserver.key"), &key).unwrap();
         assert_eq!(credentials(&settings).len(), 1);
 

@@ -35,7 +35,7 @@ pub(crate) fn versions_of(layout: &Layout, file: &str) -> anyhow::Result<Vec<Str
 pub fn ca_keys(layout: &Layout) -> anyhow::Result<Vec<KeyPair>> {
     versions_of(layout, "ca.key")?
         .iter()
-        .map(|pem| KeyPair::from_pem(pem).context("parse ca.key"))
+        .map(|pem| keelson_base::tls::parse_key(pem).context("parse ca.key"))
         .collect()
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use jiff::Timestamp;
+use keelson_base::tls::{parse_key, render_key};
 use keelson_identity::certificates::renewal;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair,
@@ -286,7 +287,7 @@ fn ensure_ca_with(
     ];
     validity(&mut params, policy.ca);
     let made = params.self_signed(&pair).context("sign a CA")?;
-    write_secret(&key, &pair.serialize_pem())?;
+    write_secret(&key, &render_key(&pair))?;
     write_public(&cert, &made.pem())?;
     Ok(Made::New)
 }
@@ -322,7 +323,7 @@ pub fn issue(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> 
     let pair = policy.key()?;
     Ok(Issued {
         cert: sign(dir, leaf, &pair, policy)?,
-        key: pair.serialize_pem(),
+        key: render_key(&pair),
     })
 }
 
@@ -345,7 +346,7 @@ pub fn sign(dir: &Path, leaf: &Leaf, key: &impl PublicKeyData, policy: Policy) -
 /// Reads `FILE.key`.
 pub fn read_key(dir: &Path, file: &str) -> anyhow::Result<KeyPair> {
     let path = dir.join(format!("{file}.key"));
-    KeyPair::from_pem(&read(&path)?).with_context(|| format!("parse {}", path.display()))
+    parse_key(&read(&path)?).with_context(|| format!("parse {}", path.display()))
 }
 
 /// Generates a signing request and its private key, both PEM.
@@ -353,7 +354,7 @@ pub fn signing_request(leaf: &Leaf, policy: Policy) -> anyhow::Result<(String, S
     let pair = policy.key()?;
     Ok((
         leaf_params(leaf)?.serialize_request(&pair)?.pem()?,
-        pair.serialize_pem(),
+        render_key(&pair),
     ))
 }
 
@@ -413,7 +414,7 @@ pub fn ensure_service_account_key(dir: &Path, policy: Policy) -> anyhow::Result<
     };
     let pair = Policy { algorithm, ..policy }.key()?;
     write_public(&dir.join("sa.pub"), &pair.public_key_pem())?;
-    write_secret(&dir.join("sa.key"), &pair.serialize_pem())?;
+    write_secret(&dir.join("sa.key"), &render_key(&pair))?;
     Ok(Made::New)
 }
 
@@ -453,6 +454,40 @@ mod tests {
             let der = pem::parse(text).unwrap();
             let subject = keelson_identity::certificates::Subject::of_certificate(der.contents()).unwrap();
             assert_eq!(subject.common_name(), leaf.subject.common_name);
+        }
+    }
+
+    /// The labels are those that upstream's kubeadm writes.
+    #[test]
+    fn keys_have_upstreams_encoding() {
+        for (algorithm, label, service_account_label) in [
+            (KeyAlgorithm::P256, "EC PRIVATE KEY", "RSA PRIVATE KEY"),
+            (KeyAlgorithm::P384, "EC PRIVATE KEY", "EC PRIVATE KEY"),
+            (KeyAlgorithm::Rsa2048, "RSA PRIVATE KEY", "RSA PRIVATE KEY"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let (dir, policy) = (
+                dir.path(),
+                Policy {
+                    algorithm,
+                    ..Policy::default()
+                },
+            );
+            let leaf = Leaf::client("leaf", "ca", subject("leaf", &[]));
+            ensure_ca(dir, "ca", "kubernetes", policy).unwrap();
+            ensure_dashboard_ca(dir, policy).unwrap();
+            ensure_leaf(dir, &leaf, policy).unwrap();
+            ensure_service_account_key(dir, policy).unwrap();
+            let file = |name| read(&dir.join(format!("{name}.key"))).unwrap();
+            for (key, expected) in [
+                (file("ca"), label),
+                (file("leaf"), label),
+                (signing_request(&leaf, policy).unwrap().1, label),
+                (file("sa"), service_account_label),
+                (file(DASHBOARD_CA), "EC PRIVATE KEY"),
+            ] {
+                assert_eq!(pem::parse(key).unwrap().tag(), expected, "{algorithm:?}");
+            }
         }
     }
 
