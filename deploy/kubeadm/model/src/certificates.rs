@@ -2,6 +2,7 @@
 
 mod addons;
 pub mod chain;
+pub mod key_encoding;
 pub mod kubeconfig;
 pub mod pki;
 pub mod signatures;

@@ -21,8 +21,8 @@ pub use self::expiration::describe_expiration;
 pub use self::names::remove_dropped_names;
 use self::renewable::ENTRIES;
 use crate::certificates::chain;
-use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
+use crate::certificates::{key_encoding, kubeconfig};
 use crate::host::services;
 use crate::io::files::{read, write_public};
 use crate::io::output::{short_duration, table};
@@ -322,6 +322,20 @@ pub fn replace_overprivileged(layout: &Layout, policy: Policy) -> anyhow::Result
         .try_for_each(|(entry, pem)| {
             renew_one(layout, entry, &pem, policy).with_context(|| format!("replace {}", entry.name))
         })
+}
+
+/// Brings the keys of this node's kubeconfigs into upstream's encoding.
+pub fn convert_keys(settings: &Settings) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    let _lock = lock(layout)?;
+    for entry in entries(layout)
+        .iter()
+        .chain([&KUBELET])
+        .filter(|entry| entry.file.is_none())
+    {
+        key_encoding::convert(settings, &path_of(layout, entry));
+    }
+    Ok(())
 }
 
 /// Generates or completes an add-on's serving certificate. Earlier releases had the cluster's CA sign the dashboard's,

@@ -134,6 +134,7 @@ impl UpgradeHost for Machine {
         if target.scope == Scope::Local {
             return super::local::prepare(&target.new);
         }
+        certs::convert_keys(&target.old)?;
         if target.old.node.control_plane {
             identity::establish(&target.old).await?;
         }
