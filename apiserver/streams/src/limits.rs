@@ -6,6 +6,10 @@ use std::time::Duration;
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a backend's answer to an upgrade.
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest silence of a kubelet during an exec or attach before it is pinged, as upstream.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Pings and answers that wait for a kubelet to read; further ones are dropped.
+pub(crate) const CONTROL_FRAMES_QUEUED: usize = 8;
 /// Largest SPDY frame taken from a kubelet, in bytes.
 pub(crate) const SPDY_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Largest WebSocket message taken from a client, in bytes, as upstream.

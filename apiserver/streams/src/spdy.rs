@@ -169,6 +169,11 @@ pub fn data(stream: u32, fin: Fin, payload: &[u8]) -> Vec<u8> {
     out
 }
 
+/// A client's ping, whose number is odd.
+pub(crate) fn ping() -> Vec<u8> {
+    control(PING, 0, &1_u32.to_be_bytes())
+}
+
 /// The answer to a ping.
 pub fn pong(id: u32) -> Vec<u8> {
     control(PING, 0, &id.to_be_bytes())

@@ -5,26 +5,39 @@ pub(crate) mod log;
 mod tunnel;
 pub(crate) mod watch;
 
-use futures::{SinkExt as _, Stream, StreamExt as _};
+use std::fmt::Display;
+
+use futures::{Stream, StreamExt as _};
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use keelson_base::websocket::{Input, Output};
 use keelson_machinery::Status;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::backend::empty;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
-use crate::{Body, BodyError, Held, Streams, Target};
+use crate::{Body, BodyError, Held, Target, pipe, spdy};
+
+pub(crate) use self::exec::exec;
+pub(crate) use self::tunnel::tunnel;
 
 /// Port-forward's SPDY frames within binary messages.
 pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 
-/// The translated protocols, best first.
-const CHANNEL_PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
+const CHANNEL_V5: &str = "v5.channel.k8s.io";
+const CHANNEL_V4: &str = "v4.channel.k8s.io";
+/// What the streaming servers of container runtimes speak.
+const RUNTIME_PROTOCOLS: [&str; 4] = [
+    "channel.k8s.io",
+    "base64.channel.k8s.io",
+    CHANNEL_V4,
+    "v4.base64.channel.k8s.io",
+];
+
+/// An upgraded connection to a kubelet.
+type Kubelet = TokioIo<Upgraded>;
 
 /// Whether a request asks for an upgrade to WebSocket.
 pub fn is_websocket(headers: &HeaderMap) -> bool {
@@ -33,74 +46,49 @@ pub fn is_websocket(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// What the client offers in `Sec-WebSocket-Protocol`.
-pub(crate) fn offers(headers: &HeaderMap, protocol: &str) -> bool {
-    let offered = headers
-        .get_all(header::SEC_WEBSOCKET_PROTOCOL)
-        .iter()
-        .filter_map(|value| value.to_str().ok());
-    is_websocket(headers)
-        && offered
-            .flat_map(|value| value.split(','))
-            .any(|one| one.trim() == protocol)
+/// The client's first choice among the subprotocols in `known`.
+fn first_offered(headers: &HeaderMap, known: &[&'static str]) -> Option<&'static str> {
+    let lists = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    lists
+        .flat_map(|list| list.to_str().unwrap_or_default().split(','))
+        .find_map(|offered| known.iter().copied().find(|one| *one == offered.trim()))
+        .filter(|_| is_websocket(headers))
 }
 
-/// The protocol to translate, where the client offers one.
+/// Whether the client offers a subprotocol.
+pub(crate) fn offers(headers: &HeaderMap, protocol: &'static str) -> bool {
+    first_offered(headers, &[protocol]).is_some()
+}
+
+/// The protocol to translate. As upstream, v5 wins wherever it stands; otherwise the client's order decides, and the
+/// runtime speaks the others itself.
 pub(crate) fn channel_protocol(headers: &HeaderMap) -> Option<&'static str> {
-    CHANNEL_PROTOCOLS
-        .into_iter()
-        .find(|protocol| offers(headers, protocol))
+    first_offered(headers, &[CHANNEL_V5])
+        .or_else(|| first_offered(headers, &RUNTIME_PROTOCOLS).filter(|first| *first == CHANNEL_V4))
 }
 
-/// Translates an exec or attach to SPDY at the backend.
-pub(crate) async fn exec<B>(
-    request: &mut Request<B>,
-    target: Target,
-    streams: Streams,
+/// Upgrades to SPDY at the kubelet; its refusal comes back as a response.
+async fn open_spdy(
+    target: &Target,
     protocol: &'static str,
-) -> Result<Response<Body>, Status> {
-    let response = switching(request, protocol)?;
-    let session = exec::open(&target, streams).await?;
-    let session = match session {
-        Ok(session) => session,
-        Err(refusal) => return Ok(refusal),
-    };
-    let client = hyper::upgrade::on(&mut *request);
-    let held = Held::of(request);
-    tokio::spawn(async move {
-        let _held = held;
-        match client.await {
-            Ok(client) => session.run(accept(client).await).await,
-            Err(why) => tracing::debug!(error = %why, "WebSocket upgrade failed"),
-        }
-    });
-    Ok(response)
-}
-
-/// Unwraps port-forward's SPDY.
-pub(crate) async fn tunnel<B>(request: &mut Request<B>, target: Target) -> Result<Response<Body>, Status> {
-    let response = switching(request, TUNNELED_PORT_FORWARD)?;
-    let backend = match tunnel::open(&target).await? {
-        Ok(backend) => backend,
-        Err(refusal) => return Ok(refusal),
-    };
-    let client = hyper::upgrade::on(&mut *request);
-    let held = Held::of(request);
-    tokio::spawn(async move {
-        let _held = held;
-        match client.await {
-            Ok(client) => tunnel::run(accept(client).await, backend).await,
-            Err(why) => tracing::debug!(error = %why, "WebSocket upgrade failed"),
-        }
-    });
-    Ok(response)
-}
-
-async fn accept(client: Upgraded) -> WebSocketStream<TokioIo<Upgraded>> {
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
-        .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
-    WebSocketStream::from_raw_socket(TokioIo::new(client), Role::Server, Some(config)).await
+) -> Result<Result<Kubelet, Response<Body>>, Status> {
+    let mut onward = Request::new(empty());
+    *onward.method_mut() = Method::POST;
+    let refused =
+        |why: http::uri::InvalidUri| Status::bad_request(format!("invalid path at the backend: {why}"));
+    *onward.uri_mut() = target.path_and_query.parse().map_err(refused)?;
+    let headers = onward.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static(spdy::PROTOCOL));
+    headers.insert("x-stream-protocol-version", HeaderValue::from_static(protocol));
+    let mut answer = pipe::ask(target, onward).await?;
+    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return pipe::refused(answer).await.map(Err);
+    }
+    let upgraded = hyper::upgrade::on(&mut answer).await;
+    Ok(Ok(TokioIo::new(
+        upgraded.map_err(|why| pipe::dial_failed(why.into()))?,
+    )))
 }
 
 /// The 101 that accepts a WebSocket (RFC 6455, 4.2.2).
@@ -123,24 +111,42 @@ fn switching<B>(request: &Request<B>, protocol: &str) -> Result<Response<Body>, 
     Ok(response)
 }
 
-/// After the upgrade, sends messages until they end or the client leaves.
-fn send_all<B>(
-    request: &mut Request<B>,
-    messages: impl Stream<Item = Result<Message, BodyError>> + Send + 'static,
-) {
+/// After the upgrade, runs a session in a task of its own.
+fn spawn<B, F, E>(request: &mut Request<B>, session: impl FnOnce(Input, Output) -> F + Send + 'static)
+where
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: Display + 'static,
+{
     let (client, held) = (hyper::upgrade::on(&mut *request), Held::of(request));
-    let send = async move {
-        let (sink, source) = accept(client.await?).await.split();
-        tokio::select! {
-            sent = messages.forward(sink.sink_err_into::<BodyError>()) => sent,
-            // Reading answers pings and notices a client that left.
-            _ = source.count() => Ok(()),
-        }
-    };
     tokio::spawn(async move {
         let _held = held;
-        if let Err(error) = send.await {
-            tracing::debug!(%error, "WebSocket closed");
+        match client.await {
+            Ok(client) => {
+                keelson_base::websocket::serve(TokioIo::new(client), WEBSOCKET_MESSAGE_BYTES_MAX, session)
+                    .await;
+            }
+            Err(why) => tracing::debug!(error = %why, "WebSocket upgrade failed"),
         }
+    });
+}
+
+/// After the upgrade, sends text or binary messages until they end or the client leaves.
+fn send_all<B>(
+    request: &mut Request<B>,
+    messages: impl Stream<Item = Result<bytes::Bytes, BodyError>> + Send + 'static,
+    is_text: bool,
+) {
+    spawn(request, move |mut input, output| async move {
+        let left = async move { while input.recv().await.is_some() {} };
+        let mut messages = std::pin::pin!(messages.take_until(left));
+        while let Some(message) = messages.next().await {
+            let message = message?;
+            if is_text {
+                output.text(str::from_utf8(&message)?).await;
+            } else {
+                output.binary(&message).await;
+            }
+        }
+        Ok::<(), BodyError>(())
     });
 }

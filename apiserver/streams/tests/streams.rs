@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+#[path = "streams/websocket.rs"]
+mod websocket;
+
 use std::net::SocketAddr;
 
 use futures::{SinkExt as _, StreamExt as _};
@@ -11,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keelson_machinery::Status;
-use keelson_streams::{Backend, Body, Streams, Target, exec, port_forward, proxy, serve_log};
+use keelson_streams::{Backend, Body, Streams, Target, exec, port_forward, proxy, serve_log, serve_watch};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::tungstenite::Message;
@@ -23,6 +26,7 @@ enum Call {
     PortForward,
     Proxy,
     Log,
+    Watch,
 }
 
 /// Serves one call at a time on a port of its own.
@@ -84,6 +88,7 @@ async fn serve(
         Call::PortForward => port_forward(request, target).await,
         Call::Proxy => proxy(request, target, "/proxy").await,
         Call::Log => serve_log(request, target).await,
+        Call::Watch => serve_watch(request, futures::stream::pending(), true),
     }
 }
 
@@ -98,13 +103,17 @@ where
     let address = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            head.push(stream.read_u8().await.unwrap());
-        }
-        script(String::from_utf8(head).unwrap(), stream).await
+        script(read_head(&mut stream).await, stream).await
     });
     (address, task)
+}
+
+async fn read_head(stream: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8(head).unwrap()
 }
 
 const SWITCHING: &str = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\
@@ -151,7 +160,7 @@ async fn websocket_exec_becomes_spdy() {
         let (stdin, fin, _) = frame(&mut stream).await;
         assert_eq!((stdin[3], fin), (3, 1));
         stream
-            .write_all(&[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 9])
+            .write_all(&[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 8])
             .await
             .unwrap();
         let (ping, _, _) = frame(&mut stream).await;
@@ -184,6 +193,7 @@ async fn websocket_exec_becomes_spdy() {
     assert_eq!(
         received,
         [
+            b"\x01".to_vec(),
             b"\x01out".to_vec(),
             b"\x02err".to_vec(),
             b"\x03{\"status\":\"Success\"}".to_vec()
@@ -212,11 +222,7 @@ async fn spdy_is_piped_untouched() {
     let request = "POST /x HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer secret\r\nConnection: Upgrade\r\n\
                    Upgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n";
     client.write_all(request.as_bytes()).await.unwrap();
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(client.read_u8().await.unwrap());
-    }
-    let head = String::from_utf8(head).unwrap().to_ascii_lowercase();
+    let head = read_head(&mut client).await.to_ascii_lowercase();
     assert!(
         head.starts_with("http/1.1 101") && head.contains("x-stream-protocol-version: v4"),
         "{head}"
@@ -379,17 +385,14 @@ async fn upgrade_then_get(address: SocketAddr) -> (String, String) {
     let mut client = TcpStream::connect(address).await.unwrap();
     let upgrade = "POST /x HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n";
     client.write_all(upgrade.as_bytes()).await.unwrap();
-    let mut first = Vec::new();
-    while !first.ends_with(b"\r\n\r\n") {
-        first.push(client.read_u8().await.unwrap());
-    }
+    let first = read_head(&mut client).await;
     client
         .write_all(b"GET /pods HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
     let mut second = String::new();
     client.read_to_string(&mut second).await.unwrap();
-    (String::from_utf8(first).unwrap(), second)
+    (first, second)
 }
 
 #[tokio::test]

@@ -29,6 +29,7 @@ pub mod static_pods;
 pub mod tls;
 pub mod untrusted;
 pub mod version;
+pub mod websocket;
 pub mod zpages;
 
 pub use accept::accept;

@@ -4,27 +4,18 @@
 //! and in v5 255 closes the channel its second byte names. Each is a SPDY stream at the kubelet.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::io;
 
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt as _, StreamExt as _};
-use http::header::{self, HeaderValue};
-use http::{Method, Request, Response, StatusCode};
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
+use http::{Request, Response};
+use keelson_base::websocket::{Input, Output};
 use keelson_machinery::Status;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
-use tokio::sync::Mutex;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::CloseFrame;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::{Error as WebSocketError, Message};
+use tokio::sync::mpsc;
 
-use crate::backend::empty;
-use crate::limits::ERROR_STREAM_BYTES_MAX;
-use crate::limits::SPDY_FRAME_BYTES_MAX;
+use super::{CHANNEL_V4, Kubelet, open_spdy, spawn, switching};
+use crate::limits::{CONTROL_FRAMES_QUEUED, ERROR_STREAM_BYTES_MAX, PING_INTERVAL, SPDY_FRAME_BYTES_MAX};
 use crate::spdy::{self, Frame};
-use crate::{Body, Streams, Target, pipe};
+use crate::{Body, BodyError, Streams, Target, pipe};
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -33,51 +24,34 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// What a kubelet speaks on the streams; the highest version every runtime's server knows.
-const REMOTE_COMMAND: &str = "v4.channel.k8s.io";
+/// The session has ended without a status, so the command's result is unknown.
+#[derive(Debug)]
+struct Interrupted;
 
-type Client = WebSocketStream<TokioIo<Upgraded>>;
-type ClientSink = SplitSink<Client, Message>;
-type Kubelet = TokioIo<Upgraded>;
-
-/// An upgraded connection with its streams opened.
-pub(super) struct Session {
-    kubelet: Kubelet,
-    /// The stream of each channel.
-    streams: HashMap<u8, u32>,
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the connection to the node ended before the command's result arrived")
+    }
 }
 
-/// Upgrades at the kubelet and opens the streams; its refusal comes back as a response.
-pub(super) async fn open(
-    target: &Target,
+/// Translates an exec or attach to SPDY at the kubelet.
+pub(crate) async fn exec<B>(
+    request: &mut Request<B>,
+    target: Target,
     streams: Streams,
-) -> Result<Result<Session, Response<Body>>, Status> {
-    let mut onward = Request::new(empty());
-    *onward.method_mut() = Method::POST;
-    let refused =
-        |why: http::uri::InvalidUri| Status::bad_request(format!("invalid path at the backend: {why}"));
-    *onward.uri_mut() = target.path_and_query.parse().map_err(refused)?;
-    let headers = onward.headers_mut();
-    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static(spdy::PROTOCOL));
-    headers.insert(
-        "x-stream-protocol-version",
-        HeaderValue::from_static(REMOTE_COMMAND),
-    );
-    let mut answer = pipe::ask(target, onward).await?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return pipe::refused(answer).await.map(Err);
-    }
-    let upgraded = hyper::upgrade::on(&mut answer)
-        .await
-        .map_err(|why| pipe::dial_failed(why.into()))?;
-    let mut kubelet = TokioIo::new(upgraded);
+    protocol: &'static str,
+) -> Result<Response<Body>, Status> {
+    let response = switching(request, protocol)?;
+    // The highest version that every runtime knows.
+    let mut kubelet = match open_spdy(&target, CHANNEL_V4).await? {
+        Ok(kubelet) => kubelet,
+        Err(refusal) => return Ok(refusal),
+    };
     let (opening, streams) = opening(streams);
-    kubelet
-        .write_all(&opening)
-        .await
-        .map_err(|why| pipe::dial_failed(why.into()))?;
-    Ok(Ok(Session { kubelet, streams }))
+    let opened = kubelet.write_all(&opening).await;
+    opened.map_err(|why| pipe::dial_failed(why.into()))?;
+    spawn(request, move |input, output| run(kubelet, streams, input, output));
+    Ok(response)
 }
 
 /// The frames that open the streams, in the order upstream's client opens them, and the channel of each.
@@ -100,55 +74,68 @@ fn opening(streams: Streams) -> (Vec<u8>, HashMap<u8, u32>) {
     (frames, opened)
 }
 
-impl Session {
-    /// Moves bytes both ways until the command ends or either side goes away.
-    pub(super) async fn run(self, client: Client) {
-        let (sink, source) = client.split();
-        let (reader, writer) = tokio::io::split(self.kubelet);
-        let writer = Arc::new(Mutex::new(writer));
-        let channels = self
-            .streams
-            .iter()
-            .map(|(channel, stream)| (*stream, *channel))
-            .collect();
-        let to_client = to_client(reader, writer.clone(), sink, channels);
-        let to_kubelet = to_kubelet(source, writer, self.streams);
-        tokio::pin!(to_client, to_kubelet);
-        // The command's end decides; a client that only stops sending still waits for the output.
-        let ended = tokio::select! {
-            ended = &mut to_client => ended,
-            sent = &mut to_kubelet => match sent {
-                Ok(()) => Ok(()),
-                Err(why) => Err(why),
-            },
-        };
-        if let Err(why) = ended {
-            tracing::debug!(error = %why, "exec stream ended");
-        }
+/// Moves bytes both ways until the command ends, or the client has left and none of its input is under way.
+async fn run(
+    kubelet: Kubelet,
+    streams: HashMap<u8, u32>,
+    input: Input,
+    output: Output,
+) -> Result<(), Interrupted> {
+    // As upstream, an empty message on the lowest output channel announces the session.
+    let lowest = [STDOUT, STDERR]
+        .into_iter()
+        .find(|channel| streams.contains_key(channel));
+    output.binary(&[lowest.unwrap_or(ERROR)]).await;
+    let (reader, writer) = tokio::io::split(kubelet);
+    let (control, queued_control) = mpsc::channel(CONTROL_FRAMES_QUEUED);
+    let to_client = to_client(reader, control, &output, &streams);
+    tokio::pin!(to_client);
+    tokio::select! {
+        ended = &mut to_client => ended,
+        sent = to_kubelet(input, queued_control, writer, &streams) => match sent {
+            Ok(Sent::Nothing) => Ok(()),
+            // Closing the connection could discard input that the command has yet to read. A write fails if the
+            // command has ended early, and then its output is still to be read.
+            Ok(Sent::Input) | Err(_) => to_client.await,
+        },
     }
 }
 
-type Ended = Result<(), crate::BodyError>;
+/// What a client has written to the standard input.
+enum Sent {
+    Nothing,
+    Input,
+}
 
-/// Reads the client; ends when it has gone.
+/// Passes on the client's messages until it leaves, and then closes the standard input.
 async fn to_kubelet(
-    mut source: SplitStream<Client>,
-    writer: Arc<Mutex<WriteHalf<Kubelet>>>,
-    streams: HashMap<u8, u32>,
-) -> Ended {
-    while let Some(message) = source.next().await {
-        let message = match message {
-            Ok(Message::Binary(bytes)) => bytes,
-            Ok(Message::Text(text)) => text.into(),
-            Ok(Message::Close(_)) | Err(WebSocketError::ConnectionClosed) => return Ok(()),
-            Ok(_) => continue,
-            Err(why) => return Err(why.into()),
+    mut input: Input,
+    mut control: mpsc::Receiver<Vec<u8>>,
+    mut writer: WriteHalf<Kubelet>,
+    streams: &HashMap<u8, u32>,
+) -> io::Result<Sent> {
+    let (mut sent, mut is_stdin_open, mut has_left) = (Sent::Nothing, true, false);
+    while !has_left {
+        let frames = tokio::select! {
+            Some(frame) = control.recv() => Some(frame),
+            message = input.recv() => {
+                has_left = message.is_none();
+                let message = message.unwrap_or_else(|| vec![CLOSE, STDIN]);
+                match message[..] {
+                    [STDIN, ..] | [CLOSE, STDIN, ..] if !is_stdin_open => continue,
+                    [STDIN, _, ..] if streams.contains_key(&STDIN) => sent = Sent::Input,
+                    [CLOSE, STDIN, ..] => is_stdin_open = false,
+                    _ => {}
+                }
+                translated(&message, streams)
+            }
         };
-        if let Some(frame) = translated(&message, &streams) {
-            writer.lock().await.write_all(&frame).await?;
+        if let Some(frames) = frames {
+            writer.write_all(&frames).await?;
+            writer.flush().await?;
         }
     }
-    Ok(())
+    Ok(sent)
 }
 
 /// A client's message as the kubelet gets it; `None`: it says nothing that a client may.
@@ -166,78 +153,84 @@ fn translated(message: &[u8], streams: &HashMap<u8, u32>) -> Option<Vec<u8>> {
     }
 }
 
-/// Reads the kubelet; ends when every stream it writes has ended.
+/// Passes on the command's output and then its status. If the kubelet sends none, the client gets a failure.
 async fn to_client(
     mut reader: ReadHalf<Kubelet>,
-    writer: Arc<Mutex<WriteHalf<Kubelet>>>,
-    mut sink: ClientSink,
-    mut channels: HashMap<u32, u8>,
-) -> Ended {
+    control: mpsc::Sender<Vec<u8>>,
+    output: &Output,
+    streams: &HashMap<u8, u32>,
+) -> Result<(), Interrupted> {
+    let mut channels: HashMap<u32, u8> = [STDOUT, STDERR, ERROR]
+        .into_iter()
+        .filter_map(|channel| Some((*streams.get(&channel)?, channel)))
+        .collect();
     let mut status = Vec::new();
-    while channels
-        .values()
-        .any(|channel| matches!(*channel, STDOUT | STDERR | ERROR))
-    {
-        let Some(frame) = read_frame(&mut reader).await? else {
-            break;
-        };
-        let (stream, ended) = match frame {
-            Frame::Data { stream, fin, payload } => {
+    while !channels.is_empty() {
+        match next_frame(&mut reader, &control).await {
+            Ok(Frame::Data { stream, fin, payload }) => {
                 match channels.get(&stream) {
                     Some(&ERROR) if status.len() + payload.len() <= ERROR_STREAM_BYTES_MAX => {
                         status.extend(payload)
                     }
                     Some(channel @ (&STDOUT | &STDERR)) if !payload.is_empty() => {
-                        sink.send(message(*channel, &payload)).await?;
+                        output.binary(&message(*channel, &payload)).await;
                     }
                     _ => {}
                 }
-                (stream, fin)
+                if fin {
+                    channels.remove(&stream);
+                }
             }
-            Frame::Reset { stream } => (stream, true),
-            Frame::Ping { id } => {
-                writer.lock().await.write_all(&spdy::pong(id)).await?;
-                continue;
+            Ok(Frame::Reset { stream }) => _ = channels.remove(&stream),
+            // Odd numbers are the answers to our own pings.
+            Ok(Frame::Ping { id }) if id.is_multiple_of(2) => _ = control.try_send(spdy::pong(id)),
+            Ok(Frame::Opened { stream }) => _ = control.try_send(spdy::refuse(stream)),
+            Ok(Frame::Ping { .. } | Frame::Reply { .. } | Frame::Other) => {}
+            Ok(Frame::GoAway) => break,
+            Err(why) => {
+                tracing::debug!(error = %why, "exec stream ended");
+                break;
             }
-            Frame::Opened { stream } => {
-                writer.lock().await.write_all(&spdy::refuse(stream)).await?;
-                continue;
-            }
-            Frame::GoAway => break,
-            Frame::Reply { .. } | Frame::Other => continue,
-        };
-        if ended {
-            channels.remove(&stream);
         }
     }
-    if !status.is_empty() {
-        sink.send(message(ERROR, &status)).await?;
+    let is_complete = serde_json::from_slice::<serde_json::Value>(&status).is_ok();
+    if !is_complete {
+        status = Status::internal(Interrupted.to_string())
+            .to_value()
+            .to_string()
+            .into();
     }
-    let close = CloseFrame {
-        code: CloseCode::Normal,
-        reason: "".into(),
-    };
-    sink.send(Message::Close(Some(close))).await?;
-    Ok(())
+    output.binary(&message(ERROR, &status)).await;
+    if is_complete { Ok(()) } else { Err(Interrupted) }
 }
 
-fn message(channel: u8, payload: &[u8]) -> Message {
-    let mut bytes = Vec::with_capacity(payload.len() + 1);
-    bytes.push(channel);
-    bytes.extend_from_slice(payload);
-    Message::Binary(bytes.into())
+fn message(channel: u8, payload: &[u8]) -> Vec<u8> {
+    [&[channel], payload].concat()
 }
 
-/// The next frame; `None` at the end of the connection.
-async fn read_frame(reader: &mut ReadHalf<Kubelet>) -> Result<Option<Frame>, crate::BodyError> {
+/// Reads a frame, and pings while the kubelet is silent, so that the runtime's idle timeout does not end the session.
+///
+/// There are no pings while output waits for a slow client: they would reset a connection that the runtime has closed.
+async fn next_frame(
+    reader: &mut ReadHalf<Kubelet>,
+    control: &mpsc::Sender<Vec<u8>>,
+) -> Result<Frame, BodyError> {
+    let mut frame = std::pin::pin!(read_frame(reader));
+    loop {
+        match tokio::time::timeout(PING_INTERVAL, &mut frame).await {
+            Ok(frame) => return frame,
+            Err(_) => _ = control.try_send(spdy::ping()),
+        }
+    }
+}
+
+async fn read_frame(reader: &mut ReadHalf<Kubelet>) -> Result<Frame, BodyError> {
     let mut head = [0; spdy::HEAD_BYTES];
-    if reader.read_exact(&mut head).await.is_err() {
-        return Ok(None);
-    }
+    reader.read_exact(&mut head).await?;
     let head = spdy::head(head)?;
     let mut payload = vec![0; head.length];
     reader.read_exact(&mut payload).await?;
-    Ok(Some(spdy::frame(head, payload)?))
+    Ok(spdy::frame(head, payload)?)
 }
 
 #[cfg(test)]

@@ -6,11 +6,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Request, Response, header};
 use http_body_util::BodyExt as _;
-
 use keelson_machinery::Status;
-use tokio_tungstenite::tungstenite::Message;
 
-use super::{is_websocket, offers, send_all, switching};
+use super::{first_offered, is_websocket, send_all, switching};
 use crate::{Body, Target};
 
 const BINARY: &str = "binary.k8s.io";
@@ -25,10 +23,7 @@ pub async fn serve_log<B>(mut request: Request<B>, target: Target) -> Result<Res
     if !is_websocket(headers) {
         return crate::log(target).await;
     }
-    let protocol = match [BINARY, BASE64]
-        .into_iter()
-        .find(|protocol| offers(headers, protocol))
-    {
+    let protocol = match first_offered(headers, &[BINARY, BASE64]) {
         Some(protocol) => protocol,
         None if headers
             .get(header::SEC_WEBSOCKET_PROTOCOL)
@@ -46,12 +41,14 @@ pub async fn serve_log<B>(mut request: Request<B>, target: Target) -> Result<Res
     let log = crate::log(target).await?.into_body();
     // As upstream, an empty message announces the stream.
     let pieces = futures::stream::iter([Ok(Bytes::new())]).chain(log.into_data_stream());
-    send_all(
-        &mut request,
-        pieces.map_ok(move |data| match protocol {
-            BASE64 => Message::text(STANDARD.encode(data)),
-            _ => Message::Binary(data),
-        }),
-    );
+    let is_text = protocol == BASE64;
+    let messages = pieces.map_ok(move |data| {
+        if is_text {
+            STANDARD.encode(data).into()
+        } else {
+            data
+        }
+    });
+    send_all(&mut request, messages, is_text);
     Ok(response)
 }

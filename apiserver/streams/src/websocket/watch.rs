@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use http::{Request, Response, header};
 use keelson_machinery::Status;
-use tokio_tungstenite::tungstenite::Message;
 
 use super::{send_all, switching};
 use crate::Body;
@@ -22,12 +21,6 @@ pub fn serve_watch<B>(
     let offered = request.headers().get(header::SEC_WEBSOCKET_PROTOCOL);
     let first = offered.and_then(|value| value.to_str().ok()?.split(',').next());
     let response = switching(&request, first.unwrap_or_default().trim())?;
-    send_all(
-        &mut request,
-        events.map(move |event| match is_text {
-            true => Ok(Message::Text(event.try_into()?)),
-            false => Ok(Message::Binary(event)),
-        }),
-    );
+    send_all(&mut request, events.map(Ok), is_text);
     Ok(response)
 }

@@ -74,7 +74,7 @@ pub(super) fn serve(
     tokio::spawn(async move {
         let _permit = permit;
         let result = match upgrade.await {
-            Ok(client) if is_websocket => websocket::run(TokioIo::new(client), target, ports).await,
+            Ok(client) if is_websocket => return websocket::run(TokioIo::new(client), target, ports).await,
             Ok(client) => spdy::run(TokioIo::new(client), target).await,
             Err(error) => Err(io::Error::other(error)),
         };

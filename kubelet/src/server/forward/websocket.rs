@@ -5,33 +5,32 @@
 
 use super::{CHUNKS_QUEUED, Target, enqueue};
 use crate::settings::limits;
-use futures::{SinkExt, StreamExt};
-use std::io;
+use keelson_base::websocket::{self, Input, Output};
+use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 pub(super) const PORTS_MAX: usize = 16;
 
-pub(super) async fn run<S>(client: S, target: Arc<Target>, ports: Vec<u16>) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(limits::FORWARD_FRAME_BYTES_MAX))
-        .max_frame_size(Some(limits::FORWARD_FRAME_BYTES_MAX));
-    let socket = WebSocketStream::from_raw_socket(client, Role::Server, Some(config)).await;
-    let (mut sink, mut source) = socket.split();
+pub(super) async fn run(client: impl AsyncRead + AsyncWrite, target: Arc<Target>, ports: Vec<u16>) {
+    let session = |input, output| session(target, ports, input, output);
+    websocket::serve(client, limits::FORWARD_FRAME_BYTES_MAX, session).await;
+}
+
+/// Ends when the unit has closed every connection.
+async fn session(
+    target: Arc<Target>,
+    ports: Vec<u16>,
+    mut received: Input,
+    client: Output,
+) -> Result<(), Infallible> {
     let (output, mut outgoing) = mpsc::channel(CHUNKS_QUEUED);
     let (mut inputs, mut tasks) = (Vec::new(), JoinSet::new());
     for (channel, port) in (0..u8::MAX).step_by(2).zip(ports) {
         for opened in [channel, channel + 1] {
-            let greeting = Message::Binary(message(opened, &port.to_le_bytes()).into());
-            sink.send(greeting).await.map_err(io::Error::other)?;
+            client.binary(&message(opened, &port.to_le_bytes())).await;
         }
         let (sender, input) = mpsc::channel(CHUNKS_QUEUED);
         inputs.push(sender);
@@ -40,23 +39,24 @@ where
     drop(output);
     let to_client = async {
         while let Some(bytes) = outgoing.recv().await {
-            sink.send(Message::Binary(bytes.into())).await?;
+            client.binary(&bytes).await;
         }
-        sink.close().await
     };
-    let to_unit = async {
-        while let Some(Ok(received)) = source.next().await {
-            if let Message::Binary(bytes) = received
-                && let Some((&channel, payload)) = bytes.split_first()
+    let to_unit = async move {
+        while let Some(bytes) = received.recv().await {
+            if let Some((&channel, payload)) = bytes.split_first()
                 && channel & 1 == 0
                 && let Some(input) = inputs.get(usize::from(channel / 2))
             {
                 enqueue(input, payload).await;
             }
         }
+        // The unit gets what is queued, and then the end of its input.
+        drop(inputs);
+        std::future::pending().await
     };
     tokio::select! {
-        result = to_client => result.map_err(io::Error::other),
+        () = to_client => Ok(()),
         () = to_unit => Ok(()),
     }
 }
@@ -83,6 +83,37 @@ fn message(channel: u8, payload: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::{SinkExt, StreamExt};
+    use tokio::io::AsyncReadExt;
+    use tokio_tungstenite::WebSocketStream;
+    use tokio_tungstenite::tungstenite::Message;
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
+    #[tokio::test]
+    async fn delivers_input_and_answers_close() {
+        let unit = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let ports = vec![unit.local_addr().unwrap().port()];
+        let target = Target {
+            pod: "etcd-n".into(),
+            addresses: vec!["127.0.0.1".into()],
+            ports: ports.clone(),
+        };
+        let (near, far) = tokio::io::duplex(1024);
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        client.send(Message::binary(message(0, b"last"))).await.unwrap();
+        client.close(None).await.unwrap();
+        tokio::spawn(run(far, Arc::new(target), ports));
+        let delivery = tokio::spawn(async move {
+            let (mut connection, mut delivered) = (unit.accept().await.unwrap().0, Vec::new());
+            connection.read_to_end(&mut delivered).await.unwrap();
+            delivered
+        });
+        let messages: Vec<Message> = client.map(Result::unwrap).collect().await;
+        assert!(
+            matches!(messages.last(), Some(Message::Close(Some(close))) if u16::from(close.code) == 1000)
+        );
+        assert_eq!(delivery.await.unwrap(), b"last");
+    }
 
     #[tokio::test]
     async fn forwards_a_port_after_naming_it() {
