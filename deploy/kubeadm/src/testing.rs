@@ -1,5 +1,7 @@
 //! Fixtures and assertions that the tests of several modules share.
 
+use std::path::{Path, PathBuf};
+
 pub(crate) use kubeadm_model::testing::*;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -7,15 +9,25 @@ use serde::{Deserialize, Serialize};
 use crate::engine::Journal;
 use crate::io::files;
 
-/// Checks that no step is lost from the journal that a script in `released` recorded for a procedure.
+/// The releases whose files the scripts in `released` have recorded, from `first` on.
+pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
+    const ALL: &[&str] = &["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+    &ALL[ALL.iter().position(|release| *release == first).unwrap()..]
+}
+
+pub(crate) fn recorded(release: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("released")
+        .join(release)
+        .join(name)
+}
+
+/// Checks that no step is lost from the journals that the releases wrote for a procedure.
 pub(crate) fn assert_opens_released<S: Serialize + DeserializeOwned>(name: &str) {
-    let path = format!(
-        "{}/released/0.4.0/journal-{name}.json",
-        env!("CARGO_MANIFEST_DIR")
-    );
-    let stored: serde_json::Value = serde_json::from_str(&files::read(path.as_ref()).unwrap()).unwrap();
-    assert_eq!(
-        serde_json::to_value(Journal::<S>::deserialize(&stored).unwrap()).unwrap(),
-        stored
-    );
+    for release in releases_since("0.4.0") {
+        let text = files::read(&recorded(release, &format!("journal-{name}.json"))).unwrap();
+        let stored: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let opened = Journal::<S>::deserialize(&stored).unwrap();
+        assert_eq!(serde_json::to_value(opened).unwrap(), stored, "{release}");
+    }
 }

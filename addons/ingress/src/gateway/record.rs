@@ -74,6 +74,12 @@ mod tests {
         assert_reads(text, "a246e52a-fca0-4155-a8f8-2ee8f2789228", 63737);
     }
 
+    #[test]
+    fn reads_the_records_of_0_5() {
+        let text = include_str!("../../released/0.5.0.json");
+        assert_reads(text, "7fa3d830-54ca-4860-af58-49727044b957", 62117);
+    }
+
     fn assert_reads(text: &str, uid: &str, port: u16) {
         let [ports, hosts]: [ConfigMap; 2] = serde_json::from_str(text).unwrap();
         assert_eq!(ports.metadata.name.as_deref(), Some(PORTS));

@@ -209,6 +209,16 @@ mod tests {
     }
 
     #[test]
+    fn opens_the_records_of_later_releases() {
+        for release in crate::testing::releases_since("0.4.0") {
+            let text = std::fs::read(crate::testing::recorded(release, "manifests-record.json")).unwrap();
+            let record = open_record(serde_json::from_slice(&text).unwrap(), "").unwrap();
+            assert!(record.files.contains_key("shop.prune.yaml"), "{release}");
+            assert_eq!(pruned(record), 0);
+        }
+    }
+
+    #[test]
     fn record_of_0_3_prunes_only_after_its_file_was_seen_and_with_its_checksum() {
         let mut secret: Secret =
             serde_json::from_str(include_str!("../../released/0.3.0/manifests-record.json")).unwrap();

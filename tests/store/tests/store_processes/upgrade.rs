@@ -10,7 +10,13 @@ use keelson_store_tests::programs::{etcdctl, kube_store, run};
 const ALL_KEYS: &str = "in-log\nfour\nin-snapshot\none\nleased\nthree\n";
 
 /// With the number of compressed values in its data directory. The saved snapshot has the first.
-const RELEASES: [(&str, usize); 4] = [("0.1.0", 0), ("0.2.0", 0), ("0.3.0", 2), ("0.4.0", 2)];
+const RELEASES: [(&str, usize); 5] = [
+    ("0.1.0", 0),
+    ("0.2.0", 0),
+    ("0.3.0", 2),
+    ("0.4.0", 2),
+    ("0.5.0", 2),
+];
 
 fn unpack(release: &str) -> Result<tempfile::TempDir> {
     let dir = tempfile::tempdir()?;
