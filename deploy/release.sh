@@ -4,7 +4,7 @@
 #     --since COMMIT    accept the long suites' passes from this commit or later (default: only those of today's code)
 #     --advisories DIR  check the crates against this git clone of the RustSec database (default: download it)
 #     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
-#     --older DIR       those of the release before it, for upgrade-older and minor-upgrade (default: build them)
+#     --older DIR       those of the release before it, for upgrade-older (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --pgo             optimize the API server and the store with a profile
 #     --out DIR         output directory (default: target/dist)

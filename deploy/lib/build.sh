@@ -6,10 +6,13 @@ shipped_packages=(kube-store kube-apiserver kube-controller-manager kube-schedul
     keelson-ingress keelson-supervisor keelson-multicall)
 # The commit that compatibility is checked against.
 # shellcheck disable=SC2034
-last_release=c5e78264
+last_release=36cbd02e
 # The release before it. Upgrades are tested from both.
 # shellcheck disable=SC2034
-older_release=340b7d2a
+older_release=c5e78264
+# The last release with the previous Kubernetes version.
+# shellcheck disable=SC2034
+previous_minor_release=340b7d2a
 
 # Prints the name of each program under addons/, which is also its crate's name.
 addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'"' -f2; }

@@ -74,15 +74,17 @@ build_long() {
     fi
 }
 
-# Sets the directories previous and older for suites.sh.
+# Sets the directories previous, older and previous_minor for suites.sh.
 # shellcheck disable=SC2034
 build_earlier() {
     if is_selected 'upgrade|rollouts|edge'; then
         previous=${KEELSON_PREVIOUS_BIN:-$(deploy/release/build-earlier.sh "$last_release")} || return
     fi
-    # The last release already has this Kubernetes version, so minor-upgrade starts from the one before it.
-    if is_selected 'upgrade-older|minor-upgrade'; then
+    if is_selected upgrade-older; then
         older=${KEELSON_OLDER_BIN:-$(deploy/release/build-earlier.sh "$older_release")} || return
+    fi
+    if is_selected minor-upgrade; then
+        previous_minor=$(deploy/release/build-earlier.sh "$previous_minor_release") || return
     fi
 }
 

@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# The command of each suite in tests/README.md; sourced, not run. Expects: target, ignored, optimized, previous, older, KEELSON_BIN.
+# The command of each suite in tests/README.md; sourced, not run. Expects: target, ignored, optimized, previous, older,
+# previous_minor, KEELSON_BIN.
 # A command that makes no network namespace of its own runs under `isolated`.
 
 isolated() { tests/harness/isolated.sh "$@"; }
@@ -144,7 +145,8 @@ run_suite() {
         swaps) KEELSON_BIN=$optimized tests/differential/swaps.sh ;;
         endurance) KEELSON_BIN=$optimized tests/cluster.sh --addons all tests/system/endurance/run.sh "$optimized/bench" ;;
         upgrade | rollouts | edge) "$machines/$1.sh" "$previous" "$optimized" ;;
-        upgrade-older | minor-upgrade) "$machines/${1%-older}.sh" "$older" "$optimized" ;;
+        upgrade-older) $machines/upgrade.sh "$older" "$optimized" ;;
+        minor-upgrade) $machines/minor-upgrade.sh "$previous_minor" "$optimized" ;;
         status-checks) $machines/status.sh "$optimized" ;;
         restore) $machines/ha.sh "$optimized" ;;
         *) "$machines/$1.sh" "$optimized" ;;
