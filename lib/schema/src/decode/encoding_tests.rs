@@ -143,8 +143,37 @@ fn protobuf_quantities_are_checked_and_made_canonical() {
             .map_err(|status| status.code)
     };
     assert_eq!(overhead("1024Mi"), Ok(json!("1Gi")));
-    for text in ["junk", "", " 64Mi", "1i"] {
+    for text in ["junk", "", " 64Mi", "1i", "1e2000"] {
         assert_eq!(overhead(text), Err(400), "{text:?}");
+    }
+}
+
+#[test]
+fn quantities_with_too_many_digits_are_refused() {
+    for (text, is_accepted) in [
+        ("1e999".to_owned(), true),
+        ("0e100000".to_owned(), true),
+        ("1e-100000".to_owned(), true),
+        ("99999999999999999999e100000".to_owned(), false),
+        ("9".repeat(2_000), false),
+    ] {
+        let mut pod = json!({"spec": {"overhead": {"memory": text}}});
+        assert_eq!(
+            normalize(&mut pod, def_of(("v1", "Pod"))).is_ok(),
+            is_accepted,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn int_or_string_of_an_unknown_type_is_refused() {
+    for (kind, is_accepted) in [(0, true), (1, true), (2, false)] {
+        let budget = from_message(
+            ("policy/v1", "PodDisruptionBudget"),
+            &within(&[2, 1], &integer(1, kind)),
+        );
+        assert_eq!(budget.is_ok(), is_accepted, "{kind}");
     }
 }
 

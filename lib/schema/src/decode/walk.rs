@@ -12,6 +12,8 @@ use crate::types::{FieldDef, Shape, TypeDef};
 
 /// The first second of year 0. An earlier time has no RFC 3339 form in UTC, so no client could read it.
 const TIME_S_MIN: i64 = -62_167_219_200;
+/// Go's clients work through every digit of a huge quantity, including those that its exponent stands for, and can hang on it.
+const QUANTITY_DIGITS_MAX: usize = 1_024;
 
 /// Fits `value`, adding `unknown field "path"` to `strict`.
 ///
@@ -323,7 +325,7 @@ fn canonical_text(text: &str, shape: &Shape) -> Result<String, Wrong> {
         })
     };
     let canonical = match shape {
-        Shape::Quantity => Quantity::stored_text(text.trim()).map_err(|error| error.to_string()),
+        Shape::Quantity => return canonical_quantity(text),
         Shape::Time => time::parse(text).and_then(in_range).map(time::format_rfc3339),
         Shape::MicroTime => time::parse_micro(text)
             .map_err(|error| error.to_string())
@@ -332,6 +334,19 @@ fn canonical_text(text: &str, shape: &Shape) -> Result<String, Wrong> {
         _ => time::parse_duration(text).map(time::format_duration),
     };
     canonical.map_err(Wrong::Own)
+}
+
+fn canonical_quantity(text: &str) -> Result<String, Wrong> {
+    let stored = Quantity::stored_text(text.trim()).map_err(|error| Wrong::Own(error.to_string()))?;
+    let exponent = stored
+        .rsplit_once(['e', 'E'])
+        .and_then(|(_, digits)| digits.parse().ok());
+    if stored.len().saturating_add(exponent.unwrap_or(0)) > QUANTITY_DIGITS_MAX {
+        return Err(Wrong::Own(format!(
+            "quantities must have at most {QUANTITY_DIGITS_MAX} digits, counting the exponent"
+        )));
+    }
+    Ok(stored)
 }
 
 /// What Go leaves out with `omitempty`; structs it never does.

@@ -189,17 +189,21 @@ fn read_time(shape: &Shape, message: &[u8], field: &str) -> Result<Value, Error>
 }
 
 fn read_int_or_string(message: &[u8], field: &str) -> Result<Value, Error> {
-    let (mut is_text, mut whole, mut text) = (false, 0, String::new());
+    let (mut kind, mut whole, mut text) = (0, 0, String::new());
     wire::each_field(message, |number, payload| {
         match number {
-            1 => is_text = payload.varint(field)? == 1,
+            1 => kind = payload.varint(field)?,
             2 => whole = payload.varint(field)? as i32,
             3 => text = payload.text(field)?,
             _ => {}
         }
         Ok(())
     })?;
-    Ok(if is_text { text.into() } else { whole.into() })
+    match kind {
+        0 => Ok(whole.into()),
+        1 => Ok(text.into()),
+        _ => Err(Error::value(field, "impossible IntOrString.Type")),
+    }
 }
 
 /// Embedded JSON.
