@@ -60,6 +60,7 @@ const FIXED: &[(&str, Generator)] = &[
     ("backlog", volumes::backlog),
     ("zero", autoscaler::to_zero),
     ("bugs", bugs::generate),
+    ("oldtaint", taints::old_taint),
 ];
 
 /// A case under construction.

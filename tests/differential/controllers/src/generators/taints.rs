@@ -84,3 +84,31 @@ pub fn generate(script: &mut Script) {
         ]
     });
 }
+
+/// No stored time counts towards a toleration, and no later change shortens it. Only the last taint evicts the pod.
+pub fn old_taint(script: &mut Script) {
+    const LONG_AGO: &str = "2001-01-01T00:00:00Z";
+    let case = script.case.name.clone();
+    script.prepare(Operation::create("Node", node(&case, 0)));
+    let toleration = |key: &str, seconds: u32| {
+        json!({"key": key, "operator": "Exists", "effect": "NoExecute",
+        "tolerationSeconds": seconds})
+    };
+    let mut pod = pod("web");
+    pod["spec"]["nodeName"] = node_name(&case, 0).into();
+    pod["spec"]["tolerations"] = json!([
+        toleration("first", 86_400),
+        toleration("second", 86_400),
+        toleration("short", 0)
+    ]);
+    script.step(vec![
+        Operation::create("Pod", pod),
+        Operation::patch("Pod", "web/status", json!({"status": {"startTime": LONG_AGO}})),
+    ]);
+    for key in ["first", "second", "short", "untolerated"] {
+        let taint = json!({"key": key, "effect": "NoExecute", "timeAdded": LONG_AGO});
+        let patch = json!({"spec": {"taints": [case_taint(&case), taint]}});
+        script.step(vec![Operation::patch("Node", &node_name(&case, 0), patch)]);
+    }
+    script.fill(0, |_| Vec::new());
+}
