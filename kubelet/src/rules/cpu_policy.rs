@@ -35,8 +35,8 @@ pub(crate) enum Shortage {
 
 /// Whether the static CPU and memory policies apply to the pod.
 pub(crate) fn can_be_pinned(pod: &Pod) -> bool {
-    let pod_level = pod::spec(pod).resources.as_ref();
-    pod_level.is_none_or(|all| *all == Default::default()) && resources::qos(pod) == Qos::Guaranteed
+    let totals = resources::totals(pod);
+    !totals.has_pod_level() && totals.qos() == Qos::Guaranteed
 }
 
 /// The number of exclusive CPUs that a container qualifies for.

@@ -2,7 +2,6 @@
 
 use super::mount;
 use crate::quantity;
-use crate::rules::pod;
 use crate::rules::runtime::resources;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -45,11 +44,9 @@ impl Medium {
         let Some(suffix) = medium.strip_prefix("HugePages") else {
             return Err(io::Error::other(format!("unknown storage medium {medium:?}")));
         };
-        let levels = pod::workload_containers(pod)
-            .flat_map(|c| &c.resources)
-            .chain(&pod::spec(pod).resources);
-        let names = levels.flat_map(|level| level.limits.iter().flat_map(|limits| limits.keys()));
-        let mut sizes: BTreeSet<i64> = names
+        let mut sizes: BTreeSet<i64> = resources::totals(pod)
+            .limits()
+            .keys()
             .filter_map(|name| resources::huge_page_bytes(name))
             .collect();
         sizes.retain(|size| {

@@ -17,6 +17,8 @@ use crate::system::topology::CpuSet;
 use devices::{Devices, Reservation};
 use hints::Affinity;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use keelson_machinery::quantity::Quantity;
+use keelson_rules::resources::{ResourceList, peak};
 use memory::{Block, Ledger};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,36 +99,45 @@ struct Request {
     devices: BTreeMap<String, u64>,
 }
 
-impl Request {
-    fn of(pod: &Pod, container: &Container, machine: &Machine<'_>) -> Self {
-        let mut request = Self::default();
-        if machine.cpus.is_some() {
-            request.cpus = cpu_policy::exclusive_count(pod, container) as u64;
+/// The container's limits of the resources that are placed. `cpu` is the number of its exclusive CPUs.
+fn placed_limits(pod: &Pod, container: &Container, machine: &Machine<'_>) -> ResourceList {
+    let pins_memory = machine.numa.memory.is_some() && cpu_policy::can_be_pinned(pod);
+    let is_placed = |name: &str| match is_memory(name) {
+        true => pins_memory,
+        false => machine.devices.contains_key(name) && !pod::is_backed_by_claim(pod, name),
+    };
+    let mut amounts = ResourceList::new();
+    for (name, amount) in container.resources.iter().flat_map(|own| &own.limits).flatten() {
+        let amount = quantity::value(amount);
+        if is_placed(name) && amount > 0 {
+            amounts.insert(name.clone(), Quantity::from_i64(amount));
         }
-        let pins_memory = machine.numa.memory.is_some() && cpu_policy::can_be_pinned(pod);
-        for (name, amount) in container.resources.iter().flat_map(|own| &own.limits).flatten() {
-            let amount = quantity::value(amount).max(0).unsigned_abs();
-            if pins_memory && (name == "memory" || name.starts_with("hugepages-")) && amount > 0 {
-                request.memory.insert(name.clone(), amount);
-            } else if machine.devices.contains_key(name) && amount > 0 && !pod::is_backed_by_claim(pod, name)
-            {
-                request.devices.insert(name.clone(), amount);
+    }
+    if machine.cpus.is_some() {
+        let count = cpu_policy::exclusive_count(pod, container);
+        amounts.insert("cpu".into(), Quantity::from_i64(count as i64));
+    }
+    amounts
+}
+
+fn is_memory(resource: &str) -> bool {
+    resource == "memory" || resource.starts_with("hugepages-")
+}
+
+impl From<ResourceList> for Request {
+    fn from(amounts: ResourceList) -> Self {
+        let mut request = Self::default();
+        for (name, amount) in amounts {
+            let amount = amount.value().unsigned_abs();
+            if name == "cpu" {
+                request.cpus = amount;
+            } else if is_memory(&name) {
+                request.memory.insert(name, amount);
+            } else {
+                request.devices.insert(name, amount);
             }
         }
         request
-    }
-
-    fn combine(&mut self, other: &Self, operation: fn(u64, u64) -> u64) {
-        self.cpus = operation(self.cpus, other.cpus);
-        for (own, others) in [
-            (&mut self.memory, &other.memory),
-            (&mut self.devices, &other.devices),
-        ] {
-            for (name, amount) in others {
-                let total = own.entry(name.clone()).or_default();
-                *total = operation(*total, *amount);
-            }
-        }
     }
 }
 
@@ -136,20 +147,6 @@ struct Step<'a> {
     request: Request,
     /// It ends before the next one starts.
     completes: bool,
-}
-
-/// The most that the containers need at one time.
-fn peak(steps: &[Step<'_>]) -> Request {
-    let (mut peak, mut running) = (Request::default(), Request::default());
-    for step in steps {
-        let mut now = running.clone();
-        now.combine(&step.request, u64::saturating_add);
-        peak.combine(&now, u64::max);
-        if !step.completes {
-            running = now;
-        }
-    }
-    peak
 }
 
 /// What is left for the pod's next container.
@@ -166,11 +163,13 @@ struct Pools<'a> {
 pub(crate) fn place(pod: &Pod, machine: &Machine<'_>, used: &Used) -> Result<Placement, Error> {
     let steps = pod::workload_containers(pod).map(|container| Step {
         name: &container.name,
-        request: Request::of(pod, container, machine),
+        request: placed_limits(pod, container, machine).into(),
         completes: pod::completes_before_others(pod, container),
     });
     let steps: Vec<_> = steps.collect();
-    let (numa, total) = (machine.numa, peak(&steps));
+    let amounts = pod::workload_containers(pod).map(|container| placed_limits(pod, container, machine));
+    let total = Request::from(peak(amounts.zip(steps.iter().map(|step| !step.completes))));
+    let numa = machine.numa;
     let mut pools = Pools {
         numa,
         cpus: machine

@@ -2,7 +2,6 @@
 
 use super::resources::{self, Qos};
 use crate::quantity;
-use crate::rules::pod;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 /// The node's settings. The default does nothing.
@@ -83,20 +82,13 @@ impl MemoryQos {
         if !self.is_on() {
             return Memory::default();
         }
-        let request = resources::totals(pod)
+        let totals = resources::totals(pod);
+        let request = totals
             .requests()
             .get("memory")
             .map_or(0, |request| request.value());
-        let levels = pod::spec(pod)
-            .resources
-            .iter()
-            .flat_map(|own| [&own.requests, &own.limits]);
-        let has_own = levels.flatten().any(|list| !list.is_empty());
-        self.memory(
-            pod,
-            request,
-            resources::of_pod(pod).memory_bytes.filter(|_| has_own),
-        )
+        let ceiling = resources::of_pod(pod).memory_bytes;
+        self.memory(pod, request, ceiling.filter(|_| totals.has_pod_level()))
     }
 
     pub(crate) fn reserved<'a>(self, pods: impl Iterator<Item = &'a Pod>) -> Reserved {
@@ -129,6 +121,7 @@ impl MemoryQos {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::pod;
     use serde_json::{Value, json};
 
     const ON: MemoryQos = MemoryQos {

@@ -37,6 +37,23 @@ fn merge(total: &mut ResourceList, other: &ResourceList, combine: fn(Quantity, Q
     }
 }
 
+/// The most in use at one time: an init container runs beside the sidecars that started before it.
+///
+/// `containers` has, in start order, each container's amounts and whether it is a regular container or a sidecar.
+pub fn peak(containers: impl IntoIterator<Item = (ResourceList, bool)>) -> ResourceList {
+    let (mut running, mut init_peak) = (ResourceList::new(), ResourceList::new());
+    for (mut amount, long_running) in containers {
+        if long_running {
+            add(&mut running, &amount);
+        } else {
+            add(&mut amount, &running);
+            raise_to(&mut init_peak, &amount);
+        }
+    }
+    raise_to(&mut running, &init_peak);
+    running
+}
+
 /// Whether `spec.resources` of a pod can set this resource.
 pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
@@ -175,20 +192,9 @@ impl PodResources {
         }
     }
 
-    /// The most in use at one time: an init container runs beside the sidecars that started before it.
     fn peak(&self, amount_of: impl Fn(&Container) -> ResourceList) -> ResourceList {
-        let (mut running, mut init_peak) = (ResourceList::new(), ResourceList::new());
-        for container in &self.containers {
-            let mut amount = amount_of(container);
-            if container.long_running {
-                add(&mut running, &amount);
-            } else {
-                add(&mut amount, &running);
-                raise_to(&mut init_peak, &amount);
-            }
-        }
-        raise_to(&mut running, &init_peak);
-        running
+        let containers = self.containers.iter();
+        peak(containers.map(|container| (amount_of(container), container.long_running)))
     }
 
     fn effective_requests(&self, container: &Container) -> ResourceList {
