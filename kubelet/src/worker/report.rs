@@ -45,7 +45,10 @@ impl Worker {
                     .as_ref()?;
                 self.stop_signals.get(&self.seen.runtime.latest(&one.name)?.id)
             };
-            one.stop_signal = reported().map(|signal| (*signal).to_owned());
+            // The status of a removed container is a copy of its last one.
+            if self.seen.runtime.latest(&one.name).is_some() {
+                one.stop_signal = reported().map(|signal| (*signal).to_owned());
+            }
         }
     }
 

@@ -165,9 +165,10 @@ fn of_container(
     status.started = (kind != Kind::Ephemeral).then_some(started);
     status.ready = match kind {
         Kind::Ephemeral => false,
-        Kind::Init if !pod::is_sidecar(c) => {
-            latest.is_some_and(|l| l.state == State::Exited && l.exit_code == 0)
-        }
+        Kind::Init if !pod::is_sidecar(c) => match latest {
+            Some(latest) => latest.state == State::Exited && latest.exit_code == 0,
+            None => exit_code(&status) == Some(0),
+        },
         _ => started && (c.readiness_probe.is_none() || verdicts.ready == Some(true)),
     };
     if let Some(latest) = latest {

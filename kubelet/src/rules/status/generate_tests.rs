@@ -74,6 +74,33 @@ fn ephemeral_container_that_never_ran_stays_waiting_in_an_ended_pod() {
 }
 
 #[test]
+fn final_status_survives_the_removal_of_the_containers() {
+    for exit_code in [0, 3] {
+        let main = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
+        let mut pod =
+            pod(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [main]}));
+        let known = Known {
+            stopped: true,
+            ..Known::default()
+        };
+        let exited = |name, attempt, code| container(name, attempt, ContainerState::Exited, code);
+        let seen = seen(vec![
+            exited("i", 0, 0),
+            exited("c", 0, 1),
+            exited("c", 1, exit_code),
+        ]);
+        let mut before = generate(&pod, &seen, &known, at(9));
+        pod.status = Some(before.clone());
+        let mut after = generate(&pod, &Seen::default(), &known, at(99));
+        // The first condition describes the sandbox.
+        for status in [&mut before, &mut after] {
+            status.conditions.as_mut().unwrap().remove(0);
+        }
+        assert_eq!(after, before);
+    }
+}
+
+#[test]
 fn clean_exit_during_a_sandbox_change_is_not_final() {
     let pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]}));
     let mut seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
