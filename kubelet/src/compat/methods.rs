@@ -3,14 +3,35 @@
 use crate::pods::Pods;
 use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
 use crate::resources::{devices, release};
+use crate::rules::eviction::pressure::{Conditions, Pressure, Scope, Shortage};
 use crate::server::handshake::Handshake;
 use crate::server::stats::{PodStats, summary::Summary, volumes::VolumeStats};
+use crate::settings::thresholds::{Left, Thresholds};
 use crate::worker::{Host, Mailbox, probes::Probes};
+use jiff::Timestamp;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+
+impl Pressure {
+    /// Evaluates one observation of the node.
+    #[deprecated(since = "0.6.0")]
+    pub fn look(
+        &mut self,
+        thresholds: &Thresholds,
+        left: &Left,
+        now: Timestamp,
+    ) -> (Conditions, Option<Shortage>) {
+        let now = now.duration_since(Timestamp::MIN).unsigned_abs();
+        let (conditions, deficits) = self.observe(thresholds, &[(Scope::Node, *left)], now);
+        (
+            conditions,
+            deficits.into_iter().next().map(|deficit| deficit.shortage),
+        )
+    }
+}
 
 impl Probes {
     #[deprecated(since = "0.4.0")]

@@ -42,8 +42,27 @@ pub mod devices {
 
 pub mod eviction {
     use super::*;
-    pub use crate::rules::eviction::rank;
     pub use crate::worker::Eviction;
+
+    pub mod rank {
+        pub use crate::rules::eviction::rank::*;
+        use crate::settings::thresholds::Signal;
+
+        /// The pod that is ranked first for eviction.
+        #[deprecated(since = "0.6.0")]
+        pub fn first(candidates: Vec<Candidate>, signal: Signal, own_image_fs: bool) -> Option<Candidate> {
+            let is_image_fs = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
+            let (layers, others) = (!own_image_fs || is_image_fs, !own_image_fs || !is_image_fs);
+            let parts = Parts {
+                images: layers,
+                layers,
+                logs: others,
+                volumes: others,
+            };
+            let order = |one: &Candidate| key(one, signal, one.used(signal, parts));
+            candidates.into_iter().min_by_key(order)
+        }
+    }
 
     pub mod pressure {
         pub use crate::rules::eviction::pressure::{Shortage as Starved, *};
@@ -64,7 +83,8 @@ pub mod eviction {
             pods: Vec<Arc<Pod>>,
             disk: bool,
         ) -> Result<Vec<super::rank::Candidate>, Status> {
-            loops::eviction::usage::measure(&host.cri, &host.cgroups, &host.settings, pods, disk).await
+            let samples = samples(&host.cri).await?;
+            loops::eviction::usage::measure(&host.cgroups, &host.settings, pods, samples, disk).await
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cpus::Cpus;
 use crate::resources::cri::{self, Cri};
 use crate::resources::devices::claims::Claims;
+use crate::resources::final_statuses;
 use crate::resources::release::release;
 use crate::resources::volumes::Volumes;
 use crate::rules::pod;
@@ -15,6 +16,7 @@ use crate::worker::removal::{log_directories, remove_instance, remove_logs};
 use k8s_openapi::api::core::v1::Pod;
 use keelson_proto::cri::v1::{Container, ContainerFilter, ContainerState, PodSandboxFilter, PodSandboxState};
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// What garbage collection uses.
@@ -25,6 +27,7 @@ pub(crate) struct Inputs {
     pub volumes: Volumes,
     pub claims: Claims,
     pub cpus: Option<Arc<Cpus>>,
+    pub root: PathBuf,
     pub pod_logs_dir: String,
 }
 
@@ -41,8 +44,19 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
 }
 
 async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), tonic::Status> {
-    let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
-    let containers = inputs.cri.list_containers(ContainerFilter::default()).await?;
+    let stuck = collect_containers(&inputs.cri, &**pods).await?;
+    release_orphans(inputs, pods, &stuck).await;
+    Ok(())
+}
+
+/// Removes old container instances and sandboxes, and those of pods that are gone.
+/// Returns the uids of such pods that could not be stopped.
+pub(super) async fn collect_containers(
+    cri: &Cri,
+    pods: &dyn ListPods,
+) -> Result<HashSet<String>, tonic::Status> {
+    let sandboxes = cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
+    let containers = cri.list_containers(ContainerFilter::default()).await?;
     let live = pods.uids();
     let kept = HashMap::from_iter(
         pods.list()
@@ -50,7 +64,7 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
             .map(|pod| (pod::uid(pod).to_owned(), attempts_kept(pod))),
     );
     for id in old_attempts(&containers, &kept) {
-        if let Err(status) = remove_instance(&inputs.cri, &id).await {
+        if let Err(status) = remove_instance(cri, &id).await {
             tracing::warn!(id, error = %cri::describe(&status), "failed to remove a container");
         }
     }
@@ -72,7 +86,7 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         if !live.contains(&uid) {
             // No pod of the API server: an object that went while the kubelet was away.
             ACTIVITY.orphaned_pods.inc_by((!dead).into());
-            if let Err(status) = inputs.cri.stop_pod_sandbox(&sandbox.id).await {
+            if let Err(status) = cri.stop_pod_sandbox(&sandbox.id).await {
                 tracing::warn!(uid, error = %cri::describe(&status), "failed to stop an orphaned pod");
                 stuck.insert(uid);
                 continue;
@@ -80,12 +94,11 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         } else if !dead || used || sandbox.created_at >= newest {
             continue;
         }
-        if let Err(status) = inputs.cri.remove_pod_sandbox(&sandbox.id).await {
+        if let Err(status) = cri.remove_pod_sandbox(&sandbox.id).await {
             tracing::warn!(uid, error = %cri::describe(&status), "failed to remove a sandbox");
         }
     }
-    release_orphans(inputs, pods, &stuck).await;
-    Ok(())
+    Ok(stuck)
 }
 
 async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &HashSet<String>) {
@@ -112,6 +125,10 @@ async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &Hash
 fn remove_orphans(inputs: &Inputs, pods: &dyn ListPods, stuck: &HashSet<String>) {
     let logs = orphans(|| log_directories(&inputs.pod_logs_dir), || &pods.uids() | stuck);
     remove_logs(logs.into_iter());
+    final_statuses::remove(orphans(
+        || final_statuses::list(&inputs.root),
+        || &pods.uids() | stuck,
+    ));
     for (_, path) in orphans(|| inputs.cgroups.pods(), || &pods.uids() | stuck) {
         inputs.cgroups.remove_pod(&path);
     }

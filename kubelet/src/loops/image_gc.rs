@@ -5,7 +5,9 @@
 use crate::pods::ListPods;
 use crate::resources::cri::Cri;
 use crate::resources::images::access::Access;
+use crate::rules::eviction::choice::HeldImage;
 use crate::rules::pod;
+use crate::rules::runtime::labels;
 use crate::settings::values::{Ages, Marks};
 use crate::system::machine;
 use k8s_openapi::api::core::v1::Node;
@@ -19,6 +21,7 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tonic::Code;
 
 /// How often upstream looks.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -78,15 +81,45 @@ async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status>
 
 /// Removes expired images, and further unused ones until `wanted` bytes are freed. Returns the bytes freed.
 pub(crate) async fn free(inputs: &Inputs, pods: &dyn ListPods, wanted: u64) -> Result<u64, tonic::Status> {
+    remove(inputs, pods, wanted, inputs.ages).await
+}
+
+/// Removes all unused images, however recently they were used, because the alternative is to evict a pod.
+pub(super) async fn free_all(inputs: &Inputs, pods: &dyn ListPods) -> Result<u64, tonic::Status> {
+    let ages = Ages {
+        min: Duration::ZERO,
+        ..inputs.ages
+    };
+    remove(inputs, pods, u64::MAX, ages).await
+}
+
+/// The images in use that could be removed after their users.
+pub(super) async fn held(inputs: &Inputs, pods: &dyn ListPods) -> Result<Vec<HeldImage>, tonic::Status> {
+    let (images, users) = (inputs.cri.list_images().await?, users(inputs, pods).await?);
+    let held = images
+        .iter()
+        .filter(|image| !image.pinned)
+        .map(|image| HeldImage {
+            bytes: image.size,
+            pod_uids: names(image)
+                .filter_map(|name| users.get(name))
+                .flatten()
+                .cloned()
+                .collect(),
+        });
+    Ok(held.filter(|image| !image.pod_uids.is_empty()).collect())
+}
+
+async fn remove(inputs: &Inputs, pods: &dyn ListPods, wanted: u64, ages: Ages) -> Result<u64, tonic::Status> {
     let images = inputs.cri.list_images().await?;
-    let candidates = unused(images.clone(), &in_use(inputs, pods).await?);
-    // Images that this process never used can go at once, so that disk pressure removes them before it evicts pods.
+    let candidates = unused(images.clone(), &users(inputs, pods).await?.into_keys().collect());
+    // Images that this process never used can go at once.
     let unknown_since = Instant::now()
         .checked_sub(inputs.ages.min)
         .unwrap_or_else(Instant::now);
     let idle = idle_times(&mut inputs.last_used.lock(), &images, candidates, unknown_since);
     let mut freed = 0;
-    for image in plan_removals(idle, wanted, inputs.ages) {
+    for image in plan_removals(idle, wanted, ages) {
         match inputs.cri.remove_image(&image.id).await {
             Ok(()) => {
                 tracing::info!(image = image.id, bytes = image.size, "removed an unused image");
@@ -103,31 +136,65 @@ pub(crate) async fn free(inputs: &Inputs, pods: &dyn ListPods, wanted: u64) -> R
     Ok(freed)
 }
 
-/// Ids and names of the images of containers, image volumes and sandboxes.
-async fn in_use(inputs: &Inputs, pods: &dyn ListPods) -> Result<HashSet<String>, tonic::Status> {
-    let containers = inputs.cri.list_containers(ContainerFilter::default()).await?;
-    let mut used: HashSet<String> = containers
-        .into_iter()
-        .flat_map(|c| [c.image_ref, c.image_id, c.image.unwrap_or_default().image])
-        .collect();
-    let mut names = Vec::from_iter(inputs.cri.sandbox_image().await?);
-    for pod in pods.list() {
-        names.extend(
-            pod::spec(&pod)
-                .volumes
-                .iter()
-                .flatten()
-                .filter_map(|volume| volume.image.as_ref()?.reference.clone()),
-        );
+/// The uids of the pods that use each image id or name. An empty uid stands for the node.
+async fn users(
+    inputs: &Inputs,
+    pods: &dyn ListPods,
+) -> Result<HashMap<String, HashSet<String>>, tonic::Status> {
+    let mut users = HashMap::<String, HashSet<String>>::new();
+    for mut container in inputs.cri.list_containers(ContainerFilter::default()).await? {
+        let uid = container.labels.remove(labels::POD_UID).unwrap_or_default();
+        for name in [
+            container.image_ref,
+            container.image_id,
+            container.image.unwrap_or_default().image,
+        ] {
+            users.entry(name).or_default().insert(uid.clone());
+        }
     }
-    names.retain(|name| crate::resources::images::name::parse(name).is_ok());
-    for name in names {
-        used.extend(inputs.cri.image_status(&name).await?.map(|image| image.id));
+    // These have no container that refers to them, or none yet.
+    let mut named = HashMap::<String, HashSet<String>>::new();
+    named.extend(
+        inputs
+            .cri
+            .sandbox_image()
+            .await?
+            .map(|name| (name, [String::new()].into())),
+    );
+    for pod in pods.running() {
+        let volumes = pod::spec(&pod).volumes.iter().flatten();
+        let of_volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
+        for name in of_volumes.chain(pod::members(&pod).filter_map(|member| member.container.image.clone())) {
+            named.entry(name).or_default().insert(pod::uid(&pod).to_owned());
+        }
+    }
+    named.retain(|name, _| crate::resources::images::name::parse(name).is_ok());
+    for (name, uids) in named {
+        match inputs.cri.image_status(&name).await {
+            Ok(Some(image)) => users.entry(image.id).or_default().extend(uids),
+            Ok(None) => {}
+            // One pod's name that the runtime rejects must not stop the collection.
+            Err(status)
+                if matches!(status.code(), Code::Unknown | Code::InvalidArgument) && !uids.contains("") =>
+            {
+                tracing::warn!(image = name, error = status.message(), "cannot look up an image");
+            }
+            Err(status) => return Err(status),
+        }
     }
     let kept = read_kept(&inputs.kept_file)
         .map_err(|error| tonic::Status::internal(format!("read {}: {error}", inputs.kept_file.display())))?;
-    used.extend(kept);
-    Ok(used)
+    for name in kept {
+        users.entry(name).or_default().insert(String::new());
+    }
+    Ok(users)
+}
+
+fn names(image: &Image) -> impl Iterator<Item = &String> {
+    [&image.id]
+        .into_iter()
+        .chain(&image.repo_tags)
+        .chain(&image.repo_digests)
 }
 
 /// The names in the file; none if it is missing.
@@ -184,13 +251,7 @@ fn to_free(capacity: u64, available: u64, marks: Marks) -> u64 {
 
 /// Images of no container, largest first; pinned ones (the sandbox image) never.
 fn unused(images: Vec<Image>, used: &HashSet<String>) -> Vec<Image> {
-    let in_use = |i: &Image| {
-        used.contains(&i.id)
-            || i.repo_tags
-                .iter()
-                .chain(&i.repo_digests)
-                .any(|name| used.contains(name))
-    };
+    let in_use = |image: &Image| names(image).any(|name| used.contains(name));
     let mut out: Vec<Image> = images.into_iter().filter(|i| !i.pinned && !in_use(i)).collect();
     out.sort_by_key(|i| std::cmp::Reverse(i.size));
     out

@@ -10,6 +10,7 @@ mod views;
 pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
 
 use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::final_statuses;
 use crate::resources::placement::Placements;
 use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
@@ -432,7 +433,9 @@ impl Pods {
         pod: &Pod,
         workers: &HashMap<String, Handle>,
     ) -> Result<Vec<oneshot::Receiver<()>>, Refusal> {
-        let settled = pod::is_terminal_phase(pod::phase(pod)) || pod::deletion_time(pod).is_some();
+        let settled = pod::is_terminal_phase(pod::phase(pod))
+            || pod::deletion_time(pod).is_some()
+            || final_statuses::exists(&self.host.settings.root_dir, pod::uid(pod));
         if settled || self.adopted.contains(pod::uid(pod)) || self.was_preempted(pod) {
             return Ok(Vec::new());
         }

@@ -1,7 +1,7 @@
 //! The parts of the pod table that node loops and the server may use.
 
 use crate::pods::Pods;
-use crate::worker::Eviction;
+use crate::worker::{Eviction, Mailbox};
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,6 +12,8 @@ pub(crate) trait ListPods: Send + Sync {
     fn list(&self) -> Vec<Arc<Pod>>;
     /// The pods that are not terminating.
     fn staying(&self) -> Vec<Arc<Pod>>;
+    /// The pods that have not stopped yet, including terminating ones.
+    fn running(&self) -> Vec<Arc<Pod>>;
     /// Uids of the pods that have a worker or cannot be decoded.
     fn uids(&self) -> HashSet<String>;
 }
@@ -19,6 +21,8 @@ pub(crate) trait ListPods: Send + Sync {
 /// May also evict pods.
 pub(crate) trait EvictPods: ListPods {
     fn evict(&self, uid: &str, eviction: Eviction);
+    /// Has a pod that has stopped remove its containers and logs.
+    fn reclaim(&self, uid: &str);
 }
 
 /// May also have pods refresh their volumes.
@@ -35,6 +39,12 @@ impl ListPods for Pods {
         Pods::staying(self)
     }
 
+    fn running(&self) -> Vec<Arc<Pod>> {
+        let workers = self.workers.lock();
+        let running = workers.values().filter(|handle| !handle.mailbox.has_stopped());
+        running.map(|handle| handle.mailbox.pod()).collect()
+    }
+
     fn uids(&self) -> HashSet<String> {
         Pods::uids(self)
     }
@@ -43,6 +53,10 @@ impl ListPods for Pods {
 impl EvictPods for Pods {
     fn evict(&self, uid: &str, eviction: Eviction) {
         Pods::evict(self, uid, eviction);
+    }
+
+    fn reclaim(&self, uid: &str) {
+        self.with_mailbox(uid, Mailbox::put_reclaim);
     }
 }
 

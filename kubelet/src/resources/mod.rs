@@ -12,6 +12,7 @@ pub mod cri;
 #[cfg(test)]
 mod crio_tests;
 pub mod devices;
+pub(crate) mod final_statuses;
 pub mod images;
 pub mod kernel;
 pub mod metrics;

@@ -6,7 +6,7 @@ mod wiring;
 
 pub use crossed_thresholds::warn_about_crossed_thresholds;
 
-use crate::loops::eviction::{self, usage};
+use crate::loops::eviction::{self, node::Directories};
 use crate::loops::{
     device_health, garbage, image_gc, lease, log_rotation, node_status, plugins, unit_pods, volume_expansion,
 };
@@ -26,10 +26,10 @@ use crate::resources::objects::Objects;
 use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
 use crate::resources::{authorizer_lag, certificates, kernel, runtime_events};
-use crate::rules::eviction::pressure::Pressure;
+use crate::rules::eviction::pressure::{Conditions, Pressure};
 use crate::rules::node::object;
 use crate::rules::node::{pod_range, reservation};
-use crate::rules::runtime::resources::NodeLimits;
+use crate::rules::runtime::resources::{NodeLimits, PodLimits};
 use crate::rules::runtime::security;
 use crate::server::{pod_resources, pods_api};
 use crate::settings::values::Driver;
@@ -356,13 +356,27 @@ fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> an
             "a cgroup controller is off, so its limits are not enforced"
         );
     }
-    let all = object::limits_of_all(facts, config.enforce_allocatable);
-    let reserved_pids = config.reserved.get("pid").filter(|_| config.enforce_allocatable);
-    let pids_max = reserved_pids.map(|reserved| machine::threads().1 - crate::quantity::value(reserved));
+    let (all, pids_max) = limits_of_all(config, facts);
     cgroups
         .prepare(all, pids_max)
         .context("cannot create the kubepods cgroup")?;
-    Ok(cgroups)
+    Ok(cgroups.with_share(all.memory_bytes, pids_max))
+}
+
+/// The limits of `kubepods`, and the PIDs that it may use.
+fn limits_of_all(config: &Config, facts: &object::Facts) -> (PodLimits, Option<i64>) {
+    let reserved_pids = config.reserved.get("pid").filter(|_| config.enforce_allocatable);
+    let pids_max = reserved_pids.map(|reserved| machine::threads().1 - crate::quantity::value(reserved));
+    (object::limits_of_all(facts, config.enforce_allocatable), pids_max)
+}
+
+/// The conditions for admission until the eviction loop runs.
+fn initial_pressure(settings: &Settings, cgroups: &Cgroups) -> Conditions {
+    let directories = Directories::new(&settings.root_dir, &settings.pod_logs_dir, &settings.image_root);
+    let observed = directories.observe(settings.limits.memory_bytes, cgroups);
+    Pressure::default()
+        .observe(&settings.thresholds, &observed, Duration::ZERO)
+        .0
 }
 
 fn assemble(
@@ -392,8 +406,7 @@ fn assemble(
     let own = watcher::Config::default().fields(&format!("metadata.name={}", config.node_name));
     let node = informer::<Node>(Api::all(client.clone()), own);
     let settings = settings(config, facts, runtime, &cgroups);
-    let (pressure, _) =
-        Pressure::default().look(&settings.thresholds, &usage::left(&settings), Timestamp::now());
+    let pressure = initial_pressure(&settings, &cgroups);
     let host = Host {
         config: config.clone(),
         devices: DevicePlugins::load(config.root_dir.clone()),

@@ -46,6 +46,7 @@ impl From<&Host> for garbage::Inputs {
             volumes: host.volumes.clone(),
             claims: host.claims.clone(),
             cpus: host.cpus.clone(),
+            root: host.settings.root_dir.clone(),
             pod_logs_dir: host.settings.pod_logs_dir.clone(),
         }
     }

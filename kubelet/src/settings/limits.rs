@@ -46,6 +46,14 @@ pub const STORAGE_LIMITS_EVERY: Duration = Duration::from_secs(60);
 /// Seconds a pod has to end when the node cannot wait, and how long its end is waited for.
 pub const EVICTION_GRACE_S: i64 = 1;
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
+/// How long after its grace period a pod is certain to have been killed.
+pub(crate) const EVICTION_KILL_DELAY: Duration = Duration::from_secs(5);
+/// How long freed space may take to show. containerd deletes the files of a removed container in the background.
+pub(crate) const EVICTION_DISK_SETTLE: Duration = Duration::from_secs(10);
+/// The same for memory and PIDs, and the pause between two observations while an eviction waits for that.
+pub(crate) const EVICTION_RECHECK: Duration = Duration::from_secs(2);
+/// Open files of one pod that are searched for deleted ones.
+pub(crate) const OPEN_FILES_MAX: usize = 65_536;
 /// How long the pods wait at startup until those that were force-deleted meanwhile have stopped.
 pub(crate) const ORPHAN_WAIT: Duration = Duration::from_secs(30);
 /// How often the pods that ran at startup and have no worker are looked at.

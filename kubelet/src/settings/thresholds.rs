@@ -146,8 +146,17 @@ impl Threshold {
     /// Whether there is less; `resolving` when that was so before and is to end.
     pub fn is_crossed(&self, left: &Left, resolving: bool) -> bool {
         let (available, total) = left.of(self.signal);
-        let more = if resolving { self.reclaim.of(total) } else { 0 };
-        total > 0 && available < self.least(total) + more
+        let wanted = if resolving {
+            self.target(total)
+        } else {
+            self.least(total)
+        };
+        total > 0 && available < wanted
+    }
+
+    /// How much must be available to end a shortage.
+    pub(crate) fn target(&self, total: u64) -> u64 {
+        self.least(total).saturating_add(self.reclaim.of(total))
     }
 }
 

@@ -38,6 +38,7 @@ pub(super) struct Mail {
     pub relist: bool,
     pub refresh_volumes: bool,
     pub evictions: Vec<Eviction>,
+    pub reclaim: bool,
     pub pending: Option<Pending>,
 }
 
@@ -50,6 +51,7 @@ struct Inbox {
     relist: bool,
     refresh_volumes: bool,
     evictions: Vec<Eviction>,
+    reclaim: bool,
     pending: Option<Pending>,
 }
 
@@ -77,6 +79,7 @@ impl Mailbox {
                 relist: false,
                 refresh_volumes: false,
                 evictions: Vec::new(),
+                reclaim: false,
                 pending: None,
             }),
             changed: Notify::new(),
@@ -160,6 +163,14 @@ impl Mailbox {
         self.changed.notify_one();
     }
 
+    /// The node needs the space of the pod's containers and logs. Ignored unless the pod has stopped.
+    pub(crate) fn put_reclaim(&self) {
+        let mut inbox = self.inbox.lock();
+        inbox.reclaim = inbox.stopped;
+        drop(inbox);
+        self.changed.notify_one();
+    }
+
     /// A container or sandbox of the pod changed its state.
     pub fn put_dirty(&self, id: &str) {
         self.inbox.lock().dirty.insert(id.to_owned());
@@ -235,6 +246,7 @@ impl Mailbox {
             relist: std::mem::take(&mut inbox.relist),
             refresh_volumes: std::mem::take(&mut inbox.refresh_volumes),
             evictions: std::mem::take(&mut inbox.evictions),
+            reclaim: std::mem::take(&mut inbox.reclaim),
             pending: inbox.pending.clone(),
         }
     }

@@ -13,6 +13,7 @@ mod mailbox;
 mod observe;
 pub(crate) mod probes;
 mod pruning;
+mod reclaim;
 pub(crate) mod removal;
 mod report;
 mod resize;
@@ -96,6 +97,8 @@ pub struct Worker {
     running_noted: bool,
     /// Dropped to signal that an evicted pod's resources are released. There is one for each caller that waits.
     evicted: Vec<oneshot::Sender<()>>,
+    /// Whether the containers and logs are to be removed as soon as the status is final.
+    must_reclaim: bool,
 }
 
 #[derive(Default)]
@@ -161,6 +164,7 @@ impl Worker {
             created: Instant::now(),
             running_noted: false,
             evicted: Vec::new(),
+            must_reclaim: false,
         }
     }
 
@@ -169,6 +173,7 @@ impl Worker {
         if self.known.failed.is_some() {
             self.phase = next_phase(self.phase, PodEvent::Rejected);
         }
+        self.restore_final_status();
         ACTIVITY
             .worker_start
             .observe(self.created.elapsed().as_secs_f64());
@@ -202,7 +207,7 @@ impl Worker {
                 }
                 Phase::Terminating => Box::pin(self.terminate()).await,
                 Phase::Terminated => Box::pin(self.release()).await,
-                Phase::Released => self.released(),
+                Phase::Released => Box::pin(self.released()).await,
             };
             match next {
                 Next::Again => {}
@@ -245,6 +250,7 @@ impl Worker {
             self.volumes.retry_at = None;
         }
         self.note_evictions(mail.evictions);
+        self.must_reclaim |= mail.reclaim;
         self.note_pending_resize(mail.pending);
         for verdict in mail.verdicts {
             self.note_verdict(&verdict);
@@ -272,6 +278,8 @@ impl Worker {
                 self.known.disrupted = eviction.disrupted.then(|| eviction.message.clone());
                 self.known.failed = Some((eviction.reason.into(), eviction.message));
             }
+            // A shutdown keeps the logs.
+            self.must_reclaim |= !*self.host.shutting_down.borrow();
             self.evicted.retain(|earlier| !earlier.is_closed());
             self.evicted.push(eviction.held);
         }

@@ -1,32 +1,38 @@
 //! Removes a pod's sandboxes, containers and logs.
 
-use crate::resources::cri;
+use crate::resources::{cri, final_statuses};
 use crate::rules::runtime::labels;
 use crate::worker::Host;
 use keelson_proto::cri::v1::PodSandboxFilter;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-/// Removes everything the runtime still has of a pod, and its logs.
+/// Removes everything the runtime still has of a pod that is gone, its logs and its recorded status.
 pub async fn remove_pod(host: &Host, uid: &str) {
     let _permit = host.turns.removal().await;
+    if let Err(status) = remove_sandboxes(&host.cri, uid).await {
+        tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
+    }
+    remove_pod_logs(host, uid);
+    let records = final_statuses::list(&host.settings.root_dir);
+    final_statuses::remove(records.into_iter().filter(|(owner, _)| owner == uid));
+}
+
+/// Removes a pod's sandboxes with their containers. Tries all of them, and returns the first error.
+pub(super) async fn remove_sandboxes(runtime: &cri::Cri, uid: &str) -> Result<(), tonic::Status> {
     let label_selector = HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
     let filter = PodSandboxFilter {
         label_selector,
         ..PodSandboxFilter::default()
     };
-    let sandboxes = match host.cri.list_pod_sandbox(filter).await {
-        Ok(sandboxes) => sandboxes,
-        Err(status) => {
-            return tracing::warn!(uid, error = %cri::describe(&status), "failed to list sandboxes; will retry");
-        }
-    };
-    for sandbox in sandboxes {
-        // Removes its containers with it.
-        if let Err(status) = host.cri.remove_pod_sandbox(&sandbox.id).await {
-            tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
-        }
+    let mut result = Ok(());
+    for sandbox in runtime.list_pod_sandbox(filter).await? {
+        result = result.and(runtime.remove_pod_sandbox(&sandbox.id).await);
     }
+    result
+}
+
+pub(super) fn remove_pod_logs(host: &Host, uid: &str) {
     let logs = log_directories(&host.settings.pod_logs_dir);
     remove_logs(logs.into_iter().filter(|(owner, _)| owner == uid));
 }

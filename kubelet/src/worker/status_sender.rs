@@ -212,6 +212,14 @@ impl StatusSender {
         self.slots.lock().get(uid)?.wanted.clone()
     }
 
+    /// Whether the API server has the pod's final status, and nothing is left to send.
+    pub(super) fn has_stored_final(&self, uid: &str) -> bool {
+        let slots = self.slots.lock();
+        let is_stored =
+            |slot: &Slot| slot.target == Target::Own && ended(&slot.stored) && slot.patch(uid).is_none();
+        slots.get(uid).is_some_and(is_stored)
+    }
+
     /// Forgets a pod whose object is gone.
     pub fn forget(&self, uid: &str) {
         self.slots.lock().remove(uid);

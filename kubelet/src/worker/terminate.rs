@@ -7,7 +7,7 @@ use crate::resources::{activity, cri};
 use crate::rules::plan::{PodEvent, next_phase};
 use crate::rules::pod;
 use keelson_client::EventType;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// After this many attempts a busy cgroup is left to garbage collection, so that it cannot block the deletion.
 const CGROUP_REMOVAL_ATTEMPTS: u32 = 10;
@@ -17,18 +17,29 @@ const RETRY: Duration = Duration::from_millis(500);
 const VOLUME_RETRY: Duration = Duration::from_secs(2);
 
 impl Worker {
-    /// One round of a pod that has to go; a shorter grace period starts the round again.
+    /// One round of a pod that has to go; a grace period that ends earlier starts the round again.
     pub(super) async fn terminate(&mut self) -> Next {
         self.probes.stop_all_but_readiness();
         self.report();
         let mut grace = self.mailbox.grace();
-        let deadline = grace
+        let grace_s = grace
             .borrow_and_update()
             .unwrap_or_else(|| pod::grace_period_s(&self.pod))
             .max(GRACE_MIN_S);
+        let began = Instant::now();
+        let shortened = async {
+            while grace.changed().await.is_ok() {
+                if grace
+                    .borrow()
+                    .is_some_and(|new_s| ends_earlier(new_s, grace_s, began.elapsed()))
+                {
+                    break;
+                }
+            }
+        };
         let stopped = tokio::select! {
-            done = self.kill_all(deadline) => done,
-            _ = grace.changed() => return Next::Again,
+            done = self.kill_all(grace_s) => done,
+            () = shortened => return Next::Again,
         };
         if !stopped {
             tokio::time::sleep(RETRY).await;
@@ -68,6 +79,8 @@ impl Worker {
 
     /// Releases the pod's cgroup and volumes.
     pub(super) async fn release(&mut self) -> Next {
+        // This comes first, because a volume's driver may not answer.
+        self.reclaim().await;
         let (host, uid) = (self.host.clone(), pod::uid(&self.pod));
         let parent = host.cgroups.pod_parent(&self.pod);
         let removed = tokio::task::spawn_blocking(move || {
@@ -93,19 +106,17 @@ impl Worker {
             return Next::Again;
         }
         self.host.images.forget(uid);
-        let waiting = std::mem::take(&mut self.evicted);
-        if !waiting.is_empty() && !*self.host.shutting_down.borrow() {
-            // The node needs the space of the containers' writable layers back. A shutdown keeps the logs.
-            crate::worker::removal::remove_pod(&self.host, uid).await;
-        }
-        drop(waiting);
         self.prune(jiff::Timestamp::now()).await;
         self.phase = next_phase(self.phase, PodEvent::ResourcesReleased);
         Next::Again
     }
 
     /// Removes the API object of a deleted pod, once; then waits until it is gone.
-    pub(super) fn released(&mut self) -> Next {
+    pub(super) async fn released(&mut self) -> Next {
+        self.reclaim().await;
+        if !self.must_reclaim {
+            self.evicted.clear();
+        }
         if self.mailbox.is_gone() {
             self.host.sender.forget(pod::uid(&self.pod));
             return Next::Stop;
@@ -113,7 +124,7 @@ impl Worker {
         if pod::deletion_time(&self.pod).is_some() && !pod::is_mirror(&self.pod) {
             self.host.sender.delete(&self.pod);
         }
-        Next::Wait(None)
+        Next::Wait(self.must_reclaim.then(|| jiff::Timestamp::now() + VOLUME_RETRY))
     }
 
     /// Stops the containers, then the sandboxes. Returns whether everything has stopped.
@@ -134,5 +145,23 @@ impl Worker {
             }
         }
         ok
+    }
+}
+
+/// Whether a grace period of `new_s` from now cuts short one of `current_s` that has run for `elapsed`.
+fn ends_earlier(new_s: i64, current_s: i64, elapsed: Duration) -> bool {
+    new_s <= GRACE_MIN_S.max(current_s - elapsed.as_secs().cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shorter_grace_period_never_postpones_the_kill() {
+        let after = Duration::from_secs;
+        assert!(ends_earlier(300, 600, after(10)));
+        assert!(!ends_earlier(300, 600, after(590)));
+        assert!(ends_earlier(1, 600, after(700)));
     }
 }

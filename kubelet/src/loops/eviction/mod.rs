@@ -1,9 +1,13 @@
 //! Evicts pods under memory, disk or PID pressure, and pods that exceed their storage limits.
 //!
-//! One pod is evicted at a time. Under disk pressure unused images are removed first.
+//! One pod is evicted at a time. Under disk pressure dead containers and unused images are removed first.
 
+pub(crate) mod node;
+mod reclaim;
 mod reserve;
+mod unlinked;
 pub mod usage;
+mod victims;
 
 use crate::loops::image_gc;
 use crate::pods::EvictPods;
@@ -11,25 +15,23 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::{self, Cri};
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
-use crate::rules::eviction::pressure::{Conditions, Pressure, Shortage};
-use crate::rules::eviction::rank;
+use crate::rules::eviction::choice;
+use crate::rules::eviction::pace::{Pace, Step};
+use crate::rules::eviction::pressure::{Conditions, Deficit, Pressure, Scope};
+use crate::rules::eviction::rank::{self, Parts};
 use crate::rules::pod;
 use crate::settings::limits;
 use crate::settings::thresholds::Signal;
-use crate::worker::Eviction;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::core::v1::Pod;
-use keelson_client::EventType;
-use keelson_client::Informer;
-use keelson_client::Recorder;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use keelson_client::{EventType, Informer, Recorder};
+use node::Directories;
+use reserve::Reserve;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
-use tokio::sync::watch;
-
-/// How long after its grace period a pod is certain to have been killed.
-const KILL_DELAY: Duration = Duration::from_secs(5);
+use tokio::sync::{oneshot, watch};
+use usage::Sample;
 
 /// What the eviction loop uses.
 pub(crate) struct Inputs {
@@ -46,175 +48,246 @@ pub(crate) struct Inputs {
 
 /// Runs the eviction loop.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
-    for signal in Signal::names().into_iter().chain(rank::LIMIT_SIGNALS) {
+    let of_pods = Scope::Pods.signal_name(Signal::Memory);
+    for signal in Signal::names()
+        .into_iter()
+        .chain([of_pods])
+        .chain(rank::LIMIT_SIGNALS)
+    {
         inputs.metrics.evictions(signal, 0);
     }
+    let settings = &inputs.settings;
     let mut evictor = Evictor {
-        own_image_fs: usage::has_own_image_fs(&inputs.settings),
+        directories: Directories::new(&settings.root_dir, &settings.pod_logs_dir, &settings.image_root),
+        has_located_layers: false,
         inputs,
         pods,
+        clock: (Instant::now(), Duration::ZERO),
         pressure: Pressure::default(),
-        limits_seen: Instant::now(),
-        reserve: None,
+        pace: Pace::default(),
+        releases: BTreeMap::new(),
+        running: HashSet::new(),
+        limits_checked_at: Duration::ZERO,
+        announced_at: None,
+        reserve: Reserve::default(),
     };
+    // The workers have yet to find the pods that ended while the kubelet was down.
+    evictor.pace.note_removal(Duration::ZERO);
     loop {
-        match evictor.round().await {
-            // Whether that was enough is seen at once.
-            Ok(true) => {}
-            Ok(false) => tokio::time::sleep(limits::EVICTION_INTERVAL).await,
-            Err(status) => {
-                tracing::warn!(error = %cri::describe(&status), "cannot read resource usage; skipping eviction");
-                tokio::time::sleep(limits::EVICTION_INTERVAL).await;
-            }
-        }
+        let pause = evictor.round().await.unwrap_or_else(|status| {
+            tracing::warn!(error = %cri::describe(&status), "cannot read resource usage; skipping eviction");
+            limits::EVICTION_INTERVAL
+        });
+        evictor.sleep(pause).await;
     }
 }
 
 struct Evictor {
     inputs: Inputs,
     pods: Arc<dyn EvictPods>,
+    directories: Directories,
+    has_located_layers: bool,
+    /// The last call of `now`, and its result.
+    clock: (Instant, Duration),
     pressure: Pressure,
-    own_image_fs: bool,
-    /// When the pods' own limits were last looked at.
-    limits_seen: Instant,
-    /// `None` until there is room to allocate it.
-    reserve: Option<Vec<std::fs::File>>,
+    pace: Pace,
+    /// By the uid of each victim: closed once it has released its resources.
+    releases: BTreeMap<String, oneshot::Receiver<()>>,
+    /// The uids of the pods that ran in the previous round.
+    running: HashSet<String>,
+    limits_checked_at: Duration,
+    /// The time of the last `EvictionThresholdMet` event.
+    announced_at: Option<Duration>,
+    reserve: Reserve,
 }
 
 impl Evictor {
-    /// One look; true when a pod had to go.
-    async fn round(&mut self) -> Result<bool, tonic::Status> {
-        let shortage = self.evaluate();
-        if self.inputs.isolates_storage && self.limits_seen.elapsed() >= limits::STORAGE_LIMITS_EVERY {
-            self.limits_seen = Instant::now();
-            if self.enforce_limits().await? {
-                return Ok(true);
-            }
+    /// The time for which this loop has watched. A long gap, as when the process was stopped, counts only in part.
+    fn now(&mut self) -> Duration {
+        let (last, watched) = self.clock;
+        self.clock = (
+            Instant::now(),
+            watched + last.elapsed().min(2 * limits::EVICTION_INTERVAL),
+        );
+        self.clock.1
+    }
+
+    /// Observes and acts once. Returns the pause before the next round.
+    async fn round(&mut self) -> Result<Duration, tonic::Status> {
+        self.follow_victims();
+        let deficits = self.observe();
+        if !self.has_located_layers {
+            self.has_located_layers = self.directories.locate_layers(&self.inputs.cri).await.is_ok();
         }
-        let Some(shortage) = shortage else {
-            self.reserve.get_or_insert_with(|| {
-                reserve::allocate(&self.inputs.settings.image_root).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "cannot reserve disk space; evictions may stall on a full disk");
-                    Vec::new()
-                })
-            });
-            return Ok(false);
-        };
-        let resource = shortage.signal.resource();
-        let node = super::this_node(&self.inputs.node, &self.inputs.settings.node_name);
-        let message = format!("Attempting to reclaim {resource}");
-        self.inputs
-            .recorder
-            .event_on(node, EventType::Warning, "EvictionThresholdMet", message);
-        if shortage.signal.is_disk() {
-            // On a full disk the runtime may be unable to record the removal.
-            if let Err(status) = image_gc::free(&self.inputs.images, &*self.pods, u64::MAX).await {
-                tracing::warn!(error = %cri::describe(&status), "failed to remove unused images");
-            }
-            if self.evaluate().is_none() {
-                return Ok(false);
-            }
+        let now = self.now();
+        if deficits.is_empty() && !self.pace.has_late_victim(now) {
+            self.reserve.fill(&self.directories.layers);
         }
-        let candidates = self.measure(self.candidates(), shortage.signal.is_disk()).await?;
-        let Some(victim) = rank::first(candidates, shortage.signal, self.own_image_fs) else {
-            tracing::warn!(resource, "eviction threshold met, but no pod can be evicted");
-            return Ok(false);
-        };
-        let message = rank::message(&victim, &shortage);
-        self.inputs
-            .metrics
-            .evictions(Signal::names()[shortage.signal as usize], 1);
-        self.evict(&victim.pod, message, self.grace_s(&victim.pod, &shortage), true)
-            .await;
-        Ok(true)
+        if self.inputs.isolates_storage && now - self.limits_checked_at >= limits::STORAGE_LIMITS_EVERY {
+            self.limits_checked_at = now;
+            self.enforce_limits().await?;
+        }
+        let mut awaits_figures = false;
+        for deficit in deficits {
+            awaits_figures |= self.relieve(&deficit).await? == Some(Step::AwaitFigures);
+        }
+        if awaits_figures {
+            return Ok(limits::EVICTION_RECHECK);
+        }
+        self.pace.end_wait();
+        Ok(match self.releases.is_empty() {
+            true => limits::EVICTION_INTERVAL,
+            false => limits::EVICTION_KILL_DELAY,
+        })
     }
 
     /// Evaluates the thresholds and publishes the pressure conditions.
-    fn evaluate(&mut self) -> Option<Shortage> {
-        let settings = &self.inputs.settings;
-        let left = usage::left(settings);
-        let (conditions, shortage) = self.pressure.look(&settings.thresholds, &left, Timestamp::now());
-        self.inputs.pressure.send_if_modified(|published| {
-            let changed = *published != conditions;
-            *published = conditions;
-            changed
-        });
-        shortage
+    fn observe(&mut self) -> Vec<Deficit> {
+        let (now, settings) = (self.now(), &self.inputs.settings);
+        let observed = self
+            .directories
+            .observe(settings.limits.memory_bytes, &self.inputs.cgroups);
+        let (conditions, deficits) = self.pressure.observe(&settings.thresholds, &observed, now);
+        self.inputs
+            .pressure
+            .send_if_modified(|published| std::mem::replace(published, conditions) != conditions);
+        deficits
     }
 
-    async fn measure(&self, pods: Vec<Arc<Pod>>, disk: bool) -> Result<Vec<rank::Candidate>, tonic::Status> {
-        let Inputs {
-            cri,
-            cgroups,
-            settings,
-            ..
-        } = &self.inputs;
-        usage::measure(cri, cgroups, settings, pods, disk).await
+    /// The present state of a deficit; none if it has ended.
+    fn observe_again(&mut self, deficit: &Deficit) -> Option<Deficit> {
+        let key = |it: &Deficit| (it.scope, it.shortage.signal, it.shortage.hard);
+        self.observe()
+            .into_iter()
+            .find(|fresh| key(fresh) == key(deficit))
     }
 
+    /// Takes the next step against a deficit, unless that has ended.
+    async fn relieve(&mut self, deficit: &Deficit) -> Result<Option<Step>, tonic::Status> {
+        self.announce(deficit);
+        let parts = self.directories.parts(deficit);
+        let reclaimed = reclaim::run(&self.inputs, &*self.pods, parts).await;
+        if reclaimed.had_dead_pods {
+            self.reserve.release_half_if_full(&self.directories.layers);
+        }
+        if reclaimed.had_dead_pods || reclaimed.removed_images {
+            let now = self.now();
+            self.pace.note_removal(now);
+        }
+        let samples = usage::samples(&self.inputs.cri).await?;
+        let Some(deficit) = self.observe_again(deficit) else {
+            return Ok(None);
+        };
+        let (now, running) = (self.now(), &self.running);
+        let is_outdated = parts.layers && predate(&samples, &deficit);
+        let step = self
+            .pace
+            .next_step(&deficit, |uid| running.contains(uid), is_outdated, now);
+        match &step {
+            Step::Shorten(uids) => self.shorten(uids, &deficit),
+            Step::Evict => self.evict_one(&deficit, parts, samples).await?,
+            Step::AwaitVictim | Step::AwaitFigures => {}
+        }
+        Ok(Some(step))
+    }
+
+    fn announce(&mut self, deficit: &Deficit) {
+        let now = self.now();
+        if self
+            .announced_at
+            .is_some_and(|at| now - at < limits::EVICTION_INTERVAL)
+        {
+            return;
+        }
+        self.announced_at = Some(now);
+        let node = super::this_node(&self.inputs.node, &self.inputs.settings.node_name);
+        let message = format!("Attempting to reclaim {}", deficit.shortage.signal.resource());
+        self.inputs
+            .recorder
+            .event_on(node, EventType::Warning, "EvictionThresholdMet", message);
+    }
+
+    /// Measures the pods, and evicts one if that can help.
+    async fn evict_one(
+        &mut self,
+        deficit: &Deficit,
+        parts: Parts,
+        samples: Vec<Sample>,
+    ) -> Result<(), tonic::Status> {
+        let short = self.directories.short_of(deficit).map(ToOwned::to_owned);
+        let (cgroups, settings) = (&self.inputs.cgroups, &self.inputs.settings);
+        let consumers =
+            usage::consumers(cgroups, settings, self.candidates(), samples, short, parts.layers).await?;
+        let images = match parts.images {
+            true => image_gc::held(&self.inputs.images, &*self.pods).await?,
+            false => Vec::new(),
+        };
+        // Walking the volumes can take long.
+        let Some(deficit) = self.observe_again(deficit) else {
+            return Ok(());
+        };
+        let (shortage, most_s) = (
+            &deficit.shortage,
+            self.inputs.settings.thresholds.soft_grace_max_s,
+        );
+        let signal = deficit.scope.signal_name(shortage.signal);
+        let Some(victim) = choice::victim(consumers, &images, &deficit, parts) else {
+            tracing::warn!(
+                signal,
+                missing = deficit.missing,
+                "eviction threshold met, but evicting a pod would not help"
+            );
+            return Ok(());
+        };
+        let grace_s = match pod::grace_period_s(&victim.pod) {
+            _ if shortage.hard => limits::EVICTION_GRACE_S,
+            // A negative maximum leaves it to the pod.
+            own_s if most_s < 0 => own_s,
+            own_s => own_s.min(most_s),
+        };
+        self.inputs.metrics.evictions(signal, 1);
+        self.evict(&victim.pod, rank::message(&victim, shortage), grace_s, true);
+        Ok(())
+    }
+
+    /// Terminating pods are included, because they use the node until they have stopped.
     fn candidates(&self) -> Vec<Arc<Pod>> {
-        let mut pods = self.pods.staying();
-        pods.retain(|pod| {
-            rank::may_go(pod) && !pod::is_terminal_phase(pod::phase(pod)) && pod::deletion_time(pod).is_none()
-        });
+        let mut pods = self.pods.running();
+        pods.retain(|pod| rank::may_go(pod) && !self.pace.is_victim(pod::uid(pod)));
         pods
     }
 
-    /// Pods that use more storage than their own limits allow go whatever the node has left.
-    async fn enforce_limits(&mut self) -> Result<bool, tonic::Status> {
+    /// Evicts the pods that use more storage than their own limits allow, whatever the node has left.
+    async fn enforce_limits(&mut self) -> Result<(), tonic::Status> {
         let mut limited = self.candidates();
         limited.retain(|pod| rank::has_limit(pod));
         if limited.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
-        let mut any = false;
-        for candidate in self.measure(limited, true).await? {
-            if let Some((signal, message)) = rank::exceeded_limit(&candidate, self.own_image_fs) {
+        // As upstream, exited containers do not count: the pod cannot remove their files.
+        let mut samples = usage::samples(&self.inputs.cri).await?;
+        samples.retain(|sample| sample.is_running);
+        let settings = &self.inputs.settings;
+        let own_image_fs = usage::has_own_image_fs(settings);
+        let candidates = usage::measure(&self.inputs.cgroups, settings, limited, samples, true).await?;
+        for candidate in candidates {
+            if let Some((signal, message)) = rank::exceeded_limit(&candidate, own_image_fs) {
                 self.inputs.metrics.evictions(signal, 1);
-                self.evict(&candidate.pod, message, limits::EVICTION_GRACE_S, false)
-                    .await;
-                any = true;
+                self.evict(&candidate.pod, message, limits::EVICTION_GRACE_S, false);
             }
         }
-        Ok(any)
+        Ok(())
     }
+}
 
-    fn grace_s(&self, pod: &Pod, shortage: &Shortage) -> i64 {
-        let most = self.inputs.settings.thresholds.soft_grace_max_s;
-        match pod::grace_period_s(pod) {
-            _ if shortage.hard => limits::EVICTION_GRACE_S,
-            // Less than nothing leaves it to the pod.
-            own if most < 0 => own,
-            own => own.min(most),
-        }
-    }
-
-    /// Evicts a pod and waits, with a timeout, until its resources are released.
-    async fn evict(&mut self, pod: &Pod, message: String, grace_s: i64, disrupted: bool) {
-        tracing::warn!(pod = %pod::full_name(pod), why = message, "evicting pod");
-        self.inputs.recorder.event_on(
-            pod::reference(pod, None),
-            EventType::Warning,
-            "Evicted",
-            message.clone(),
-        );
-        let (held, mut gone) = oneshot::channel();
-        let eviction = Eviction {
-            reason: "Evicted",
-            message,
-            grace_s,
-            disrupted,
-            held,
-        };
-        self.pods.evict(pod::uid(pod), eviction);
-        let killed = Duration::from_secs(grace_s.unsigned_abs()).min(limits::EVICTION_WAIT) + KILL_DELAY;
-        if tokio::time::timeout(killed, &mut gone).await.is_ok() {
-            return;
-        }
-        // Not earlier, or the pod would fill this space too.
-        self.reserve = None;
-        if tokio::time::timeout(limits::EVICTION_WAIT, gone).await.is_err() {
-            tracing::warn!(pod = %pod::full_name(pod), "timed out waiting for an evicted pod to stop");
-        }
-    }
+/// Whether a running container's writable layer was last measured before a recent deficit began.
+fn predate(samples: &[Sample], deficit: &Deficit) -> bool {
+    let began = Timestamp::now()
+        .checked_sub(deficit.age)
+        .unwrap_or(Timestamp::MIN);
+    let mut times = samples
+        .iter()
+        .filter(|sample| sample.is_running)
+        .filter_map(|sample| sample.layer_time);
+    deficit.age < limits::EVICTION_WAIT && times.any(|time| time < began)
 }

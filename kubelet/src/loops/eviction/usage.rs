@@ -4,14 +4,16 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::Cri;
 use crate::resources::node_settings::Settings;
 use crate::resources::volumes;
+use crate::rules::eviction::choice::Consumer;
 use crate::rules::eviction::rank::{Candidate, ContainerUse, Disk};
 use crate::rules::pod;
 use crate::rules::runtime::{labels, sandbox_config};
 use crate::settings::thresholds::Left;
 use crate::system::machine;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use keelson_base::untrusted::{Usage, WalkError};
-use keelson_proto::cri::v1::{ContainerStats, UInt64Value};
+use keelson_proto::cri::v1::{ContainerFilter, ContainerState, ContainerStats, UInt64Value};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,53 +50,122 @@ pub fn has_own_image_fs(settings: &Settings) -> bool {
     device(&settings.root_dir) != device(&settings.image_root)
 }
 
+/// The runtime's figures of one container instance.
+pub(crate) struct Sample {
+    pod_uid: String,
+    pub is_running: bool,
+    /// When the writable layer was measured. containerd does that every ten seconds.
+    pub layer_time: Option<Timestamp>,
+    usage: ContainerUse,
+}
+
+/// Reads the figures of all containers.
+pub(crate) async fn samples(cri: &Cri) -> Result<Vec<Sample>, tonic::Status> {
+    let mut running = cri.list_containers(ContainerFilter::default()).await?;
+    running.retain(|container| container.state() == ContainerState::ContainerRunning);
+    let sample = |stats: ContainerStats| {
+        let (mut attributes, layer) = (stats.attributes?, stats.writable_layer.as_ref());
+        let usage = ContainerUse {
+            name: attributes
+                .labels
+                .remove(labels::CONTAINER_NAME)
+                .unwrap_or_default(),
+            memory: amount(stats.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref())),
+            layer: Disk {
+                bytes: amount(layer.and_then(|l| l.used_bytes.as_ref())),
+                inodes: amount(layer.and_then(|l| l.inodes_used.as_ref())),
+            },
+            logs: Disk::default(),
+        };
+        Some(Sample {
+            pod_uid: attributes.labels.remove(labels::POD_UID)?,
+            is_running: running.iter().any(|container| container.id == attributes.id),
+            layer_time: layer.and_then(|l| Timestamp::from_nanosecond(l.timestamp.into()).ok()),
+            usage,
+        })
+    };
+    Ok(cri
+        .list_container_stats()
+        .await?
+        .into_iter()
+        .filter_map(sample)
+        .collect())
+}
+
 /// Measures pods; their files only where the disk matters, for that takes time.
 pub(crate) async fn measure(
-    cri: &Cri,
     cgroups: &Cgroups,
     settings: &Settings,
     pods: Vec<Arc<Pod>>,
+    samples: Vec<Sample>,
     disk: bool,
 ) -> Result<Vec<Candidate>, tonic::Status> {
-    let stats = cri.list_container_stats().await?;
     let (cgroups, settings) = (cgroups.clone(), settings.clone());
-    let measured = tokio::task::spawn_blocking(move || {
-        let one = |pod| candidate(&cgroups, &settings, pod, &stats, disk);
+    off_thread(move || {
+        let one = |pod| candidate(&cgroups, &settings, pod, &samples, disk);
         pods.into_iter().map(one).collect()
-    });
-    measured
-        .await
-        .map_err(|error| tonic::Status::internal(error.to_string()))
+    })
+    .await
+}
+
+/// Measures all that the eviction of each pod would free. `short` is on the file system that is short, if any.
+pub(super) async fn consumers(
+    cgroups: &Cgroups,
+    settings: &Settings,
+    pods: Vec<Arc<Pod>>,
+    samples: Vec<Sample>,
+    short: Option<PathBuf>,
+    with_layers: bool,
+) -> Result<Vec<Consumer>, tonic::Status> {
+    let (cgroups, settings) = (cgroups.clone(), settings.clone());
+    let consumer = move |pod: Arc<Pod>| {
+        let cgroup = cgroups.pod_parent(&pod);
+        let unlinked = |short| super::unlinked::measure(&cgroups.pids(&cgroup), short, with_layers);
+        let is_exited = |one: &&Sample| with_layers && !one.is_running && one.pod_uid == pod::uid(&pod);
+        Consumer {
+            working_set: cgroups.usage(&cgroup).map(|usage| usage.working_set),
+            unlinked: short.as_deref().map(unlinked).unwrap_or_default(),
+            exited: samples.iter().filter(is_exited).map(|one| one.usage.layer).sum(),
+            candidate: candidate(&cgroups, &settings, pod, &samples, short.is_some()),
+        }
+    };
+    off_thread(move || pods.into_iter().map(consumer).collect()).await
+}
+
+async fn off_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, tonic::Status> {
+    let joined = tokio::task::spawn_blocking(work).await;
+    joined.map_err(|error| tonic::Status::internal(error.to_string()))
+}
+
+/// Sums the instances of each of a pod's containers, which share a log directory.
+fn containers(pod_uid: &str, samples: &[Sample]) -> Vec<ContainerUse> {
+    let mut containers = Vec::<ContainerUse>::new();
+    for Sample { usage, .. } in samples.iter().filter(|sample| sample.pod_uid == pod_uid) {
+        match containers
+            .iter_mut()
+            .find(|container| container.name == usage.name)
+        {
+            Some(sum) => (sum.memory, sum.layer) = (sum.memory + usage.memory, sum.layer + usage.layer),
+            None => containers.push(usage.clone()),
+        }
+    }
+    containers
 }
 
 fn candidate(
     cgroups: &Cgroups,
     settings: &Settings,
     pod: Arc<Pod>,
-    stats: &[ContainerStats],
+    samples: &[Sample],
     disk: bool,
 ) -> Candidate {
     let logs = PathBuf::from(sandbox_config::log_directory(&settings.pod_logs_dir, &pod));
-    let label = |one: &ContainerStats, key: &str| one.attributes.as_ref()?.labels.get(key).cloned();
-    let own = |one: &&ContainerStats| label(one, labels::POD_UID).as_deref() == Some(pod::uid(&pod));
-    let container = |one: &ContainerStats| {
-        let name = label(one, labels::CONTAINER_NAME).unwrap_or_default();
-        let layer = one.writable_layer.as_ref();
-        ContainerUse {
-            memory: amount(one.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref())),
-            layer: Disk {
-                bytes: amount(layer.and_then(|l| l.used_bytes.as_ref())),
-                inodes: amount(layer.and_then(|l| l.inodes_used.as_ref())),
-            },
-            logs: if disk {
-                below(&logs.join(&name))
-            } else {
-                Disk::default()
-            },
-            name,
-        }
-    };
-    let containers = stats.iter().filter(own).map(container).collect();
+    let mut containers = containers(pod::uid(&pod), samples);
+    for container in containers.iter_mut().filter(|_| disk) {
+        container.logs = below(&logs.join(&container.name));
+    }
     let volumes = pod::spec(&pod)
         .volumes
         .iter()
@@ -164,6 +235,23 @@ fn count(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> (Disk, Option<Wal
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn instances_of_a_container_count_as_one() {
+        let sample = |(pod_uid, name): (&str, &str)| Sample {
+            pod_uid: pod_uid.into(),
+            is_running: true,
+            layer_time: None,
+            usage: ContainerUse {
+                name: name.into(),
+                layer: Disk { bytes: 3, inodes: 1 },
+                ..ContainerUse::default()
+            },
+        };
+        let found = containers("p", &[("p", "a"), ("p", "b"), ("p", "a"), ("q", "a")].map(sample));
+        let layers = Vec::from_iter(found.iter().map(|one| (one.name.as_str(), one.layer.bytes)));
+        assert_eq!(layers, [("a", 6), ("b", 3)]);
+    }
 
     #[test]
     fn files_below_a_directory_count_and_links_are_not_followed() {

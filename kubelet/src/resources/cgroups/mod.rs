@@ -58,6 +58,8 @@ pub struct Cgroups {
     /// Most processes of one pod (`podPidsLimit`).
     pids_max: Option<i64>,
     memory_qos: MemoryQos,
+    /// The bytes of memory and the PIDs that all pods together may use; zero if that is not enforced.
+    share: (u64, u64),
 }
 
 impl Cgroups {
@@ -96,6 +98,7 @@ impl Cgroups {
             enabled: config.cgroups_per_qos,
             pids_max: config.pod_pids_max,
             memory_qos: memory_qos::configured(config, v2),
+            share: (0, 0),
         }
     }
 
@@ -413,18 +416,28 @@ fn remove_tree(dir: &Path) -> bool {
 
 /// Kills what the runtime lost track of, such as the init process of an interrupted container start.
 fn kill_processes(dir: &Path) {
-    others(dir, &[]).iter().for_each(|child| kill_processes(child));
-    let listed = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-    // Processes of another PID namespace are listed as 0.
-    for pid in listed
-        .lines()
-        .filter_map(|line| line.parse().ok())
-        .filter(|pid| *pid > 1)
-    {
+    for pid in processes_below(dir) {
         tracing::info!(pid, cgroup = %dir.display(), "killing a process left behind by a stopped pod");
         // It may have exited meanwhile.
-        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+        let _ = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(pid.cast_signed()),
+            nix::sys::signal::SIGKILL,
+        );
     }
+}
+
+/// The processes of a cgroup and its descendants.
+fn processes_below(dir: &Path) -> Vec<u32> {
+    let mut pids = Vec::from_iter(others(dir, &[]).iter().flat_map(|child| processes_below(child)));
+    let listed = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    // Processes of another PID namespace are listed as 0.
+    pids.extend(
+        listed
+            .lines()
+            .filter_map(|line| line.parse::<u32>().ok())
+            .filter(|pid| *pid > 1),
+    );
+    pids
 }
 
 #[cfg(test)]

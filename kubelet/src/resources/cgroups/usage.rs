@@ -1,6 +1,8 @@
 //! Reads the CPU and memory usage of a cgroup.
 
 use super::Cgroups;
+use crate::rules::runtime::resources::Qos;
+use crate::settings::thresholds::Left;
 use jiff::Timestamp;
 
 /// One sample. Memory is in bytes.
@@ -57,6 +59,32 @@ impl Cgroups {
         })
     }
 
+    /// Sets the limits of `kubepods` that [`Self::left_for_pods`] compares with. They are not read back, because cgroup v1
+    /// refuses a memory limit below the current usage.
+    pub(crate) fn with_share(mut self, memory_bytes: Option<i64>, pids: Option<i64>) -> Self {
+        let enforced = |limit: Option<i64>| limit.filter(|_| self.enabled).unwrap_or(0).max(0).unsigned_abs();
+        self.share = (enforced(memory_bytes), enforced(pids));
+        self
+    }
+
+    /// The memory and PIDs that all pods together have left. What is not limited or cannot be read has a total of zero.
+    pub(crate) fn left_for_pods(&self) -> Left {
+        let (path, (memory_bytes, pids)) = (self.class(Qos::Guaranteed), self.share);
+        let left =
+            |total: u64, used: Option<u64>| used.map_or((0, 0), |used| (total.saturating_sub(used), total));
+        Left {
+            memory_bytes: left(memory_bytes, self.usage(&path).map(|usage| usage.working_set)),
+            threads: left(pids, self.number("pids", &path, "pids.current")),
+            ..Left::default()
+        }
+    }
+
+    /// The processes of a cgroup and its descendants.
+    pub(crate) fn pids(&self, path: &str) -> Vec<u32> {
+        let directory = self.tree("memory").zip(path.strip_prefix('/'));
+        directory.map_or_else(Vec::new, |(tree, path)| super::processes_below(&tree.join(path)))
+    }
+
     /// The cgroup that the runtime created for a container below its pod's.
     pub fn container(&self, pod_parent: &str, id: &str) -> Option<String> {
         // containerd and CRI-O, each with the cgroupfs and the systemd driver.
@@ -104,6 +132,51 @@ mod tests {
         let container = cgroups.container("/pod.slice", "a").unwrap();
         assert_eq!(container, "/pod.slice/crio-a.scope");
         assert_eq!(cgroups.any_process(&container), Some(8));
+    }
+
+    #[test]
+    fn pods_have_their_share_minus_their_working_set_left() {
+        let v1 = [
+            ("memory", "memory.usage_in_bytes", "600"),
+            (
+                "memory",
+                "memory.stat",
+                "inactive_file 0\ntotal_inactive_file 100",
+            ),
+            ("cpuacct", "cpuacct.usage", "1"),
+            ("pids", "pids.current", "40"),
+        ];
+        let v2 = [
+            ("", "memory.current", "600"),
+            ("", "memory.stat", "inactive_file 100"),
+            ("", "cpu.stat", "usage_usec 1"),
+            ("", "pids.current", "40"),
+        ];
+        for (v2, files) in [(false, v1), (true, v2)] {
+            let root = tempfile::tempdir().unwrap();
+            let cgroups = Cgroups {
+                v2,
+                enabled: true,
+                trees: files.iter().map(|(tree, ..)| root.path().join(tree)).collect(),
+                ..Cgroups::default()
+            };
+            let left = |memory_bytes, pids| {
+                let left = cgroups.clone().with_share(memory_bytes, pids).left_for_pods();
+                [left.memory_bytes, left.threads]
+            };
+            assert_eq!(
+                left(Some(700), Some(50)),
+                [(0, 0); 2],
+                "kubepods does not exist yet"
+            );
+            for (tree, file, text) in files {
+                let dir = root.path().join(tree).join("kubepods");
+                std::fs::create_dir_all(&dir).unwrap();
+                std::fs::write(dir.join(file), text).unwrap();
+            }
+            assert_eq!(left(Some(700), Some(50)), [(200, 700), (10, 50)]);
+            assert_eq!(left(Some(400), None), [(0, 400), (0, 0)]);
+        }
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! When the node is under pressure, and which pod is evicted first.
+//! When the node is under pressure, which pod is evicted, and when.
 
+pub(crate) mod choice;
+pub(crate) mod pace;
 pub mod pressure;
 pub mod rank;

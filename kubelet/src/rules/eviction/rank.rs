@@ -7,6 +7,7 @@ use crate::rules::runtime::resources;
 use crate::settings::thresholds::Signal;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_machinery::quantity::Quantity;
+use keelson_rules::resources::PodResources;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -55,23 +56,48 @@ pub struct Candidate {
     pub processes: u64,
 }
 
+/// Which of a pod's files lie on a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Parts {
+    pub images: bool,
+    pub layers: bool,
+    pub logs: bool,
+    pub volumes: bool,
+}
+
+impl Parts {
+    pub(crate) const ALL: Self = Self {
+        images: true,
+        layers: true,
+        logs: true,
+        volumes: true,
+    };
+}
+
+impl Disk {
+    /// The bytes or the inodes, whichever the signal counts.
+    pub(crate) fn of(self, signal: Signal) -> u64 {
+        match signal {
+            Signal::NodeFsInodes | Signal::ImageFsInodes => self.inodes,
+            _ => self.bytes,
+        }
+    }
+}
+
 impl Candidate {
-    /// The pod's usage for a signal. Writable layers may be on a separate image file system.
-    fn used(&self, signal: Signal, own_image_fs: bool) -> u64 {
-        let layers: Disk = self.containers.iter().map(|c| c.layer).sum();
-        let others: Disk = (self.containers.iter().map(|c| c.logs))
-            .chain(self.volumes.iter().map(|(_, disk)| *disk))
-            .sum();
-        let disk = match signal {
-            _ if !own_image_fs => layers + others,
-            Signal::ImageFs | Signal::ImageFsInodes => layers,
-            _ => others,
-        };
+    /// The pod's usage for a signal.
+    pub(crate) fn used(&self, signal: Signal, parts: Parts) -> u64 {
+        let layers = self.containers.iter().filter(|_| parts.layers).map(|c| c.layer);
+        let logs = self.containers.iter().filter(|_| parts.logs).map(|c| c.logs);
+        let volumes = self
+            .volumes
+            .iter()
+            .filter(|_| parts.volumes)
+            .map(|(_, disk)| *disk);
         match signal {
             Signal::Memory => self.containers.iter().map(|c| c.memory).sum(),
             Signal::Pids => self.processes,
-            Signal::NodeFs | Signal::ImageFs => disk.bytes,
-            Signal::NodeFsInodes | Signal::ImageFsInodes => disk.inodes,
+            _ => layers.chain(logs).chain(volumes).sum::<Disk>().of(signal),
         }
     }
 }
@@ -81,20 +107,22 @@ pub fn may_go(pod: &Pod) -> bool {
     !pod::is_critical(pod)
 }
 
-/// The pod that goes first: one without figures, then one that uses more than it asked for, of the lowest priority, by
-/// how much more.
-pub fn first(candidates: Vec<Candidate>, signal: Signal, own_image_fs: bool) -> Option<Candidate> {
-    let resource = signal.resource();
-    candidates.into_iter().min_by_key(|candidate| {
-        let asked = resources::pod_request_milli(&candidate.pod, resource) / 1000;
-        let used = i64::try_from(candidate.used(signal, own_image_fs)).unwrap_or(i64::MAX);
-        let over = used.saturating_sub(asked);
-        let priority = pod::spec(&candidate.pod).priority.unwrap_or(0);
-        // PIDs have no requests.
-        let within = signal != Signal::Pids && over <= 0;
-        let known = signal != Signal::Pids && !candidate.containers.is_empty();
-        (known, within, priority, Reverse(over))
-    })
+/// The sort key of a pod that uses `used`. Pods without figures come first, and then those above their request.
+/// The lowest priority and the largest excess decide among them.
+pub(crate) fn key(candidate: &Candidate, signal: Signal, used: u64) -> (bool, bool, i32, Reverse<i64>) {
+    let (totals, resource) = (resources::totals(&candidate.pod), signal.resource());
+    let request = |totals: &PodResources| totals.requests().get(resource).map_or(0, Quantity::value);
+    // As upstream, the overhead alone is no request.
+    let asked = match request(&totals.clone().without_overhead()) {
+        0 => 0,
+        _ => request(&totals),
+    };
+    let over = i64::try_from(used).unwrap_or(i64::MAX).saturating_sub(asked);
+    let priority = pod::spec(&candidate.pod).priority.unwrap_or(0);
+    // PIDs have no requests.
+    let within = signal != Signal::Pids && over <= 0;
+    let known = signal != Signal::Pids && !candidate.containers.is_empty();
+    (known, within, priority, Reverse(over))
 }
 
 /// Why the pod had to go.
@@ -176,16 +204,15 @@ pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Optio
             return Some((of_volume, message));
         }
     }
-    let limits = || lasting_containers(pod).filter_map(|c| Some((c.name.as_str(), storage_limit(c)?)));
-    let whole = limits().fold(0, |sum, (_, limit)| quantity::value(limit).saturating_add(sum));
-    let bounded = limits().count() > 0;
-    if bounded && is_beyond(candidate.used(Signal::NodeFs, false), whole) {
-        let whole = Quantity::from_bytes(whole);
+    if let Some(whole) = pod_storage_limit(pod)
+        && is_beyond(candidate.used(Signal::NodeFs, Parts::ALL), whole.value())
+    {
         let message =
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {whole}. ");
         return Some((of_pod, message));
     }
-    limits().find_map(|(name, limit)| {
+    lasting_containers(pod).find_map(|spec| {
+        let (name, limit) = (spec.name.as_str(), storage_limit(spec)?);
         let container = candidate.containers.iter().find(|c| c.name == name)?;
         let layer = if own_image_fs { 0 } else { container.layer.bytes };
         is_beyond(container.logs.bytes + layer, quantity::value(limit)).then(|| {
@@ -202,8 +229,12 @@ pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Optio
 pub fn has_limit(pod: &Pod) -> bool {
     let sized = |source: &k8s_openapi::api::core::v1::EmptyDirVolumeSource| source.size_limit.is_some();
     let mut volumes = pod::spec(pod).volumes.iter().flatten();
-    volumes.any(|volume| volume.empty_dir.as_ref().is_some_and(sized))
-        || lasting_containers(pod).any(|c| storage_limit(c).is_some())
+    volumes.any(|volume| volume.empty_dir.as_ref().is_some_and(sized)) || pod_storage_limit(pod).is_some()
+}
+
+fn pod_storage_limit(pod: &Pod) -> Option<Quantity> {
+    let limit = resources::totals(pod).limits().remove("ephemeral-storage");
+    limit.filter(|limit| limit.sign() > 0)
 }
 
 /// The regular containers and the sidecars.
@@ -247,7 +278,7 @@ mod tests {
     #[test]
     fn evicts_pods_above_their_requests_first() {
         let asks = |memory: &str| json!({"requests": {"memory": memory}});
-        let mut all = vec![
+        let mut all = [
             candidate("within", 0, asks("1Gi"), 1000),
             candidate("important", 10, json!({}), 900),
             candidate("little", 0, asks("100Mi"), 110),
@@ -255,11 +286,8 @@ mod tests {
             candidate("unknown", 20, json!({}), 0),
         ];
         all[4].containers.clear();
-        let mut order = Vec::new();
-        while let Some(victim) = first(all.clone(), Signal::Memory, false) {
-            all.retain(|other| pod::name(&other.pod) != pod::name(&victim.pod));
-            order.push(pod::name(&victim.pod).to_owned());
-        }
+        all.sort_by_key(|one| key(one, Signal::Memory, one.used(Signal::Memory, Parts::ALL)));
+        let order = Vec::from_iter(all.iter().map(|one| pod::name(&one.pod)));
         assert_eq!(order, ["unknown", "much", "little", "important", "within"]);
     }
 
@@ -269,15 +297,29 @@ mod tests {
         pod.containers[0].layer = Disk { bytes: 1, inodes: 10 };
         pod.containers[0].logs = Disk { bytes: 2, inodes: 20 };
         pod.volumes = vec![("v".into(), Disk { bytes: 4, inodes: 40 })];
-        let used = |signal, own_image_fs| pod.used(signal, own_image_fs);
-        assert_eq!(
-            (used(Signal::NodeFs, false), used(Signal::ImageFs, false)),
-            (7, 7)
-        );
-        assert_eq!(
-            (used(Signal::NodeFs, true), used(Signal::ImageFsInodes, true)),
-            (6, 10)
-        );
+        let without_layers = Parts {
+            layers: false,
+            ..Parts::ALL
+        };
+        let only_layers = Parts {
+            layers: true,
+            ..Parts::default()
+        };
+        assert_eq!(pod.used(Signal::ImageFs, Parts::ALL), 7);
+        assert_eq!(pod.used(Signal::NodeFs, without_layers), 6);
+        assert_eq!(pod.used(Signal::ImageFsInodes, only_layers), 10);
+    }
+
+    #[test]
+    fn overhead_counts_only_beside_a_request() {
+        let is_within = |resources| {
+            let mut one = candidate("p", 0, resources, 0);
+            let overhead = serde_json::from_value(json!({"memory": "100Mi"})).unwrap();
+            Arc::make_mut(&mut one.pod).spec.as_mut().unwrap().overhead = overhead;
+            key(&one, Signal::Memory, 50 * MIB).1
+        };
+        assert!(is_within(json!({"requests": {"memory": "1Mi"}})));
+        assert!(!is_within(json!({})));
     }
 
     #[test]
@@ -327,6 +369,42 @@ mod tests {
         let annotations = [(pod::CONFIG_SOURCE.to_owned(), "file".to_owned())];
         Arc::make_mut(&mut pod.pod).metadata.annotations = Some(annotations.into());
         assert!(!may_go(&pod.pod));
+    }
+
+    #[test]
+    fn pod_storage_limit_includes_init_containers_and_overhead() {
+        let limited = |size| json!({"name": size, "resources": {"limits": {"ephemeral-storage": size}}});
+        let mut sidecar = limited("5Mi");
+        sidecar["restartPolicy"] = "Always".into();
+        let (init, main) = (limited("100Mi"), limited("10Mi"));
+        let overhead = json!({"ephemeral-storage": "2Mi"});
+        for (spec, limit_mib) in [
+            (json!({"initContainers": [init], "containers": [main]}), 100),
+            (
+                json!({"initContainers": [sidecar, init], "containers": [main]}),
+                105,
+            ),
+            (
+                json!({"initContainers": [init, sidecar], "containers": [main]}),
+                100,
+            ),
+            (json!({"initContainers": [sidecar], "containers": [main]}), 15),
+            (
+                json!({"initContainers": [init], "containers": [{"name": "c"}]}),
+                100,
+            ),
+            (json!({"overhead": overhead, "containers": [main]}), 12),
+        ] {
+            let using = |bytes| Candidate {
+                pod: Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap()),
+                volumes: vec![("v".into(), Disk { bytes, inodes: 1 })],
+                ..Candidate::default()
+            };
+            assert!(has_limit(&using(0).pod), "{spec}");
+            assert_eq!(beyond_limit(&using(limit_mib * MIB), false), None, "{spec}");
+            let message = beyond_limit(&using(limit_mib * MIB + 1), false).unwrap();
+            assert!(message.ends_with(&format!(" {limit_mib}Mi. ")), "{message}");
+        }
     }
 
     #[test]
