@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Disturbs the runtime, the API server, the disk and the pod range of an isolated one-node cluster: pods and status catch up.
+# The steps in eviction.sh check which pods a shortage of disk, memory or PIDs removes.
 #   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
 # shellcheck disable=SC2317
 set -uo pipefail
@@ -10,8 +11,10 @@ shift
 . "$here/../machines/assert.sh"
 # shellcheck source=tests/system/node/steps.sh
 . "$here/steps.sh"
+# shellcheck source=tests/system/node/eviction.sh
+. "$here/eviction.sh"
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$here/../../../target}/debug}
-dir=/run/cluster out=/run/out disk=/run/disk limit=180 poll=2
+dir=/run/cluster out=/run/out disk=/run/disk limit=${LIMIT_S:-180} poll=2
 export KUBECONFIG=$dir/admin.conf
 restarts='{.status.containerStatuses[0].restartCount}'
 
@@ -45,6 +48,7 @@ start_cluster() {
     # A local cluster has no disk thresholds; use the defaults.
     sed -i '/^eviction/d; /^  .*fs\./d; /^  memory\./d' "$dir/kubelet/config.yaml"
     echo 'evictionPressureTransitionPeriod: 20s' >> "$dir/kubelet/config.yaml"
+    cp "$dir/kubelet/config.yaml" "$out/config.yaml"
     signal TERM kubelet
     until_true "$limit" "the service account exists" kubectl get serviceaccount default
     pod steady 'echo alive > /www/index.html; httpd -h /www' | create
@@ -143,5 +147,8 @@ node_returns_with_another_range() {
     done
 }
 
-[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full node_returns_with_another_range
+[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full finished_pods_are_removed_first \
+    final_status_survives_an_outage useless_evictions_are_skipped reserved_memory_is_enforced reserved_pids_are_enforced \
+    terminating_pod_is_evicted soft_eviction_waits_for_its_victim init_container_raises_the_storage_limit \
+    node_returns_with_another_range
 run_steps start_cluster "$@"
