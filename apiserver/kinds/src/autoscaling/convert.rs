@@ -61,7 +61,8 @@ pub fn to_v2(v1: &Value) -> Value {
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or(Value::Null)
     };
-    let mut metrics: Vec<Value> = cells::list(&taken(METRICS)).iter().map(spec_to_v2).collect();
+    let metrics = cells::list(&taken(METRICS)).iter().map(spec_to_v2).collect();
+    let mut metrics = cells::list(&checked("Spec", "metrics", metrics)).to_vec();
     let spec = set::object(&mut v2, "spec");
     if let Some(percent) = set::remove(spec, "targetCPUUtilizationPercentage") {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
@@ -70,15 +71,16 @@ pub fn to_v2(v1: &Value) -> Value {
     if !metrics.is_empty() {
         set::put(spec, "metrics", metrics);
     }
-    let behavior = behavior_from_annotation(taken(BEHAVIOR));
+    let behavior = checked("Spec", "behavior", behavior_from_annotation(taken(BEHAVIOR)));
     if !behavior.is_null() {
         set::put(spec, "behavior", behavior);
     }
     if let Some(status) = set::some(&mut v2, "status") {
-        let mut current: Vec<Value> = cells::list(&taken(CURRENT_METRICS))
+        let current = cells::list(&taken(CURRENT_METRICS))
             .iter()
             .map(status_to_v2)
             .collect();
+        let mut current = cells::list(&checked("Status", "currentMetrics", current)).to_vec();
         let percent = set::remove(status, "currentCPUUtilizationPercentage");
         if let (Some(percent), false) = (percent, current.iter().any(is_cpu)) {
             let seen = json!({"averageUtilization": percent});
@@ -87,13 +89,26 @@ pub fn to_v2(v1: &Value) -> Value {
         if !current.is_empty() {
             set::put(status, "currentMetrics", current);
         }
-        let conditions = taken(CONDITIONS);
+        let conditions = checked("Status", "conditions", taken(CONDITIONS));
         if !conditions.is_null() {
             set::put(status, "conditions", conditions);
         }
     }
     drop_annotations(&mut v2);
     v2
+}
+
+/// A field of the v2 spec or status that came from an annotation, after the decoder's checks. As upstream, an annotation
+/// with a value that does not fit is ignored.
+fn checked(part: &str, field: &str, value: Value) -> Value {
+    let def = types::by_name(&format!(
+        "io.k8s.api.autoscaling.v2.HorizontalPodAutoscaler{part}"
+    ));
+    let mut parent = json!({field: value});
+    match decode::normalize(&mut parent, def.expect("a definition of the table")) {
+        Ok(()) => parent[field].take(),
+        Err(_) => Value::Null,
+    }
 }
 
 fn is_cpu(metric: &Value) -> bool {
