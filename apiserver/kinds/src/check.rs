@@ -15,6 +15,7 @@ pub const IMMUTABLE: &str = "field is immutable";
 /// `apimachinery/pkg/api/validation.IsNegativeErrorMsg`.
 pub const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
+pub(crate) const NOT_QUANTITY: &str = "must be a valid quantity";
 /// A text that should have been a CIDR.
 const NOT_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
@@ -250,11 +251,14 @@ pub fn selects_everything(c: &Cursor) -> bool {
     c.child("matchLabels").is_empty() && c.child("matchExpressions").is_empty()
 }
 
-/// A quantity that is not below zero; returns it where it parses.
+/// A quantity that can be read and is not below zero; returns it where it parses.
 pub fn quantity(e: &mut FieldErrors, c: &Cursor) -> Option<Quantity> {
     let parsed = parse_quantity(c.value());
-    if parsed.as_ref().is_some_and(|amount| amount.sign() < 0) {
-        e.invalid(c.path(), amount_text(c.value()), NOT_NEGATIVE);
+    match parsed {
+        Some(amount) if amount.sign() < 0 => e.invalid(c.path(), amount.to_string(), NOT_NEGATIVE),
+        // The decoder refuses these, but admission can copy one from a stored object.
+        None if !c.value().is_null() => invalid(e, c, NOT_QUANTITY),
+        _ => {}
     }
     parsed
 }

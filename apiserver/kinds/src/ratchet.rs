@@ -5,6 +5,7 @@
 
 use keelson_machinery::{FieldError, FieldErrors, Value};
 
+use crate::check::NOT_QUANTITY;
 use crate::pod::drivers::ISCSI_INTERFACE_TOO_LONG;
 use crate::{Kind, Subresource};
 
@@ -136,6 +137,9 @@ fn left(errors: FieldErrors, standing: impl FnOnce() -> FieldErrors) -> FieldErr
 
 /// The eased rule an error comes from.
 fn rule(error: &FieldError) -> Option<(&'static str, Before)> {
+    if error.detail == NOT_QUANTITY {
+        return Some(("", Same));
+    }
     let path = plain(&error.field);
     let eased = EASED.iter().copied().find(|(end, _)| path.ends_with(end))?;
     let fits = match eased.0 {

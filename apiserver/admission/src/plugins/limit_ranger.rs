@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
+use keelson_rules::quota::{unreadable_amount, unreadable_names};
 use keelson_rules::resources::{PodResources, ResourceList, list_from_json};
 use serde_json::Value;
 
@@ -12,6 +13,7 @@ use crate::{Admission, AdmissionAttributes, Operation};
 
 const LIMIT_RANGES: GroupResource = GroupResource::new("", "limitranges");
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
 pub struct LimitRanger;
 
@@ -39,6 +41,7 @@ impl Admission for LimitRanger {
     ) -> Result<(), Status> {
         if a.is_any("", "pods") && a.old.and_then(meta::deletion_timestamp).is_none() {
             for range in reader.list(&LIMIT_RANGES, Some(a.namespace)) {
+                require_readable(a, object, &range)?;
                 set_defaults(object, &range);
             }
         }
@@ -55,6 +58,7 @@ impl Admission for LimitRanger {
             return Ok(());
         }
         for range in reader.list(&LIMIT_RANGES, Some(a.namespace)) {
+            require_readable(a, object, &range)?;
             let mut errors = Vec::new();
             for limit in items(&range["spec"]["limits"]) {
                 match a.resource.resource == "pods" {
@@ -71,6 +75,28 @@ impl Admission for LimitRanger {
             }
         }
         Ok(())
+    }
+}
+
+/// Refuses a write if one of its amounts, or one of the range's for its kind, cannot be read.
+fn require_readable(a: &AdmissionAttributes<'_>, object: &Value, range: &Value) -> Result<(), Status> {
+    let is_claim = a.resource.resource != "pods";
+    if is_claim
+        && a.old
+            .is_some_and(|old| old["spec"]["resources"] == object["spec"]["resources"])
+    {
+        return Ok(());
+    }
+    let limits = items(&range["spec"]["limits"])
+        .filter(|limit| (limit["type"] == "PersistentVolumeClaim") == is_claim);
+    let mut lists = limits.flat_map(|limit| LISTS.map(|list| (list, &limit[list])));
+    let in_range = lists.find_map(|(list, amounts)| {
+        let name = unreadable_names(amounts).next()?;
+        Some(format!("{list}.{name} of LimitRange {}", meta::name(range)))
+    });
+    match in_range.or_else(|| unreadable_amount(object, a.old)) {
+        Some(amount) => Err(a.forbidden(object, &format!("{amount} is not a valid quantity"))),
+        None => Ok(()),
     }
 }
 
@@ -324,6 +350,24 @@ mod tests {
             let resources = json!({"requests": {"cpu": "700m"}, "limits": {"cpu": limit}});
             let done = Case::pod(Operation::Create, pod(resources)).run(&LimitRanger, &ranges);
             assert_eq!(done.object().is_some(), allowed, "{limit}");
+        }
+    }
+
+    #[test]
+    fn refuses_amounts_that_cannot_be_read() {
+        for (list, bound, limit, amount) in [
+            ("max", "junk", "1", "max.cpu of LimitRange l"),
+            ("default", "junk", "1", "default.cpu of LimitRange l"),
+            ("min", "1", "junk", "limits.cpu of container c"),
+        ] {
+            let ranges = [range(json!({"type": "Container", list: {"cpu": bound}}))];
+            let pod = pod(json!({"requests": {"cpu": "1"}, "limits": {"cpu": limit}}));
+            assert_eq!(
+                Case::pod(Operation::Create, pod)
+                    .run(&LimitRanger, &ranges)
+                    .message(),
+                format!("pods \"web\" is forbidden: {amount} is not a valid quantity")
+            );
         }
     }
 

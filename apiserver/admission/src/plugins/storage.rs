@@ -109,8 +109,7 @@ impl Admission for PersistentVolumeClaimResize {
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
         let old = a.old.unwrap_or(&Value::Null);
-        let size =
-            |claim: &Value| Quantity::parse(str_of(&claim["spec"]["resources"]["requests"]["storage"])).ok();
+        let size = |claim: &Value| Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"]);
         match (size(old), size(claim)) {
             (Some(old), Some(new)) if new > old => {}
             _ => return Ok(()),
