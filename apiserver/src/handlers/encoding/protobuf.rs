@@ -36,8 +36,23 @@ impl<'a> Raw<'a> {
     /// The message of an object in the version of the request, or of its metadata.
     ///
     /// # Errors
-    /// A kind without protobuf form.
+    /// A stored value that protobuf cannot hold. The error names the object.
     pub fn of(served: &Served, entry: &'a Entry, shape: Shape) -> Result<Self, Status> {
+        let made = match Self::make(served, entry, shape) {
+            // The garbage collector and the namespace controller read only metadata, and must still see the object.
+            Err(_) if shape == Shape::Metadata => metadata_of(entry).map(Self::Converted),
+            made => made,
+        };
+        made.map_err(|status| {
+            let (resource, key) = (served.group_resource(), &entry.key);
+            let cause = status.details["causes"][0]["message"]
+                .as_str()
+                .unwrap_or(&status.message);
+            Status::internal(format!("cannot encode {resource} {key:?} in protobuf: {cause}"))
+        })
+    }
+
+    fn make(served: &Served, entry: &'a Entry, shape: Shape) -> Result<Self, Status> {
         // The message of a whole CRD is too large to keep for the sake of its metadata.
         if served.is_custom()
             || shape == Shape::Metadata && crate::registry::traits::is_outlined(&served.info)

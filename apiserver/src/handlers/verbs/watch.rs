@@ -256,6 +256,9 @@ impl Watch {
 
     /// The next bytes to send: at least one frame, more where more are at hand.
     async fn next(&mut self) -> Option<Rope> {
+        if self.has_failed {
+            return None;
+        }
         if self.is_table {
             self.framer.set_now(Timestamp::now());
         }
@@ -299,7 +302,8 @@ impl Watch {
             let entry = summary.as_ref().unwrap_or(entry);
             let write = || self.framer.initial(&self.served, entry, &mut gathered);
             if let Err(status) = aside_for_bytes(entry.text.len(), write) {
-                return Some(self.framer.error(&status).into());
+                gathered.share(self.fail(&status));
+                return Some(gathered);
             }
             self.events.sent(gathered.len() - before);
             self.shown += 1;
@@ -337,17 +341,12 @@ impl Watch {
         if let Err(error) = event.check()
             && self.selection.event(&event).is_some()
         {
-            // 410 makes every client list again. After any other error some would resume into the same event for ever.
-            self.has_failed = true;
-            return Some(self.framer.error(&Status::expired(error.message)));
+            return Some(self.fail_at_event(error));
         }
         if let Some(converting) = &self.converting {
             event = match converting.shown(&self.served.hub, event).await {
                 Ok(shown) => shown,
-                Err(status) => {
-                    self.has_failed = true;
-                    return Some(self.framer.error(&status));
-                }
+                Err(status) => return Some(self.fail(&status)),
             };
         }
         self.sent_revision = self.sent_revision.max(event.revision);
@@ -362,9 +361,20 @@ impl Watch {
             event = event.summary(pod_summary::of);
         }
         let frame = self.framer.event(&self.served, &event, kind);
-        let frame = frame.unwrap_or_else(|status| Some(self.framer.error(&status)))?;
+        let frame = frame.unwrap_or_else(|status| Some(self.fail_at_event(status)))?;
         self.events.sent(frame.len());
         Some(frame)
+    }
+
+    /// The ERROR event with which the watch ends.
+    fn fail(&mut self, status: &Status) -> Bytes {
+        self.has_failed = true;
+        self.framer.error(status)
+    }
+
+    /// 410 makes every client list again. After any other error some would resume into the same event for ever.
+    fn fail_at_event(&mut self, error: Status) -> Bytes {
+        self.fail(&Status::expired(error.message))
     }
 
     /// Appends the events that are already queued.
