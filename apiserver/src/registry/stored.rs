@@ -34,6 +34,8 @@ pub(super) fn compact(value: Bytes, hub: &Hub) -> Bytes {
     }
     let framed = serde_json::from_slice(&value)
         .ok()
+        // An earlier release could not read protobuf with an invalid value that it has stored as JSON.
+        .filter(|object: &Value| decode::normalize(&mut object.clone(), &hub.def).is_ok())
         .and_then(|object| protobuf::encode(&object).ok());
     framed.map_or(value, Bytes::from)
 }
@@ -115,8 +117,12 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
         // Upstream also prunes here, but releases up to 0.4.0 stored the fields of every version.
         schema.set_defaults(&mut value);
     }
-    if let Err(why) = decode::normalize(&mut value, &hub.def) {
-        let schema = hub.def.custom.as_ref().ok_or(CodecError::Shape(why))?;
+    if let Err(why) = decode::normalize_stored(&mut value, &hub.def) {
+        let schema = hub
+            .def
+            .custom
+            .as_ref()
+            .ok_or_else(|| CodecError::Shape(why.to_string()))?;
         drop_malformed_metadata(&mut value, schema, true);
         decode::normalize(&mut value, &hub.def).map_err(CodecError::Shape)?;
     }

@@ -32,6 +32,14 @@ pub trait Versions: Sync {
     /// The mutated object is not valid for its kind.
     fn taken(&self, shown: Value, form: usize) -> Result<Value, Status>;
 
+    /// As [`Self::taken`]. The object may keep the invalid values that it had `before` the change, in the same form.
+    ///
+    /// # Errors
+    /// As that.
+    fn taken_after(&self, shown: Value, _before: &Value, form: usize) -> Result<Value, Status> {
+        self.taken(shown, form)
+    }
+
     /// A policy's parameters, which are as the server caches them, in the version of `resource`.
     ///
     /// # Errors

@@ -154,7 +154,8 @@ async fn ask(
         if let Some(warning) = restore_damaged_owners(&mut patched, &question.object) {
             context.warn(warning);
         }
-        let before = std::mem::replace(object, versions.taken_back(api, patched, question.form).await?);
+        let taken = versions.taken_back(api, patched, &question.object, question.form);
+        let before = std::mem::replace(object, taken.await?);
         invocation.patched(context, &operations);
         Ok(before != *object)
     }

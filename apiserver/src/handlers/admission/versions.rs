@@ -97,16 +97,22 @@ impl Shown {
         }
     }
 
-    /// [`Versions::taken`], once everything is there that it takes.
+    /// [`Versions::taken_after`], once everything is there that it takes.
     ///
     /// # Errors
     /// As that, and as [`Self::complete`].
-    pub async fn taken_back(&self, api: &Api, shown: Value, form: usize) -> Result<Value, Status> {
+    pub async fn taken_back(
+        &self,
+        api: &Api,
+        shown: Value,
+        before: &Value,
+        form: usize,
+    ) -> Result<Value, Status> {
         if !self.are_converted() {
-            return self.taken(shown, form);
+            return self.taken_after(shown, before, form);
         }
         loop {
-            let taken = self.taken(shown.clone(), form);
+            let taken = self.taken_after(shown.clone(), before, form);
             if !self.complete(api).await? {
                 return taken;
             }
@@ -151,10 +157,15 @@ impl Versions for Shown {
         self.parameters.get(resource, &cached)
     }
 
-    fn taken(&self, mut shown: Value, form: usize) -> Result<Value, Status> {
+    fn taken(&self, shown: Value, form: usize) -> Result<Value, Status> {
+        self.taken_after(shown, &Value::Null, form)
+    }
+
+    fn taken_after(&self, mut shown: Value, before: &Value, form: usize) -> Result<Value, Status> {
+        let misfit = |why: decode::FitError| Status::internal(why.to_string());
         check_kind(&mut shown, &self.forms[form].kind).map_err(|error| Status::internal(error.message))?;
         if let Some(definition) = self.definition(form) {
-            decode::normalize(&mut shown, definition).map_err(Status::internal)?;
+            decode::fit_update(&mut shown, Some(before), definition).map_err(misfit)?;
         }
         let conversion = self.served.get(form).and_then(|served| served.conversion);
         if let Some(conversion) = conversion {
@@ -168,7 +179,7 @@ impl Versions for Shown {
             shown["apiVersion"] = hub.gvk.api_version().into();
             shown["kind"] = hub.gvk.kind.as_ref().into();
             if form != 0 {
-                decode::normalize(&mut shown, &hub.def).map_err(Status::internal)?;
+                decode::normalize_stored(&mut shown, &hub.def).map_err(misfit)?;
             }
             asked.kind.set_defaults(&mut shown);
             if hub.def.custom.is_none() {

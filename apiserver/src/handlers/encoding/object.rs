@@ -91,6 +91,17 @@ pub fn respond(
     respond_json(code, json, form)
 }
 
+/// As [`respond`] after a write. That has succeeded, so an object with a value that protobuf cannot hold is sent as JSON.
+pub(crate) fn respond_written(
+    code: StatusCode,
+    served: &Served,
+    cached: &Bytes,
+    form: Form,
+    view: View,
+) -> Result<Response, Status> {
+    respond(code, served, cached, form, view).or_else(|_| respond(code, served, cached, form.in_json(), view))
+}
+
 /// The answer that carries an object of no stored resource: reviews, discovery, `Status`.
 pub fn respond_value(code: StatusCode, value: &Value, form: Form) -> Result<Response, Status> {
     respond_json(code, plain_json(value), form)

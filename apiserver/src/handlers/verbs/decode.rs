@@ -4,12 +4,15 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use keelson_machinery::{FieldErrors, GroupKind, GroupVersion, GroupVersionKind, Path, Status, Value, meta};
-use keelson_schema::decode::{self, Strictness};
+use keelson_schema::decode::{self, Decoded, Strictness};
 use keelson_schema::types::TypeDef;
 use keelson_schema::{protobuf, types};
 
+use super::{Target, owners};
+use crate::handlers::Api;
 use crate::limits::{REQUEST_BODY_BYTES_MAX, REQUEST_BODY_DRAIN_MAX};
 use crate::long_work;
+use crate::registry::transaction::Transaction;
 use crate::request::context::Context;
 use crate::wire::negotiate::{Encoding, body_encoding};
 
@@ -44,7 +47,10 @@ pub async fn read_body(context: &mut Context) -> Result<Bytes, Status> {
     }
     let whole = gathered.map_or(first, BytesMut::freeze);
     long_work::expect_bytes(whole.len()).await;
-    if let Some(record) = &mut context.audit {
+    // The request is refused if a frame has another content type, so the audit log does not decode it either.
+    let is_mislabelled =
+        || protobuf::is_framed(&whole) && body_encoding(&context.parts.headers) != Ok(Encoding::Protobuf);
+    if let Some(record) = context.audit.as_mut().filter(|_| !is_mislabelled()) {
         record.sent(&whole);
     }
     Ok(whole)
@@ -97,46 +103,100 @@ pub(crate) async fn object_of_versions(
     def: &TypeDef,
     older: Option<&str>,
 ) -> Result<Value, Status> {
-    let encoding = body_encoding(&context.parts.headers)?;
-    let strictness = strictness(context)?;
-    let body = read_body(context).await?;
-    let mut value = match encoding {
-        Encoding::Protobuf if def.custom.is_some() => {
-            return Err(Status::unsupported_media_type(
-                "application/json, application/yaml",
-            ));
-        }
-        Encoding::Protobuf => {
-            let decoded = match older.map(|version| (version, protobuf::unframe(&body))) {
-                Some((version, Ok((found, raw))))
-                    if found.api_version() == version && found.kind == gvk.kind =>
-                {
-                    protobuf::decode_as(raw, def)
-                }
-                _ => protobuf::decode(&body),
-            };
-            decoded.map_err(|error| Status::bad_request(error.to_string()))?
-        }
-        Encoding::Json | Encoding::Yaml => {
-            let decoded = match encoding {
-                Encoding::Yaml => decode::yaml(&body, def, strictness)?,
-                _ => decode::json(&body, def, strictness)?,
-            };
-            for warning in decoded.warnings {
-                context.warn(warning);
-            }
-            decoded.value
-        }
+    let sent = Sent::read(context, def).await?;
+    let mut decoded = sent.decode(def, None)?;
+    if older.is_some_and(|version| decoded.value["apiVersion"] == version) {
+        decoded.value["apiVersion"] = gvk.api_version().into();
+    }
+    sent.accept(context, decoded, gvk, def)
+}
+
+/// The body of a PUT. It may keep the invalid values that an earlier release has stored in the object.
+pub(super) async fn replacement(api: &Api, context: &mut Context, target: &Target) -> Result<Value, Status> {
+    let (gvk, def) = (&target.served.gvk, &*target.served.def);
+    let sent = Sent::read(context, def).await?;
+    let decoded = match sent.decode(def, None) {
+        Err(refusal) if def.custom.is_none() => Box::pin(sent.decode_over_stored(api, target))
+            .await?
+            .ok_or(refusal)?,
+        decoded => decoded?,
     };
-    if older.is_some_and(|version| value["apiVersion"] == version) {
-        value["apiVersion"] = gvk.api_version().into();
+    sent.accept(context, decoded, gvk, def)
+}
+
+/// A request's body, and how to decode it.
+struct Sent {
+    bytes: Bytes,
+    encoding: decode::Encoding,
+    strictness: Strictness,
+}
+
+impl Sent {
+    async fn read(context: &mut Context, def: &TypeDef) -> Result<Self, Status> {
+        let encoding = body_encoding(&context.parts.headers)?;
+        let strictness = strictness(context)?;
+        let bytes = read_body(context).await?;
+        let encoding = match encoding {
+            Encoding::Protobuf if def.custom.is_some() => {
+                return Err(Status::unsupported_media_type(
+                    "application/json, application/yaml",
+                ));
+            }
+            Encoding::Protobuf => decode::Encoding::Protobuf,
+            Encoding::Json => decode::Encoding::Json,
+            Encoding::Yaml => decode::Encoding::Yaml,
+        };
+        Ok(Self {
+            bytes,
+            encoding,
+            strictness,
+        })
     }
-    if def.custom.is_some() {
-        require_type(&value, &body, gvk, strictness)?;
-        check_custom_type(&value, gvk)?;
+
+    fn decode(&self, def: &TypeDef, stored: Option<&Value>) -> Result<Decoded, Status> {
+        decode::body(&self.bytes, self.encoding, def, self.strictness, stored)
     }
-    check_kind(&mut value, gvk)?;
-    Ok(value)
+
+    /// `None` if no object is stored or it cannot be read.
+    async fn decode_over_stored(&self, api: &Api, target: &Target) -> Result<Option<Decoded>, Status> {
+        let mut transaction = Transaction::begin(api, &target.served.hub, target.key());
+        let (Ok(_), Some(current)) = (transaction.reconsider().await, transaction.current()) else {
+            return Ok(None);
+        };
+        let stored = owners::in_request_version(target, &current.value);
+        let mut decoded = self.decode(&target.served.def, Some(&stored))?;
+        // Only this version excuses the values. An unconditional write could bring them back after a repair.
+        if !meta::resource_version(&decoded.value)
+            .parse::<u64>()
+            .is_ok_and(|version| version > 0)
+        {
+            meta::set_str(
+                &mut decoded.value,
+                "resourceVersion",
+                &current.revision.to_string(),
+            );
+        }
+        Ok(Some(decoded))
+    }
+
+    /// Passes the decoder's warnings on, and checks the object's kind.
+    fn accept(
+        &self,
+        context: &mut Context,
+        Decoded { mut value, warnings }: Decoded,
+        gvk: &GroupVersionKind,
+        def: &TypeDef,
+    ) -> Result<Value, Status> {
+        for warning in warnings {
+            context.warn(warning);
+        }
+        if def.custom.is_some() {
+            require_type(&value, &self.bytes, gvk, self.strictness)?;
+            check_custom_type(&value, gvk)?;
+        }
+        check_kind(&mut value, gvk)?;
+        Ok(value)
+    }
 }
 
 /// Unlike a built-in object, a custom resource must state its kind and API version.

@@ -285,7 +285,7 @@ fn respond(target: &Target, options: &DeleteOptions, done: &Done) -> Result<Resp
     };
     let shows = !done.removed || traits::returns_deleted_object(info);
     if shows {
-        return object::respond(code, &target.served, &done.json, target.form, target.view);
+        return object::respond_written(code, &target.served, &done.json, target.form, target.view);
     }
     let value: Value = serde_json::from_slice(&done.json).unwrap_or(Value::Null);
     let mut details = json!({"name": target.name, "kind": info.resource, "uid": meta::uid(&value)});

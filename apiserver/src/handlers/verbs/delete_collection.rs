@@ -46,15 +46,21 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     }
     drop(running);
     let variant = encoding::list::Variant::of(target.form, &context.parts.headers);
-    encoding::list::respond_as(
-        &target.served,
-        listing.entries,
-        &meta,
-        target.form,
-        target.view,
-        variant,
-    )
-    .await
+    let respond = |form| {
+        encoding::list::respond_as(
+            &target.served,
+            listing.entries.clone(),
+            &meta,
+            form,
+            target.view,
+            variant,
+        )
+    };
+    match respond(target.form).await {
+        // The objects are deleted, also if protobuf cannot hold one of their values.
+        Err(_) => Box::pin(respond(target.form.in_json())).await,
+        response => response,
+    }
 }
 
 /// Deletes one object, ignoring NotFound.

@@ -244,7 +244,7 @@ async fn patched(
         Form::Strategic | Form::Apply => patch::strategic_merge(&original, &patch.body, &served.def),
     };
     let mut new = merge()?;
-    fit(context, target, &mut new, patch, &merge)?;
+    fit(context, target, &mut new, &original, patch, &merge)?;
     if served.def.custom.is_some() {
         check_custom_type(&new, &served.gvk)?;
     }
@@ -273,6 +273,7 @@ fn fit(
     context: &mut Context,
     target: &Target,
     new: &mut Value,
+    stored: &Value,
     patch: &Patch,
     merge: &dyn Fn() -> Result<Value, Status>,
 ) -> Result<(), Status> {
@@ -287,7 +288,8 @@ fn fit(
             String::from_utf8_lossy(&json::to_vec(&merged, def)).into_owned()
         }
     };
-    let unknown = schema_decode::fit_noting_unknown(new, def).map_err(|why| refuse(&shown(), &why))?;
+    let unknown = schema_decode::fit_update(new, Some(stored), def)
+        .map_err(|why| refuse(&shown(), &why.to_string()))?;
     let only_patch = unknown.is_empty() && patch.form != Form::Strategic;
     let strict: Vec<String> = patch.duplicates.iter().cloned().chain(unknown).collect();
     match patch.strictness {

@@ -17,7 +17,7 @@ use crate::wire::Response;
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let served = &target.served;
-    let mut value = decode::object(context, &served.gvk, &served.def).await?;
+    let mut value = decode::replacement(api, context, target).await?;
     rules::check_identity(&mut value, target)?;
     rules::normalize(context, target, &mut value);
     let dry_run = context.dry_run()?;
@@ -90,7 +90,7 @@ pub fn respond(target: &Target, done: &Done) -> Result<Response, Status> {
     } else {
         StatusCode::OK
     };
-    object::respond(code, &target.served, &done.json, target.form, target.view)
+    object::respond_written(code, &target.served, &done.json, target.form, target.view)
 }
 
 /// Whether managedFields still need updating.

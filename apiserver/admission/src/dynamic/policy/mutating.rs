@@ -136,7 +136,11 @@ fn invoke(
         if let (true, Ok(made), Some(def)) = (mutation.patches, &made, def) {
             decode_strictly(made, &shown, def).map_err(Failure::Undecodable)?;
         }
-        match made.and_then(|made| seen.versions.taken(made, form).map_err(|error| error.message)) {
+        match made.and_then(|made| {
+            seen.versions
+                .taken_after(made, &shown, form)
+                .map_err(|error| error.message)
+        }) {
             Ok(made) => object = made,
             // The policy's other mutations still apply.
             Err(_) if policy.ignores_failure => {}
@@ -151,8 +155,8 @@ fn decode_strictly(patched: &Value, before: &Value, def: &TypeDef) -> Result<(),
     if def.custom.is_some() || patched == before {
         return Ok(());
     }
-    let unknown = |object: &Value| decode::fit_noting_unknown(&mut object.clone(), def);
-    let mut added = unknown(patched).map_err(Status::internal)?;
+    let unknown = |object: &Value| decode::fit_update(&mut object.clone(), Some(before), def);
+    let mut added = unknown(patched).map_err(|why| Status::internal(why.to_string()))?;
     if !added.is_empty() {
         let earlier = unknown(before).unwrap_or_default();
         added.retain(|field| !earlier.contains(field));
