@@ -1,10 +1,12 @@
 //! Deeply nested objects, which upstream takes up to 10,000 levels.
 
 use http::Method;
+use keelson_schema::protobuf;
 use serde_json::{Value, json};
 
 use super::server::{Files, Secured, eventually};
-use crate::cluster::Store;
+use crate::cluster::{Server, Store};
+use crate::odd_values::{PROTOBUF, send, within};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const THINGS: &str = "/apis/example.com/v1/namespaces/default/things";
@@ -142,4 +144,66 @@ async fn serves_the_deepest_schema_in_every_form() {
             .await;
         assert_eq!(reply.code, 200, "{path} as {accept}: {}", reply.text);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survives_frames_nested_in_frames() {
+    let (store, files) = (Store::start().await, tempfile::tempdir().unwrap());
+    let (policy, log) = (files.path().join("policy"), files.path().join("log"));
+    let rules = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\nrules: [{level: Request, verbs: [create]}]";
+    std::fs::write(&policy, rules).unwrap();
+    let flags = [
+        format!("--audit-policy-file={}", policy.display()),
+        format!("--audit-log-path={}", log.display()),
+    ];
+    let server = Server::start_with(&store, "127.0.0.1", &flags).await;
+    let client = server.client().await;
+    let nest = |api_version, kind, path: &[u64]| {
+        (0..2_000).fold(b"{}".to_vec(), |inner, _| {
+            protobuf::frame(api_version, kind, &within(path, &inner))
+        })
+    };
+    let review = nest("authentication.k8s.io/v1", "SelfSubjectReview", &[1, 17, 7, 1]);
+    let revision = nest("apps/v1", "ControllerRevision", &[2, 1]);
+    let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    for (path, encoding, body, code) in [
+        (reviews, PROTOBUF, review.clone(), 201),
+        (reviews, "application/json", review, 400),
+        (
+            "/apis/apps/v1/namespaces/default/controllerrevisions",
+            PROTOBUF,
+            revision,
+            400,
+        ),
+    ] {
+        let answer = send(&client, Method::POST, path, [encoding, "application/json"], body).await;
+        assert_eq!(answer.0, code, "{path} in {encoding}");
+    }
+    server.stop().await;
+    let log = std::fs::read_to_string(log).unwrap();
+    let has_body: Vec<bool> = log.lines().map(|line| line.contains("requestObject")).collect();
+    assert_eq!(has_body, [true, false, false]);
+}
+
+#[tokio::test]
+async fn json_in_an_annotation_adds_no_depth() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "").await;
+    let path = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    for depth in [125, 20_000] {
+        let text = format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+        let annotations = json!({"autoscaling.alpha.kubernetes.io/behavior": text,
+            "kubectl.kubernetes.io/last-applied-configuration": text});
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+        let autoscaler = json!({"metadata": {"name": format!("d{depth}"), "annotations": annotations},
+            "spec": {"maxReplicas": 2, "scaleTargetRef": target}});
+        server.create(path, autoscaler).await;
+    }
+    let list = server.get("root", &path.replace("/v1/", "/v2/")).await;
+    assert_eq!(
+        list.json["items"].as_array().map(Vec::len),
+        Some(2),
+        "{}",
+        list.text
+    );
 }
