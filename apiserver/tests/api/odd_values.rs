@@ -63,8 +63,11 @@ fn replace(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
 
 /// Replaces the content of the innermost field that holds `old`, and corrects the lengths around it.
 fn splice(message: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
+    if message == old {
+        return new.to_vec();
+    }
     let mut rest = message;
-    while message != old {
+    loop {
         let before = &message[..message.len() - rest.len()];
         let (tag, length) = (
             decode_varint(&mut rest).unwrap(),
@@ -77,7 +80,6 @@ fn splice(message: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
             return [before, &within(&[tag >> 3], &splice(content, old, new)), rest].concat();
         }
     }
-    new.to_vec()
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +121,8 @@ impl Scalar {
             Self::Quantity => b"junk|| 64Mi|1024Mi|0.5|-|.|1e100|e-99|9223372036854775807|Ei|\xff",
             Self::Time | Self::MicroTime => {
                 b"0000-01-01T00:00:00+14:00|0000-01-01T00:00:00.000000+00:01|0000-01-01T00:00:00Z|\
-                  0001-01-01T00:00:00.000000Z|9999-12-30T22:00:00.999999Z|9999-12-31T23:59:59-23:00|1969-12-31T23:59:59,5Z|"
+                  0001-01-01T00:00:00.000000Z|9999-12-30T22:00:00.999999Z|\
+                  9999-12-31T23:59:59-23:00|1969-12-31T23:59:59,5Z|"
             }
             Self::IntOrString => b"|0|-1|1.5|2147483648|50%|http|\xff",
             Self::Bytes => b"|QQ==|QR==|QQ|=|\\n|\xff",
@@ -186,16 +189,19 @@ fn fields() -> Vec<(Scalar, &'static str, &'static str, Value)> {
         event
     };
     let definition = |field: &str| {
-        let schema = json!({"properties": {"a": {"x-kubernetes-preserve-unknown-fields": true, field: "?"}}, "type": "object"});
+        let schema = json!({"properties": {"a": {"x-kubernetes-preserve-unknown-fields": true, field: "?"}},
+            "type": "object"});
         json!({"metadata": {"name": "as.NAME.example.com"}, "spec": {"group": "NAME.example.com", "scope": "Cluster",
             "names": {"plural": "as", "kind": "A"},
             "versions": [{"name": "v1", "served": false, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
     };
     let pod = json!({"spec": {"containers": [{"name": "c", "image": "i", "resources": {"limits": {"memory": "?"}}}]}});
-    let metric = json!({"type": "Pods", "pods": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "?"}}});
+    let metric = json!({"type": "Pods", "pods": {"metric": {"name": "m"},
+        "target": {"type": "AverageValue", "averageValue": "?"}}});
     let autoscaler = json!({"spec": {"maxReplicas": 1, "metrics": [metric],
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}});
-    let owners = json!({"template": {"metadata": {"managedFields": [{"manager": "m", "operation": "Update", "fieldsV1": "?"}]},
+    let owners = json!({"template": {"metadata": {"managedFields":
+        [{"manager": "m", "operation": "Update", "fieldsV1": "?"}]},
         "spec": {"containers": [{"name": "c", "image": "i"}]}}});
     vec![
         (Quantity, "v1", "Pod", pod),
@@ -384,7 +390,10 @@ async fn autoscaler_annotation_with_an_invalid_value_is_ignored() {
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;
-    let pods = |amount: &str, selector: Value| json!([{"type": "Pods", "pods": {"metricName": "m", "targetAverageValue": amount, "selector": selector}}]);
+    let pods = |amount: &str, selector: Value| {
+        json!([{"type": "Pods",
+            "pods": {"metricName": "m", "targetAverageValue": amount, "selector": selector}}])
+    };
     let cases = [
         ("metrics", pods("junk", json!({}))),
         ("metrics", pods("1", json!(7))),

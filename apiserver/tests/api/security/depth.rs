@@ -150,7 +150,8 @@ async fn serves_the_deepest_schema_in_every_form() {
 async fn survives_frames_nested_in_frames() {
     let (store, files) = (Store::start().await, tempfile::tempdir().unwrap());
     let (policy, log) = (files.path().join("policy"), files.path().join("log"));
-    let rules = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\nrules: [{level: Request, verbs: [create]}]";
+    let rules = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\n\
+        rules: [{level: Request, verbs: [create]}]";
     std::fs::write(&policy, rules).unwrap();
     let flags = [
         format!("--audit-policy-file={}", policy.display()),
