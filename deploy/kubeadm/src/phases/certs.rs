@@ -81,8 +81,6 @@ pub fn ensure_kubeconfig(settings: &Settings, identity: &Identity) -> anyhow::Re
             "kubeconfig",
             format!("Using existing kubeconfig file: {}", path.display()),
         );
-        // The local cluster is upgraded by running `init` again.
-        crate::certificates::key_encoding::convert(settings, &path);
         return conf::retarget(settings, identity.file);
     }
     say(

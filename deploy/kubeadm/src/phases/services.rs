@@ -127,6 +127,8 @@ pub(crate) fn create_manifest_directory(settings: &Settings) -> anyhow::Result<(
 }
 
 pub async fn agent(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    // The local cluster is upgraded by running `init` again.
+    crate::host::certs::convert_keys(&run.settings)?;
     run.install(&[units::AGENT])
 }
 

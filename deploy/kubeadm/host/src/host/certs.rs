@@ -327,7 +327,8 @@ pub fn replace_overprivileged(layout: &Layout, policy: Policy) -> anyhow::Result
 /// Brings the keys of this node's kubeconfigs into upstream's encoding.
 pub fn convert_keys(settings: &Settings) -> anyhow::Result<()> {
     let layout = &settings.layout;
-    let _lock = lock(layout)?;
+    // A phase that runs alone may come before any certificate.
+    let _lock = layout.pki().exists().then(|| lock(layout)).transpose()?;
     for entry in entries(layout)
         .iter()
         .chain([&KUBELET])
@@ -652,6 +653,38 @@ mod tests {
             [count(-2), count(0), count(366)],
             [ENTRIES.len(), 0, ENTRIES.len()]
         );
+    }
+
+    #[test]
+    fn converts_the_keys_of_kubeconfigs_but_not_the_pki_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            layout: made(dir.path()),
+            ..sample()
+        };
+        let layout = &settings.layout;
+        let as_pkcs8 = |pem: &str| {
+            let der = keelson_base::tls::pkcs8_of(&keelson_base::tls::parse_key(pem).unwrap());
+            rcgen::KeyPair::try_from(&der).unwrap().serialize_pem()
+        };
+        let embedded = ENTRIES.iter().filter(|entry| entry.file.is_none());
+        let paths = Vec::from_iter(embedded.map(|entry| path_of(layout, entry)));
+        let key_of = |path: &Path| {
+            String::from_utf8(Kubeconfig::load(path).unwrap().user.key_pem().unwrap().unwrap()).unwrap()
+        };
+        let expected = Vec::from_iter(paths.iter().map(|path| key_of(path)));
+        for path in &paths {
+            let old = pki::Issued {
+                cert: embedded_certificate(path).unwrap(),
+                key: as_pkcs8(&key_of(path)),
+            };
+            kubeconfig::update(path, "user", &kubeconfig::embed(&old)).unwrap();
+        }
+        let ca = layout.pki_file("ca.key");
+        let ca_key = as_pkcs8(&read(&ca).unwrap());
+        crate::io::files::write_secret(&ca, &ca_key).unwrap();
+        convert_keys(&settings).unwrap();
+        assert!(paths.iter().map(|path| key_of(path)).eq(expected) && read(&ca).unwrap() == ca_key);
     }
 
     #[test]
