@@ -219,9 +219,15 @@ fn private_key(
     options: &Options<'_>,
 ) -> Result<(EncodingKey, Vec<u8>), JwtError> {
     let pem = read(path)?;
-    let signing = match family {
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(&pem),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(&pem),
+    // jsonwebtoken does not read SEC 1.
+    let ecdsa = match PrivateKeyDer::from_pem_slice(&pem) {
+        Ok(PrivateKeyDer::Sec1(der)) => rcgen::KeyPair::try_from(der.secret_sec1_der()).ok(),
+        _ => None,
+    };
+    let signing = match (family, ecdsa.as_ref().map(keelson_base::tls::pkcs8_of)) {
+        (AlgorithmFamily::Rsa, _) => EncodingKey::from_rsa_pem(&pem),
+        (AlgorithmFamily::Ec, Some(der)) => Ok(EncodingKey::from_ec_der(der.secret_pkcs8_der())),
+        (AlgorithmFamily::Ec, None) => EncodingKey::from_ec_pem(&pem),
         _ => EncodingKey::from_ed_pem(&pem),
     };
     let instead = "use a PKCS#8 PEM file (convert with `openssl pkcs8 -topk8 -nocrypt`)";
@@ -303,7 +309,7 @@ mod tests {
                 KeyPair::generate_for(algorithm).unwrap(),
                 KeyPair::generate_for(algorithm).unwrap(),
             );
-            let private = keys.write("private", &own.serialize_pem());
+            let private = keys.write("private", &keelson_base::tls::render_key(&own));
             let public = keys.write("public", &own.public_key_pem());
             let stranger = keys.write("stranger", &other.public_key_pem());
             let signer = jwt(&format!("priv-key={private},sign-method={name},ttl=10s")).unwrap();

@@ -102,7 +102,7 @@ fn make(hosts: &[String], years: u32) -> Result<(String, String), rcgen::Error> 
     params.not_after = params.not_before + Duration::days(365 * i64::from(years));
     let key = KeyPair::generate()?;
     let signed = params.self_signed(&key)?;
-    Ok((signed.pem(), key.serialize_pem()))
+    Ok((signed.pem(), keelson_base::tls::render_key(&key)))
 }
 
 /// The host of a URL.

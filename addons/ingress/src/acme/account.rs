@@ -4,10 +4,10 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use instant_acme::{Account, AccountBuilder, ExternalAccountKey, Key, NewAccount};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use keelson_base::tls::{parse_key, pkcs8_of};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, Client};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::PrivateKeyDer;
 
 use super::error::OrderError;
 use super::secret::{digest, field};
@@ -15,6 +15,7 @@ use super::transport::ToDirectory;
 use crate::routing::settings::acme::Issuer;
 
 const SECRET: &str = "keelson-ingress-acme";
+/// Written as PKCS #8, because releases up to 0.5 read nothing else.
 const FIELD: &str = "account.key";
 
 #[derive(Default)]
@@ -136,7 +137,7 @@ fn binding(secret: &Secret) -> Option<(String, Vec<u8>)> {
 }
 
 fn key(secret: &Secret) -> Option<(Key, PrivateKeyDer<'static>)> {
-    let der = PrivatePkcs8KeyDer::from_pem_slice(field(secret, FIELD)?).ok()?;
+    let der = pkcs8_of(&parse_key(str::from_utf8(field(secret, FIELD)?).ok()?).ok()?);
     Some((Key::from_pkcs8_der(der.clone_key()).ok()?, der.into()))
 }
 

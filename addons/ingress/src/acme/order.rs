@@ -168,7 +168,7 @@ impl Orders {
             let entry = Pending::new(
                 request,
                 order.url().to_owned(),
-                key.serialize_pem(),
+                keelson_base::tls::render_key(&key),
                 Timestamp::now(),
             );
             // First, so that no certificate is ever signed for a key that a restart would lose.

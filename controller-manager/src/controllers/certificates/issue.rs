@@ -28,7 +28,7 @@ pub(super) fn certificate(
     ca_cert: &str,
     ca_key: &str,
 ) -> Result<String, IssueError> {
-    let key = KeyPair::from_pem(ca_key).map_err(IssueError::Authority)?;
+    let key = keelson_base::tls::parse_key(ca_key).map_err(IssueError::Authority)?;
     let issuer = Issuer::from_ca_cert_pem(ca_cert, &key).map_err(IssueError::Authority)?;
     for name in request.alternative_names() {
         params.subject_alt_names.push(match name {
