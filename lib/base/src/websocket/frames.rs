@@ -1,4 +1,6 @@
 //! WebSocket frames without extensions, as a server reads and writes them (RFC 6455, section 5).
+//!
+//! tungstenite does not fit: it ends a session at a text frame that is not UTF-8, which upstream passes on as input.
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
