@@ -18,8 +18,8 @@ pub fn warn_about_crossed_thresholds(config: &Config) {
     let mut directories = Directories::new(&config.root_dir, &config.pod_logs_dir, Path::new(""));
     let driver = ask_runtime(config, &mut directories).or(config.runtime.cgroup_driver);
     let facts = super::facts(config, &Default::default());
-    let (all, pids_max) = super::limits_of_all(config, &facts);
-    let cgroups = Cgroups::detect(config, driver.unwrap_or_default()).with_share(all.memory_bytes, pids_max);
+    let (all, _) = super::limits_of_all(config, &facts);
+    let cgroups = Cgroups::detect(config, driver.unwrap_or_default()).with_share(all.memory_bytes);
     for (scope, left) in directories.observe(facts.machine.memory_bytes, &cgroups) {
         let all = config.thresholds.all.iter();
         for threshold in all.filter(|threshold| scope.crosses(threshold, &left, false)) {

@@ -360,7 +360,7 @@ fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> an
     cgroups
         .prepare(all, pids_max)
         .context("cannot create the kubepods cgroup")?;
-    Ok(cgroups.with_share(all.memory_bytes, pids_max))
+    Ok(cgroups.with_share(all.memory_bytes))
 }
 
 /// The limits of `kubepods`, and the PIDs that it may use.

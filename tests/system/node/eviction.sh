@@ -111,17 +111,6 @@ systemReserved: {memory: ${reserved_kib}Ki}"
     are_spared holder
 }
 
-reserved_pids_are_enforced() {
-    local most
-    most=$(sort -n /proc/sys/kernel/{pid_max,threads-max} | head -n 1)
-    evict_with "evictionHard: {pid.available: '100'}
-systemReserved: {pid: '$((most - 300))'}"
-    run_pod forking 'for i in $(seq 230); do (sleep 9999 &); done'
-    was_evicted forking
-    are_spared
-    node_condition PIDPressure False
-}
-
 terminating_pod_is_evicted() {
     evict_with 'evictionHard: {imagefs.available: 40Mi}'
     run_pod idle "$(write_mib 5)"

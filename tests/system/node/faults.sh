@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Disturbs the runtime, the API server, the disk and the pod range of an isolated one-node cluster: pods and status catch up.
-# The steps in eviction.sh check which pods a shortage of disk, memory or PIDs removes.
+# The steps in eviction.sh check which pods a shortage of disk or memory removes.
 #   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
 # shellcheck disable=SC2317
 set -uo pipefail
@@ -148,7 +148,7 @@ node_returns_with_another_range() {
 }
 
 [ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full finished_pods_are_removed_first \
-    final_status_survives_an_outage useless_evictions_are_skipped reserved_memory_is_enforced reserved_pids_are_enforced \
+    final_status_survives_an_outage useless_evictions_are_skipped reserved_memory_is_enforced \
     terminating_pod_is_evicted soft_eviction_waits_for_its_victim init_container_raises_the_storage_limit \
     node_returns_with_another_range
 run_steps start_cluster "$@"

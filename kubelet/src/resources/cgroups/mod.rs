@@ -58,8 +58,8 @@ pub struct Cgroups {
     /// Most processes of one pod (`podPidsLimit`).
     pids_max: Option<i64>,
     memory_qos: MemoryQos,
-    /// The bytes of memory and the PIDs that all pods together may use; zero if that is not enforced.
-    share: (u64, u64),
+    /// The memory that all pods together may use; zero if that is not enforced.
+    share_bytes: u64,
 }
 
 impl Cgroups {
@@ -98,7 +98,7 @@ impl Cgroups {
             enabled: config.cgroups_per_qos,
             pids_max: config.pod_pids_max,
             memory_qos: memory_qos::configured(config, v2),
-            share: (0, 0),
+            share_bytes: 0,
         }
     }
 

@@ -59,22 +59,22 @@ impl Cgroups {
         })
     }
 
-    /// Sets the limits of `kubepods` that [`Self::left_for_pods`] compares with. They are not read back, because cgroup v1
-    /// refuses a memory limit below the current usage.
-    pub(crate) fn with_share(mut self, memory_bytes: Option<i64>, pids: Option<i64>) -> Self {
-        let enforced = |limit: Option<i64>| limit.filter(|_| self.enabled).unwrap_or(0).max(0).unsigned_abs();
-        self.share = (enforced(memory_bytes), enforced(pids));
+    /// Sets the memory limit of `kubepods` that [`Self::left_for_pods`] compares with. It is not read back, because
+    /// cgroup v1 refuses a limit below the current usage.
+    pub(crate) fn with_share(mut self, memory_bytes: Option<i64>) -> Self {
+        self.share_bytes = memory_bytes
+            .filter(|_| self.enabled)
+            .unwrap_or(0)
+            .max(0)
+            .unsigned_abs();
         self
     }
 
-    /// The memory and PIDs that all pods together have left. What is not limited or cannot be read has a total of zero.
+    /// The memory that all pods together have left. Its total is zero if it is not limited or cannot be read.
     pub(crate) fn left_for_pods(&self) -> Left {
-        let (path, (memory_bytes, pids)) = (self.class(Qos::Guaranteed), self.share);
-        let left =
-            |total: u64, used: Option<u64>| used.map_or((0, 0), |used| (total.saturating_sub(used), total));
+        let (usage, total) = (self.usage(&self.class(Qos::Guaranteed)), self.share_bytes);
         Left {
-            memory_bytes: left(memory_bytes, self.usage(&path).map(|usage| usage.working_set)),
-            threads: left(pids, self.number("pids", &path, "pids.current")),
+            memory_bytes: usage.map_or((0, 0), |usage| (total.saturating_sub(usage.working_set), total)),
             ..Left::default()
         }
     }
@@ -144,13 +144,11 @@ mod tests {
                 "inactive_file 0\ntotal_inactive_file 100",
             ),
             ("cpuacct", "cpuacct.usage", "1"),
-            ("pids", "pids.current", "40"),
         ];
         let v2 = [
             ("", "memory.current", "600"),
             ("", "memory.stat", "inactive_file 100"),
             ("", "cpu.stat", "usage_usec 1"),
-            ("", "pids.current", "40"),
         ];
         for (v2, files) in [(false, v1), (true, v2)] {
             let root = tempfile::tempdir().unwrap();
@@ -160,22 +158,21 @@ mod tests {
                 trees: files.iter().map(|(tree, ..)| root.path().join(tree)).collect(),
                 ..Cgroups::default()
             };
-            let left = |memory_bytes, pids| {
-                let left = cgroups.clone().with_share(memory_bytes, pids).left_for_pods();
-                [left.memory_bytes, left.threads]
+            let left = |bytes| {
+                cgroups
+                    .clone()
+                    .with_share(Some(bytes))
+                    .left_for_pods()
+                    .memory_bytes
             };
-            assert_eq!(
-                left(Some(700), Some(50)),
-                [(0, 0); 2],
-                "kubepods does not exist yet"
-            );
+            assert_eq!(left(700), (0, 0), "kubepods does not exist yet");
             for (tree, file, text) in files {
                 let dir = root.path().join(tree).join("kubepods");
                 std::fs::create_dir_all(&dir).unwrap();
                 std::fs::write(dir.join(file), text).unwrap();
             }
-            assert_eq!(left(Some(700), Some(50)), [(200, 700), (10, 50)]);
-            assert_eq!(left(Some(400), None), [(0, 400), (0, 0)]);
+            assert_eq!(left(700), (200, 700));
+            assert_eq!(left(400), (0, 400));
         }
     }
 

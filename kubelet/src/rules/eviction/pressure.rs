@@ -27,7 +27,7 @@ pub struct Shortage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
     Node,
-    /// The memory and PIDs of the `kubepods` cgroup. Only hard thresholds apply.
+    /// The memory of the `kubepods` cgroup. Only hard thresholds apply.
     Pods,
     /// A file system that holds only writable layers. The thresholds of nodefs apply.
     Containers,
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn hard_thresholds_apply_to_the_pods_cgroup() {
+    fn hard_memory_threshold_applies_to_the_pods_cgroup() {
         let file = json!({
             "evictionHard": {"memory.available": "10%", "pid.available": "100"},
             "evictionSoft": {"memory.available": "200"},
@@ -198,16 +198,16 @@ mod tests {
             "evictionMinimumReclaim": {"memory.available": "5"},
         });
         let node = (Scope::Node, left((5000, 8000), (5000, 8000)));
-        let of_pods = |memory, threads| due(file.clone(), &[node, (Scope::Pods, left(memory, threads))]);
-        assert_eq!(of_pods((70, 700), (100, 300)), (Conditions::default(), vec![]));
-        let (conditions, deficits) = of_pods((69, 700), (90, 300));
-        assert!(conditions.memory && conditions.pids && !conditions.disk);
-        assert_eq!(
-            deficits,
-            [("allocatableMemory.available", 6), ("pid.available", 10)]
-        );
-        // Neither an unmeasured cgroup nor one that is smaller than the threshold is short.
-        assert_eq!(of_pods((0, 0), (90, 100)), (Conditions::default(), vec![]));
+        let of_pods = |memory| due(file.clone(), &[node, (Scope::Pods, left(memory, (0, 0)))]);
+        assert_eq!(of_pods((70, 700)), (Conditions::default(), vec![]));
+        let (conditions, deficits) = of_pods((69, 700));
+        assert!(conditions.memory && !conditions.pids && !conditions.disk);
+        assert_eq!(deficits, [("allocatableMemory.available", 6)]);
+        // An unmeasured cgroup is not short.
+        assert_eq!(of_pods((0, 0)), (Conditions::default(), vec![]));
+        // No eviction could satisfy a threshold that exceeds the pods' whole share.
+        let large = json!({"evictionHard": {"memory.available": "700"}});
+        assert_eq!(due(large, &[node, (Scope::Pods, left((69, 700), (0, 0)))]).1, []);
     }
 
     #[test]
