@@ -120,9 +120,8 @@ impl Work {
         metrics.set_depth(&self.labels, depth);
         let took = self.start.elapsed().as_secs_f64();
         metrics.work.get_or_create(&self.labels).observe(took);
-        if failed {
-            metrics.retries.get_or_create(&self.labels).inc();
-        }
+        // The series exists before the first failure, as upstream's does.
+        metrics.retries.get_or_create(&self.labels).inc_by(failed.into());
     }
 }
 
@@ -227,5 +226,11 @@ mod tests {
             assert!(text.contains(line), "{line}\n{text}");
         }
         assert!(!text.contains("workqueue_unfinished_work_seconds{"), "{text}");
+        metrics.begins("sound", 0, Duration::ZERO).ended(0, false);
+        assert!(
+            registry
+                .render()
+                .contains("workqueue_retries_total{name=\"sound\"} 0\n")
+        );
     }
 }
