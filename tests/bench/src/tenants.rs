@@ -224,6 +224,10 @@ async fn time_sites(client: &Client, prefix: &str) -> anyhow::Result<Vec<Duratio
     for number in 0..SITES {
         let (host, began) = (format!("{prefix}-{number}.quiet.test"), Instant::now());
         create(client, INGRESSES, QUIET, excess::site(&host, &host, "web")).await?;
+        // The proxy opens its port only once the first Ingress exists.
+        if prefix == "alone" && number == 0 {
+            wait(async || Ok(TcpStream::connect(("127.0.0.1", 80)).await.is_ok())).await?;
+        }
         wait(async || Ok(get(80, &host, "/").await?.ends_with("served"))).await?;
         times.push(began.elapsed());
         sleep(Duration::from_millis(if prefix == "alone" { 100 } else { 1300 })).await;
