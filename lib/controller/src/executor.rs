@@ -13,6 +13,7 @@ use crate::barrier;
 use crate::limits;
 use crate::plan::Plan;
 use crate::runtime::WorkError;
+use crate::slow_pass;
 use crate::unseen::{self, Written};
 
 /// The first action of a plan that failed; given to the next reconcile of the key.
@@ -59,10 +60,15 @@ impl Executor {
     ///
     /// For plans that may be made again on an older view and do no harm; others are run by [`crate::run`].
     pub async fn execute(&self, plan: Plan) -> Result<(), Failure> {
+        self.execute_all(vec![plan]).await
+    }
+
+    /// Like [`Self::execute`], for plans that fail independently.
+    pub async fn execute_all(&self, plans: Vec<Plan>) -> Result<(), Failure> {
         let mut writes = Vec::new();
-        let outcome = self.carry_out(plan, &mut writes).await;
+        let failures = self.carry_out(plans, &mut writes).await;
         self.wait(&mut writes).await;
-        outcome
+        failures.into_iter().next().map_or(Ok(()), Err)
     }
 
     /// Waits a moment for the caches to show `writes`; keeps those they do not show.
@@ -75,8 +81,18 @@ impl Executor {
         barrier::ask(&self.informers, writes).await
     }
 
-    /// Everything a plan asks for; adds to `writes` what was written, and what may have been.
-    pub(crate) async fn carry_out(&self, plan: Plan, writes: &mut Vec<Written>) -> Result<(), Failure> {
+    /// Returns the first failure of each plan. Adds to `writes` what was written, and what may have been.
+    pub(crate) async fn carry_out(&self, plans: Vec<Plan>, writes: &mut Vec<Written>) -> Vec<Failure> {
+        let mut failures = Vec::new();
+        if slow_pass::admits(&plans).await {
+            for plan in plans {
+                failures.extend(self.carry_out_one(plan, writes).await.err());
+            }
+        }
+        failures
+    }
+
+    async fn carry_out_one(&self, plan: Plan, writes: &mut Vec<Written>) -> Result<(), Failure> {
         for note in &plan.report.notes {
             self.tell(note, "", "");
         }

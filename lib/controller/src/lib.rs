@@ -2,26 +2,33 @@
 //!
 //! A controller is a pure function from cached objects to a [`Plan`]. This crate queues keys, executes plans, records
 //! events and retries with exponential backoff. A key is not planned again until the caches reflect its earlier writes.
+//! A slow pass plans every key again, and an owner that keeps losing what it creates is slowed down.
 #![warn(missing_docs)]
 
 pub mod action;
 mod answer;
 mod barrier;
+mod brake;
 pub mod executor;
 mod limits;
 pub mod metrics;
 #[cfg(test)]
 mod outage_tests;
 pub mod plan;
+mod planner;
+#[cfg(test)]
+mod planner_tests;
 pub mod queue;
 pub mod runtime;
 mod served;
+mod slow_pass;
 mod unseen;
 
 pub use action::{Action, Guard, Note, Target, Verb};
 pub use executor::{Executor, Failure};
 pub use metrics::Metrics;
 pub use plan::{Plan, Report};
+pub use planner::{Controller, Goal, Now, Planner};
 pub use queue::Queue;
-pub use runtime::{Controller, drive, run};
+pub use runtime::{drive, run, run_planner};
 pub use served::until_served;

@@ -19,3 +19,19 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer delays are cut to this, because user-supplied ones could overflow the clock. The key is then planned again.
 pub const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// The default interval between slow passes.
+pub const SLOW_PASS_PERIOD: Duration = Duration::from_secs(10 * 60);
+/// How long a trigger may take to queue a key after the cache shows the change.
+pub const TRIGGER_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// What each lost object adds to its owner's pause. Upstream's controllers make 20 requests a second.
+pub const BRAKE_PAUSE_PER_LOSS: Duration = Duration::from_millis(50);
+/// The longest pause between an owner's creations.
+pub const BRAKE_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// From this pause on, the owner gets an event.
+pub const BRAKE_WARNING: Duration = Duration::from_secs(1);
+/// An object that lasts this long is not lost, and an owner that needs no new one for this long starts afresh.
+pub const BRAKE_MEMORY: Duration = Duration::from_secs(60);
+/// The number of recent creations that are remembered for one owner.
+pub const BRAKE_TRACKED_MAX: usize = 1000;

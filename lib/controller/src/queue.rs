@@ -3,6 +3,8 @@
 //! A key waits at most once; a key added while it is worked on waits until that work is done, and is then worked on
 //! again. The queue is bounded by the number of distinct keys, which is that of the objects they name.
 //!
+//! At a long interval, the slow pass offers every key of the queue's sources again. It yields to all other keys.
+//!
 //! Example: `add(a)`, `next() = a`, `add(a)`, `add(a)`: nothing is ready until `done(a)`, then `next() = a` once.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -10,7 +12,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -29,6 +31,26 @@ enum Origin {
 /// A time, and a serial number that makes it unique.
 type Due = (Instant, u64);
 
+/// Why a key is worked on.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Cause {
+    /// It was added, and has waited this long.
+    Added(Duration),
+    SlowPass,
+}
+
+impl Cause {
+    pub(crate) fn waited(self) -> Duration {
+        match self {
+            Self::Added(waited) => waited,
+            Self::SlowPass => Duration::ZERO,
+        }
+    }
+}
+
+/// Lists keys for the slow pass.
+type Source<K> = Arc<dyn Fn() -> Vec<K> + Send + Sync>;
+
 struct State<K> {
     /// Keys to be worked on now, with the time they have waited since.
     ready: VecDeque<(K, Instant)>,
@@ -41,6 +63,11 @@ struct State<K> {
     serial: u64,
     failures: HashMap<K, u32>,
     adds: u64,
+    sources: Vec<Source<K>>,
+    pass_period: Duration,
+    last_pass: Instant,
+    /// The keys that the current slow pass has yet to offer.
+    pass: Vec<K>,
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
@@ -54,6 +81,10 @@ impl<K: Clone + Eq + Hash> State<K> {
             serial: 0,
             failures: HashMap::new(),
             adds: 0,
+            sources: Vec::new(),
+            pass_period: limits::SLOW_PASS_PERIOD,
+            last_pass: Instant::now(),
+            pass: Vec::new(),
         }
     }
 
@@ -97,15 +128,45 @@ impl<K: Clone + Eq + Hash> State<K> {
         }
     }
 
-    fn take(&mut self) -> Option<(K, Instant)> {
-        let (key, since) = self.ready.pop_front()?;
+    fn next_pass(&self) -> Option<Instant> {
+        (!self.sources.is_empty()).then(|| self.last_pass + self.pass_period)
+    }
+
+    /// Whether `key` will be worked on before the next slow pass anyway.
+    fn is_expected(&self, key: &K, now: Instant) -> bool {
+        let is_soon = |((at, _), origin): &(Due, Origin)| match origin {
+            Origin::Work => *at <= now + self.pass_period,
+            // A short period must not undercut a delay that a trigger has chosen.
+            Origin::Event => *at <= now + self.pass_period.max(limits::SLOW_PASS_PERIOD),
+        };
+        self.dirty.contains(key) || self.delayed_until.get(key).is_some_and(is_soon)
+    }
+
+    fn take_from_pass(&mut self, now: Instant) -> Option<K> {
+        while let Some(key) = self.pass.pop() {
+            if !self.in_work.contains(&key)
+                && !self.failures.contains_key(&key)
+                && !self.is_expected(&key, now)
+            {
+                return Some(key);
+            }
+        }
+        self.pass.shrink_to_fit();
+        None
+    }
+
+    fn take(&mut self, now: Instant) -> Option<(K, Cause)> {
+        let (key, cause) = match self.ready.pop_front() {
+            Some((key, since)) => (key, Cause::Added(now.duration_since(since))),
+            None => (self.take_from_pass(now)?, Cause::SlowPass),
+        };
         if let Some((due, Origin::Work)) = self.delayed_until.get(&key) {
             self.delayed.remove(due);
             self.delayed_until.remove(&key);
         }
         self.dirty.remove(&key);
         self.in_work.insert(key.clone());
-        Some((key, since))
+        Some((key, cause))
     }
 
     fn done(&mut self, key: &K) -> bool {
@@ -200,17 +261,31 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 
     /// As `next`, with how long the key has waited.
     pub async fn next_waited(&self) -> (K, Duration) {
+        let (key, cause) = self.next_with_cause().await;
+        (key, cause.waited())
+    }
+
+    pub(crate) async fn next_with_cause(&self) -> (K, Cause) {
         loop {
+            let now = Instant::now();
             let due = {
                 let mut state = self.state.lock();
-                let due = state.due(Instant::now());
-                if let Some((key, since)) = state.take() {
+                let due = state.due(now);
+                if let Some(next) = state.take(now) {
                     if !state.ready.is_empty() {
                         self.changed.notify_one();
                     }
-                    return (key, since.elapsed());
+                    return next;
                 }
-                due
+                if state.next_pass().is_some_and(|at| at <= now) {
+                    state.last_pass = now;
+                    let sources = state.sources.clone();
+                    // Triggers add keys while they hold their cache, so a cache is not read under this lock.
+                    state.pass =
+                        MutexGuard::unlocked(&mut state, || sources.iter().flat_map(|keys| keys()).collect());
+                    continue;
+                }
+                due.into_iter().chain(state.next_pass()).min()
             };
             match due {
                 None => self.changed.notified().await,
@@ -220,6 +295,23 @@ impl<K: Clone + Eq + Hash> Queue<K> {
                 },
             }
         }
+    }
+
+    /// Has the slow pass offer the keys that `keys` lists from a cache.
+    pub fn add_source(&self, keys: impl Fn() -> Vec<K> + Send + Sync + 'static) {
+        self.state.lock().sources.push(Arc::new(keys));
+        self.changed.notify_one();
+    }
+
+    /// Sets the interval between slow passes, which is ten minutes by default.
+    pub fn set_slow_pass_period(&self, period: Duration) {
+        self.state.lock().pass_period = period.clamp(limits::TRIGGER_DELAY_MAX, limits::DELAY_MAX);
+        self.changed.notify_one();
+    }
+
+    /// Whether `key`, which is being worked on, has been added again or will be soon.
+    pub(crate) fn is_triggered(&self, key: &K) -> bool {
+        self.state.lock().is_expected(key, Instant::now())
     }
 
     /// Ends the work on a key.
@@ -245,7 +337,7 @@ mod tests {
     use super::*;
 
     fn taken(state: &mut State<char>) -> Option<char> {
-        state.take().map(|(key, _)| key)
+        state.take(Instant::now()).map(|(key, _)| key)
     }
 
     #[test]
@@ -300,6 +392,24 @@ mod tests {
             assert_eq!(state.due(start), expected);
             assert_eq!(state.delayed_until.len(), usize::from(expected.is_some()));
         }
+    }
+
+    #[test]
+    fn slow_pass_yields_to_added_keys_and_skips_those_that_are_expected() {
+        let now = Instant::now();
+        let mut state = State::new();
+        state.add('w');
+        assert_eq!(taken(&mut state), Some('w'));
+        state.add('a');
+        state.pause_after_failure(&'f');
+        state.add_at('s', now + state.pass_period / 2, Origin::Work);
+        state.add_at('l', now + state.pass_period * 2, Origin::Work);
+        state.pass = vec!['w', 'a', 'f', 's', 'l', 'i'];
+        let offered = std::iter::from_fn(|| state.take(now));
+        let offered: Vec<_> = offered
+            .map(|(key, cause)| (key, cause == Cause::SlowPass))
+            .collect();
+        assert_eq!(offered, [('a', false), ('i', true), ('l', true)]);
     }
 
     #[test]

@@ -5,30 +5,24 @@ use std::future::Future;
 use std::hash::Hash;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use jiff::Timestamp;
 use keelson_base::Shutdown;
 use keelson_client::Key;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use crate::action::Verb;
+use crate::brake::Brake;
 use crate::executor::{Executor, Failure};
-use crate::limits;
 use crate::metrics::Metrics;
 use crate::plan::Plan;
-use crate::queue::Queue;
+pub use crate::planner::Controller;
+use crate::planner::{Now, Planner};
+use crate::queue::{Cause, Queue};
 use crate::unseen::Written;
-
-/// A controller: observes through its caches and decides, without I/O.
-pub trait Controller: Send + Sync + 'static {
-    /// Upstream's name ("deployment-controller").
-    fn name(&self) -> &'static str;
-
-    /// What to do about the object of `key`. `last_failure` is what went wrong the last time, until a plan succeeds.
-    fn plan(&self, key: &Key, now: Timestamp, last_failure: Option<&Failure>) -> Plan;
-}
+use crate::{limits, slow_pass};
 
 /// Runs a controller until shutdown, working on `workers` keys at once.
 pub async fn run(
@@ -39,17 +33,29 @@ pub async fn run(
     metrics: Metrics,
     shutdown: Shutdown,
 ) {
-    // Guards what is kept of keys; one entry per key that fails or waits now.
+    run_planner(Arc::new(controller), queue, executor, workers, metrics, shutdown).await;
+}
+
+/// Like [`run`], for a [`Planner`].
+pub async fn run_planner(
+    planner: Arc<dyn Planner>,
+    queue: Queue<Key>,
+    executor: Executor,
+    workers: usize,
+    metrics: Metrics,
+    shutdown: Shutdown,
+) {
+    // Guards what is kept of keys; one entry per key that fails, waits or has just created something.
     let memories: Arc<Mutex<HashMap<Key, Memory>>> = Arc::default();
-    let name = controller.name();
+    let name = planner.name();
     let timers = queue.clone();
     let work = move |key: Key| {
         let timers = timers.clone();
-        let (controller, executor, memories) = (controller.clone(), executor.clone(), memories.clone());
+        let (planner, executor, memories) = (planner.clone(), executor.clone(), memories.clone());
         async move {
             let mut memory = memories.lock().remove(&key).unwrap_or_default();
-            let outcome = work_on(controller.as_ref(), &executor, &timers, &key, &mut memory).await;
-            if memory.failure.is_some() || !memory.unseen.is_empty() {
+            let outcome = work_on(planner.as_ref(), &executor, &timers, &key, &mut memory).await;
+            if !memory.failures.is_empty() || !memory.unseen.is_empty() || memory.brake.is_some() {
                 memories.lock().insert(key, memory);
             }
             outcome
@@ -61,38 +67,64 @@ pub async fn run(
 /// What is kept of a key between two plans.
 #[derive(Default)]
 struct Memory {
-    failure: Option<Failure>,
-    /// Its own writes that the caches may not show; at most one plan's, since the next waits for them.
+    failures: Vec<Failure>,
+    /// Its own writes that the caches may not show; at most one round's, since the next waits for them.
     unseen: Vec<Written>,
+    brake: Option<Brake>,
 }
 
-/// Plans a key once the caches show what it wrote before, and carries the plan out.
+/// Plans a key once the caches show what it wrote before, and carries the plans out.
 async fn work_on(
-    controller: &dyn Controller,
+    planner: &dyn Planner,
     executor: &Executor,
     queue: &Queue<Key>,
     key: &Key,
     memory: &mut Memory,
 ) -> Result<Option<Duration>, WorkError> {
-    let name = controller.name();
+    let name = planner.name();
     executor.ask(&mut memory.unseen).await?;
     executor.wait(&mut memory.unseen).await;
     if !memory.unseen.is_empty() {
         tracing::debug!(controller = name, %key, "waiting for the cache to reflect earlier writes");
         return Ok(Some(limits::UNSEEN_CHECK_PERIOD));
     }
-    let plan = controller.plan(key, Timestamp::now(), memory.failure.as_ref());
-    if let Some(waiting) = &plan.report.waiting {
-        tracing::debug!(controller = name, %key, "waiting: {waiting}");
+    let now = Now::read();
+    let mut plans = planner.plans(key, now, &memory.failures);
+    memory
+        .brake
+        .take_if(|brake| brake.time_left(now.monotonic).is_none());
+    let creates = |plan: &Plan| plan.actions.iter().any(|action| action.verb == Verb::Create);
+    if plans.iter().any(creates)
+        && let Some(goal) = planner.goal(key)
+    {
+        let brake = Brake::towards(&goal, memory.brake.take(), now.monotonic);
+        brake.apply(&goal, &mut plans, now.monotonic);
+        memory.brake = Some(brake);
     }
-    // Set at once: a deadline must fire even while failing writes are backed off.
-    if let Some(pause) = plan.retry_after {
-        queue.revisit_after(key.clone(), pause);
+    for plan in &plans {
+        if let Some(waiting) = &plan.report.waiting {
+            tracing::debug!(controller = name, %key, "waiting: {waiting}");
+        }
+        // Set at once: a deadline must fire even while failing writes are backed off.
+        if let Some(pause) = plan.retry_after {
+            queue.revisit_after(key.clone(), pause);
+        }
     }
-    let outcome = executor.carry_out(plan, &mut memory.unseen).await;
+    memory.failures = executor.carry_out(plans, &mut memory.unseen).await;
+    if let Some(brake) = &mut memory.brake {
+        let now = Instant::now();
+        for write in memory.unseen.iter().filter(|write| write.is_creation) {
+            brake.record(&write.target.kind, write.uid(), now);
+        }
+        match brake.time_left(now) {
+            // That visit drops the record.
+            Some(left) => queue.revisit_after(key.clone(), left),
+            None => memory.brake = None,
+        }
+    }
     executor.wait(&mut memory.unseen).await;
-    memory.failure = outcome.err();
-    match &memory.failure {
+    // A conflict is logged at a lower level, so it must not hide another failure.
+    match memory.failures.iter().min_by_key(|failure| failure.code == 409) {
         None if memory.unseen.is_empty() => Ok(None),
         // What comes to show without an event of its own wakes nobody.
         None => Ok(Some(limits::UNSEEN_CHECK_PERIOD)),
@@ -152,13 +184,20 @@ pub async fn drive<K, F, Fut>(
             running.join_next().await;
         }
         while running.try_join_next().is_some() {}
-        let (key, waited) = tokio::select! {
-            next = queue.next_waited() => next,
+        let (key, cause) = tokio::select! {
+            next = queue.next_with_cause() => next,
             () = shutdown.wait() => break,
         };
         let queue = queue.clone();
-        let begun = metrics.begins(name, queue.depth(), waited);
-        let task = work(key.clone());
+        let begun = metrics.begins(name, queue.depth(), cause.waited());
+        let pass = (cause == Cause::SlowPass).then(|| {
+            let (queue, key) = (queue.clone(), key.clone());
+            slow_pass::Pass {
+                controller: name,
+                is_triggered: Box::new(move || queue.is_triggered(&key)),
+            }
+        });
+        let task = slow_pass::PASS.scope(pass, work(key.clone()));
         running.spawn(async move {
             // A panic is one key's: it must not keep the key in work for ever.
             let outcome = AssertUnwindSafe(task).catch_unwind().await.unwrap_or_else(|_| {

@@ -19,6 +19,8 @@ use crate::limits::UNSEEN_MAX;
 #[derive(Clone, Debug)]
 pub(crate) struct Written {
     pub(crate) target: Target,
+    /// The API server confirmed that it created the object.
+    pub(crate) is_creation: bool,
     uid: String,
     sign: Sign,
     /// How far the kind's cache was when the answer came, or was given up.
@@ -59,6 +61,7 @@ impl Written {
         }
         Some(Self {
             target,
+            is_creation: action.verb == Verb::Create,
             uid,
             sign,
             then,
@@ -78,6 +81,7 @@ impl Written {
         };
         Some(Self {
             target: action.target.clone(),
+            is_creation: false,
             uid: action.uid.clone(),
             sign,
             then,
