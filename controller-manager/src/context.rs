@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_base::Shutdown;
 use keelson_client::{Cache, Informer, Informers, Key, Object, Progress, Recorder};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Controller, Executor, Failure, Metrics, Plan, Queue, drive, run};
+use keelson_controller::{Controller, Executor, Failure, Metrics, Plan, Planner, Queue, drive, run_planner};
 use kube::Client;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -32,6 +32,8 @@ pub struct Context {
     pub shutdown: Shutdown,
     /// The autoscalers' default window. `Config` is a released type and cannot gain a field.
     pub(crate) downscale_stabilization: Duration,
+    /// The interval at which each controller plans all its objects again.
+    pub(crate) slow_pass_period: Duration,
     informers: Informers,
     metrics: Metrics,
     /// The caches that must sync before this controller starts.
@@ -56,6 +58,7 @@ impl Context {
             recorder,
             shutdown,
             downscale_stabilization: Duration::from_secs(300),
+            slow_pass_period: Duration::from_secs(600),
             informers,
             metrics,
             needs: Mutex::default(),
@@ -71,6 +74,7 @@ impl Context {
             recorder: self.recorder.clone(),
             shutdown: self.shutdown.clone(),
             downscale_stabilization: self.downscale_stabilization,
+            slow_pass_period: self.slow_pass_period,
             informers: self.informers.clone(),
             metrics: self.metrics.clone(),
             needs: Mutex::default(),
@@ -152,9 +156,22 @@ impl Context {
 
     /// Runs a controller in the background once its caches have synced.
     pub fn run(&self, controller: Arc<dyn Controller>, queue: Queue<Key>, source: &str, workers: usize) {
+        self.run_planner(controller, queue, source, workers);
+    }
+
+    /// Like [`Self::run`], for a [`Planner`].
+    pub(crate) fn run_planner(&self, planner: impl Planner, queue: Queue<Key>, source: &str, workers: usize) {
         let (executor, metrics) = (self.executor(source), self.metrics.clone());
         let shutdown = self.shutdown.clone();
-        self.spawn_synced(run(controller, queue, executor, workers, metrics, shutdown));
+        queue.set_slow_pass_period(self.slow_pass_period);
+        self.spawn_synced(run_planner(
+            Arc::new(planner),
+            queue,
+            executor,
+            workers,
+            metrics,
+            shutdown,
+        ));
     }
 
     /// Runs a controller that consists of one function, called for each queued object that still exists.
@@ -178,6 +195,7 @@ impl Context {
         Fut: Future<Output = Result<Option<Duration>, WorkError>> + Send + 'static,
     {
         let (metrics, shutdown) = (self.metrics.clone(), self.shutdown.clone());
+        queue.set_slow_pass_period(self.slow_pass_period);
         self.spawn_synced(drive(name, queue, workers, metrics, shutdown, work));
     }
 

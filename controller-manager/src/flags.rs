@@ -72,6 +72,9 @@ pub struct Flags {
     #[arg(long = "horizontal-pod-autoscaler-downscale-stabilization", value_parser = duration::parse,
         default_value = "5m")]
     pub(crate) downscale_stabilization: Duration,
+    /// Interval at which each controller plans all its objects again from its caches.
+    #[arg(long, value_parser = duration::parse, default_value = "10m")]
+    pub(crate) min_resync_period: Duration,
     /// Upstream flags that have no effect.
     #[command(flatten)]
     pub unused: Unused<Unneeded>,

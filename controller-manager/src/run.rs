@@ -19,7 +19,8 @@ use crate::table;
 
 /// Runs until shutdown is set or the lease is lost.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
-    let downscale_stabilization = flags.downscale_stabilization;
+    let (downscale_stabilization, slow_pass_period) =
+        (flags.downscale_stabilization, flags.min_resync_period);
     let given = flag_values::<Flags>(std::env::args_os());
     let pages = Arc::new(Pages::new(COMPONENT, given, keelson_serving::PATHS).gated(flags.unused.gates()));
     let mut config = Config::try_from(flags)?;
@@ -62,6 +63,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         shutdown.clone(),
     );
     context.downscale_stabilization = downscale_stabilization;
+    context.slow_pass_period = slow_pass_period;
     // Lease renewals must not queue behind watches and controller requests.
     let lease_client = keelson_client::connect_config(kubeconfig.clone(), &agent)?;
     let credentials = Credentials::new(&config, client, kubeconfig, &agent)?;

@@ -7,16 +7,30 @@ use keelson_controller::Queue;
 
 use crate::owner::Dependent;
 
-/// Each change of an object queues the object itself.
+/// Each change of an object queues the object itself, and so does the slow pass.
 pub fn on_self<K: Object>(informer: &Informer<K>, queue: &Queue<Key>) {
-    let queue = queue.clone();
-    informer.on(move |event| queue.add(Key::of(event.object().as_ref())));
+    on_self_if(informer, queue, |_| true);
 }
 
 /// Like [`on_self`], for the objects that `is_relevant` accepts.
 pub fn on_self_if<K: Object>(informer: &Informer<K>, queue: &Queue<Key>, is_relevant: fn(&K) -> bool) {
     on_change(informer, queue, move |event| {
         is_relevant(event.object()).then(|| Key::of(event.object().as_ref()))
+    });
+    on_slow_pass(informer, queue, is_relevant);
+}
+
+/// The slow pass queues the objects that `is_relevant` accepts.
+pub(crate) fn on_slow_pass<K: Object>(
+    informer: &Informer<K>,
+    queue: &Queue<Key>,
+    is_relevant: fn(&K) -> bool,
+) {
+    let informer = informer.clone();
+    queue.add_source(move || {
+        let mut objects = informer.list();
+        objects.retain(|object| is_relevant(object));
+        keys(&objects)
     });
 }
 

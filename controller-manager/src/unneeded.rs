@@ -16,7 +16,7 @@ const CLOUD: &str = "run an external cloud-controller-manager instead";
 const VOLUMES: &str = "in-tree volume plugins are not implemented";
 const AUTOSCALING: &str = "the autoscaler always uses upstream's default";
 const EVENTS: &str = "updates are not batched";
-const LISTS: &str = "the controller is event-driven and does not resync";
+const LISTS: &str = "--min-resync-period sets the interval of all controllers";
 const MIGRATION: &str = "leader migration is not implemented";
 
 const OWN: &[Flag] = &[
@@ -49,7 +49,6 @@ const OWN: &[Flag] = &[
     valued("horizontal-pod-autoscaler-initial-readiness-delay", AUTOSCALING).harmless(&["30s"]),
     valued("leader-migration-config", MIGRATION),
     valued("max-endpoints-per-slice", "slices hold up to 100 endpoints").harmless(&["100"]),
-    valued("min-resync-period", LISTS),
     valued("mirroring-endpointslice-updates-batch-period", EVENTS).harmless(&["0", "0s"]),
     valued(
         "mirroring-max-endpoints-per-subset",

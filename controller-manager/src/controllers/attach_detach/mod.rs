@@ -17,14 +17,14 @@ use std::time::Instant;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Failure, Plan, Queue};
+use keelson_controller::{Failure, Plan, Planner, Queue};
 use keelson_rules::taints;
 use parking_lot::Mutex;
 
 use self::decide::{Attachment, Observed, Wanted};
 use self::users::UsedClaim;
 use super::{node_lifecycle, persistentvolume_binder as binder};
-use crate::clock::{Now, Timed, TimedController};
+use crate::clock::Now;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
@@ -70,7 +70,7 @@ pub fn start(context: &Context) {
     attacher.wake(&queue);
     attacher.wake_recreated(&queue);
     attacher.wake_iscsi(&queue);
-    context.run(Arc::new(Timed(attacher)), queue, SOURCE, WORKERS);
+    context.run_planner(attacher, queue, SOURCE, WORKERS);
 }
 
 fn queue_iscsi(queue: &Queue<Key>, names: Vec<String>) {
@@ -434,10 +434,18 @@ impl Attacher {
     }
 }
 
-impl TimedController for Attacher {
-    const NAME: &'static str = "persistentvolume-attach-detach-controller";
+impl Planner for Attacher {
+    fn name(&self) -> &'static str {
+        "persistentvolume-attach-detach-controller"
+    }
 
-    fn plan(&self, key: &Key, now: Now, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
+        vec![self.plan(key, now)]
+    }
+}
+
+impl Attacher {
+    fn plan(&self, key: &Key, now: Now) -> Plan {
         match key.namespace.as_str() {
             iscsi::INDEX => self.plan_iscsi(&key.name, now.monotonic),
             ATTACHMENT_CHANGED => self.record_on_pods(&key.name),

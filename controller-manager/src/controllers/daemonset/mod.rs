@@ -16,13 +16,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Failure, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Failure, Note, Plan, Planner, Queue, Verb};
 use keelson_rules::selector;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use self::backoff::Backoff;
-use crate::clock::{Now, Timed, TimedController};
+use crate::clock::Now;
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
 use crate::pod_cache::CachedPod;
@@ -68,7 +68,7 @@ pub fn start(context: &Context) {
         revisions,
         backoff: Mutex::default(),
     };
-    context.run(Arc::new(Timed(controller)), queue, NAME, workers);
+    context.run_planner(controller, queue, NAME, workers);
 }
 
 fn selects(set: &DaemonSet, labels: Option<&selector::Labels>) -> bool {
@@ -84,10 +84,18 @@ struct Sets {
     backoff: Mutex<Backoff>,
 }
 
-impl TimedController for Sets {
-    const NAME: &'static str = NAME;
+impl Planner for Sets {
+    fn name(&self) -> &'static str {
+        NAME
+    }
 
-    fn plan(&self, key: &Key, now: Now, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
+        vec![self.plan(key, now)]
+    }
+}
+
+impl Sets {
+    fn plan(&self, key: &Key, now: Now) -> Plan {
         let Some(set) = self.sets.get_key(key) else {
             return Plan::nothing();
         };

@@ -19,7 +19,7 @@ use std::time::Instant;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, EventType, Informer, Key, Recorder};
-use keelson_controller::{Failure, Plan, Queue};
+use keelson_controller::{Failure, Plan, Planner, Queue};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 pub(in crate::controllers) use self::health::{is_readiness_taint, ready};
 use self::monitor::{Monitor, Settings};
 use self::zones::Rates;
-use crate::clock::{Now, Timed, TimedController};
+use crate::clock::Now;
 #[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::by_node;
 use crate::context::Context;
@@ -82,7 +82,7 @@ pub fn start(context: &Context) {
         lease_checks: lease_check::start(context, lease_api, leases, monitor.clone(), queue.clone()),
         monitor,
     };
-    context.run(Arc::new(Timed(controller)), queue, SOURCE, 1);
+    context.run_planner(controller, queue, SOURCE, 1);
 }
 
 /// Records events for added and removed nodes.
@@ -106,10 +106,18 @@ struct Nodes {
     monitor: Arc<Mutex<Monitor>>,
 }
 
-impl TimedController for Nodes {
-    const NAME: &'static str = "node-lifecycle-controller";
+impl Planner for Nodes {
+    fn name(&self) -> &'static str {
+        "node-lifecycle-controller"
+    }
 
-    fn plan(&self, key: &Key, now: Now, failure: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
+        vec![self.plan(key, now, !failures.is_empty())]
+    }
+}
+
+impl Nodes {
+    fn plan(&self, key: &Key, now: Now, has_failed: bool) -> Plan {
         let mut monitor = self.monitor.lock();
         // Every change of the zones comes with a node's event, and thus with a plan, also if that node is gone.
         let was_all_down = monitor.is_all_down();
@@ -128,6 +136,6 @@ impl TimedController for Nodes {
             self.lease_checks.add(key.clone());
         }
         let pods = self.pods.by_index(BY_NODE, &key.name);
-        monitor.plan(&node, &pods, failure.is_some(), now)
+        monitor.plan(&node, &pods, has_failed, now)
     }
 }
