@@ -117,7 +117,7 @@ if [ "${1:-}" = --jobs ]; then
     jobs=$2
     shift 2
 fi
-mode=${1:-} minutes='' since=() selected='' noted_index=''
+mode=${1:-} minutes='' since=() selected='' noted_index='' test_programs=()
 declare -A expected_s
 index=$(mktemp)
 trap 'rm -f "$index"' EXIT
@@ -141,6 +141,7 @@ install_packages
 if [ "$mode" = --prepare ]; then
     for name in "${names[@]}"; do ! lack=$(lack_of "$name") || refuse "$name cannot run, because $lack"; done
     prepare
+    prepare_tests
     exit
 fi
 trap 'summary $?; rm -f "$index"' EXIT
@@ -151,19 +152,24 @@ if selects long; then
     say "KEELSON_SEED=$KEELSON_SEED"
 fi
 
-# Each of these uses one core. shellcheck takes longest, and continues beside the build.
-in_turn shellcheck &
-in_turn rustfmt dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies python-lints
-if [[ $mode = due || ! -e $logs/failures ]] && selects 'build|cluster|machines|qemu'; then prepare; fi
+in_turn rustfmt
+[ "$mode" = due ] || stop_on_failure
+# Each of these uses one core, or waits for a download.
+in_turn shellcheck dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies python-lints &
+if selects 'build|cluster|machines|qemu'; then prepare; fi
 wait
 [ "$mode" = due ] || stop_on_failure
-in_turn clippy &
-# The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
-in_turn reference-pages unit integration doc-tests store-transcripts store-settings store-faults campaign
-# These mostly wait, and each has its own namespaces, so three groups run side by side.
+# These mostly wait, and each has its own namespaces, so three groups run side by side, with the compiler behind them.
+prepare_tests &
+compiling=$!
 in_turn kubelet two-machines down &
 in_turn controllers envtest addons first-steps manual dashboard &
-in_turn scenarios nginx gateway
+in_turn reference-pages scenarios nginx gateway
+wait $compiling || { wait && exit 1; }
+wait
+in_turn clippy &
+# The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
+in_turn unit integration doc-tests store-transcripts store-settings store-faults campaign
 wait
 if [ "$jobs" != 1 ]; then
     # The upgrades' benchmarks and campaign-long need the cores to themselves.

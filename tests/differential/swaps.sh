@@ -17,7 +17,7 @@ for swap; do
         *) echo "$swap must start with ours: or upstream:" >&2; exit 2 ;;
     esac
     printf '\n--- %s\n' "$swap"
-    tests/cluster.sh --upstream "$upstream" cargo nextest run --workspace --frozen --test scenarios -j 6 \
+    tests/cluster.sh --upstream "$upstream" tests/scenarios/run.sh -j 6 \
         -E 'test(/^(scenarios::.*|faults::clients)$/)' || failed+=("$swap")
 done
 echo "$(($# - ${#failed[@]})) of $# swaps passed${failed[*]:+; failed: ${failed[*]}}"

@@ -19,7 +19,8 @@ tools_of() {
 # Cargo's options for the test programs that a suite runs. Cargo cannot name one package's unit tests without -p.
 tests_of() {
     case $1 in
-        unit | integration) echo --all-targets ;;
+        unit) echo --lib --test=tidy ;;
+        integration) echo --tests ;;
         kubeadm-simulation | combinations | histories) echo --lib ;;
         store-faults | store-settings) echo --lib --test=store_processes ;;
         store-transcripts) echo --test=store ;;
@@ -58,11 +59,11 @@ packages_of() {
     esac
 }
 
-# Prints lines of git pathspecs. A suite of CI depends on every file, and a long one on the product and its own tests.
+# Prints lines of git pathspecs. A build or a suite of CI depends on every file, and a long suite on the product and its own tests.
 sources_of() {
     local own
     case $(list | awk -v suite="$1" '$1 == suite { print $2 }')/$1 in
-        quick/* | ci/*) echo . && return ;;
+        quick/* | ci/* | /*) echo . && return ;;
         */api-long | */kubelet-* | */controllers-* | */gateway* | */nginx-long | */streams) own='tests/differential tests/bench' ;;
         */semver | */served) own=tests/tidy ;;
         */store-* | */fuzz-store) own=tests/store ;;

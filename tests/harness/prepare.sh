@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Installs, fetches and builds what the selected suites need; sourced, not run.
-# Expects: names, target, logs, optimized, KEELSON_BIN, and the functions rows and selects.
+# Expects: names, mode, target, logs, optimized, KEELSON_BIN, and the functions rows, selects and is_recorded.
 #
 # Every build names the whole workspace: a selection by package has other features and would compile its dependencies again.
 
@@ -37,22 +37,31 @@ fetch() {
 # collect FROM TO PROGRAM...: a suite sees only the programs that were built for it, and no later build changes them.
 collect() { rm -rf "$2" && mkdir "$2" && (cd "$1" && ln -t "$2" "${@:3}"); }
 
-# The programs are arranged as in the package, with one executable under several names.
+# Builds what the clusters need. The programs are arranged as in the package, with one executable under several names.
 build() {
-    local programs tests
+    local programs
     mapfile -t programs < <(all tools_of "${plain[@]}")
-    mapfile -t tests < <(all tests_of "${runnable[@]}")
     programs+=("${shipped_packages[@]}")
-    if [[ " ${tests[*]} " = *' --all-targets '* ]]; then
-        # --all-targets would also compile every program as a benchmark.
-        cargo build --workspace --locked --bins --tests --examples || return
-    else
-        [ ${#tests[@]} = 0 ] || cargo test --workspace --locked --no-run "${tests[@]}" || return
-        [ ${#plain[@]} != 0 ] || return 0
+    if [ ${#plain[@]} != 0 ]; then
         # With any test among the targets, the libraries get the same features as in the other builds.
-        cargo build --workspace --locked --test=tidy "${programs[@]/#/--bin=}" || return
+        cargo build --workspace --locked --test=tidy ${KEELSON_SCENARIOS:+--test=scenarios} "${programs[@]/#/--bin=}" &&
+            collect "$target/debug" "$KEELSON_BIN" "${programs[@]}" && link_shared_programs "$KEELSON_BIN" || return
     fi
-    collect "$target/debug" "$KEELSON_BIN" "${programs[@]}" && link_shared_programs "$KEELSON_BIN"
+    [ -z "$KEELSON_SCENARIOS" ] ||
+        cargo nextest list --workspace --locked --test=scenarios --list-type binaries-only --message-format json > "$KEELSON_SCENARIOS"
+}
+
+# in_idle_time COMMAND...: gives a compiler the processor time that the tests leave unused. Test hosts have their own
+# cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
+in_idle_time() {
+    setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - "$@"
+}
+
+# Builds the crates' test programs, which no cluster needs.
+build_tests() {
+    in_idle_time cargo test --workspace --frozen --no-run "${test_programs[@]}" || return
+    # Unwritten compiler output would delay the stores' own syncs.
+    sync
 }
 
 # Programs in KEELSON_OPTIMIZED_BIN are used as they are.
@@ -88,13 +97,16 @@ build_earlier() {
     fi
 }
 
-# step NAME COMMAND...: a stage that no suite can do without.
+# step NAME COMMAND...: a stage that no suite can do without. Its time is recorded when it served all of CI.
 step() {
     stage "$@"
     [ "$stage_result" = passed ] || exit 1
+    [[ -n $mode ]] || ! is_recorded "$1" || record "$1" passed "$stage_seconds"
 }
 
-# Compiling beside the tests would make them miss their timeouts.
+prepare_tests() { [ ${#test_programs[@]} = 0 ] || step test-build build_tests; }
+
+# Does everything but prepare_tests, for which it sets test_programs.
 prepare() {
     local name fetching runnable=() plain=() long=()
     for name in "${names[@]}"; do
@@ -107,6 +119,9 @@ prepare() {
             *\ build* | *\ cluster* | *\ machines* | *\ qemu*) plain+=("$name") ;;
         esac
     done
+    mapfile -t test_programs < <(all tests_of "${runnable[@]}")
+    export KEELSON_SCENARIOS=
+    [[ " ${test_programs[*]} " != *' --test=scenarios '* ]] || KEELSON_SCENARIOS=$logs/scenarios.json
     fetch > "$logs/fetch.log" 2>&1 &
     fetching=$!
     step build build

@@ -38,7 +38,7 @@ record() (
         printf '%s\t' suite result code commit seed seconds && echo date
         {
             printf '%s\t' "$1" "$2" "$code" "$commit" "${KEELSON_SEED:--}" "$3" && date --utc +%F
-            [ ! -e $results ] || awk -v suite="$1" 'NR == FNR { known[$1]; next } $1 in known && $1 != suite' <(list) $results
+            [ ! -e $results ] || awk -v suite="$1" 'NR == FNR { known[$1]; next } $1 in known && $1 != suite' <(list && printf '%s\n' build test-build) $results
         } | LC_ALL=C sort
     } > "$logs/results.tsv"
     cp "$logs/results.tsv" $results.new

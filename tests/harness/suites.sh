@@ -22,12 +22,10 @@ seed_lint_directory() {
         cp -a "$target/debug"/{build,.fingerprint} "$target/lint/debug/"
 }
 
-# Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
-# Test hosts have their own cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
+# Clippy's own directory keeps it from locking that of the tests.
 lint_rust() {
     seed_lint_directory || return
-    setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
-        cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+    in_idle_time cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
 }
 
 # compare_kubelets PROGRAM SEED: the lives mostly wait, so their two halves and the handovers run side by side.
@@ -66,7 +64,7 @@ measure_wireguard() {
 
 run_suite() {
     local seed=${KEELSON_SEED:-1} bin=$KEELSON_BIN edge=tests/differential/edge machines=tests/system/machines tests nextest
-    read -ra tests <<< "$(tests_of "$1" | sed s/--all-targets//)"
+    read -ra tests <<< "$(tests_of "$1")"
     nextest=(cargo nextest run --workspace --frozen "${tests[@]}" --run-ignored "$ignored" -E)
     case $1 in
         rustfmt) cargo fmt --all --check ;;
@@ -83,7 +81,7 @@ run_suite() {
         release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;
-        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" ;;
+        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" -j $(($(nproc) + 1)) ;;
         doc-tests) isolated cargo test --workspace --doc --frozen -q ;;
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
         store-faults) isolated "${nextest[@]}" "package(keelson-store-tests) & !$store_settings_tests" ;;
@@ -92,7 +90,7 @@ run_suite() {
         envtest) deploy/envtest/test.sh "$bin" ;;
         kubelet) "$bin/keelson-node-differential" run --lives 16 && "$bin/keelson-node-differential" handover ;;
         controllers) isolated "$bin/keelson-controller-differential" ;;
-        scenarios | faults) tests/cluster.sh "${nextest[@]}" "binary(scenarios) & test(/^$1::/)" -j 6 ;;
+        scenarios | faults) tests/cluster.sh tests/scenarios/run.sh --run-ignored "$ignored" -E "test(/^$1::/)" -j 6 ;;
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
         dashboard) addons/dashboard/tests/browser.sh ;;
         gateway | nginx | streams) "$edge/$1.sh" ;;
@@ -102,7 +100,7 @@ run_suite() {
         manual | local-nodes) "tests/system/$1.sh" ;;
 
         old-etcd)
-            tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+            tests/cluster.sh --upstream etcd-old tests/scenarios/run.sh -E 'test(/::(apply|chain|clients|custom-resources)$/)' -j 6
             ;;
         semver) tests/tidy/semver.sh ;;
         release-site) deploy/release/test.sh ;;

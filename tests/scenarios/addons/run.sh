@@ -17,5 +17,4 @@ if [[ " $* " = *' opensearch '* ]]; then
 else
     selection+=' - test(opensearch)'
 fi
-exec tests/cluster.sh --addons all \
-    cargo nextest run --workspace --locked --test scenarios --test-threads 1 -E "$selection" "$@"
+exec tests/cluster.sh --addons all tests/scenarios/run.sh --test-threads 1 -E "$selection" "$@"

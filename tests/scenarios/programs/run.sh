@@ -8,4 +8,4 @@ PROGRAMS=$(tests/harness/reference/fetch.sh programs)
 POSTGRESQL=$(tests/harness/reference/fetch.sh postgresql)
 PROMETHEUS=$(tests/harness/reference/fetch.sh prometheus-full)
 export PROGRAMS POSTGRESQL PROMETHEUS KEELSON_SUITES=programs
-exec tests/cluster.sh cargo nextest run --workspace --locked --test scenarios --test-threads 1 "$@"
+exec tests/cluster.sh tests/scenarios/run.sh --test-threads 1 "$@"

@@ -4,7 +4,7 @@
 # Needs Linux 6.3, and the programs that tests/run.sh builds.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
-[ $# -gt 0 ] || set -- cargo nextest run --workspace --frozen --test scenarios runtime-features claim-preparation
+[ $# -gt 0 ] || set -- tests/scenarios/run.sh runtime-features claim-preparation
 runc=$(tests/harness/reference/conda.sh "${CARGO_TARGET_DIR:-$PWD/target}/reference/runc" tests/system/node/runc.sha256)
 PATH=$(tests/harness/reference/fetch.sh containerd):$runc:$PATH
 # This runc needs a newer libseccomp, and clears the environment of its own children.

@@ -21,11 +21,11 @@ fn recorded() -> BTreeSet<(String, String, String)> {
 
 #[test]
 fn released_commands_and_flags_exist() {
-    // The programs are built beside this crate's binary.
-    let bin_dir = Path::new(env!("CARGO_BIN_EXE_record-release")).parent().unwrap();
+    let built = Path::new(env!("CARGO_BIN_EXE_record-release")).with_file_name("");
+    let bin_dir = std::env::var_os("KEELSON_BIN").map_or(built, Into::into);
     let listed = PROGRAMS
         .iter()
-        .flat_map(|(program, _)| flags::listed(bin_dir, program).unwrap());
+        .flat_map(|(program, _)| flags::listed(&bin_dir, program).unwrap());
     let listed: BTreeSet<String> = listed.collect();
     let released = recorded().into_iter().filter(|(kind, ..)| kind == "command");
     let (kept, removed): (Vec<_>, Vec<_>) = released
