@@ -59,4 +59,6 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: ${{ inputs.logs }}
-          path: target/stages/*.log
+          path: |
+            target/stages/*.log
+            target/stages/times.tsv

@@ -25,9 +25,20 @@ skip() { echo "skipped: $*" >> "$logs/notes"; }
 
 stop_on_failure() { [ ! -e "$logs/failures" ] || exit 1; }
 
+# Prints the seconds, suite, test program and name of each test that nextest ran, the slowest first.
+test_times() {
+    awk 'match($0, /^ *(PASS|LEAK|FAIL) \[ *[0-9.]+s\]/) {
+        seconds = substr($0, 1, RLENGTH); gsub(/[^0-9.]/, "", seconds)
+        suite = FILENAME; gsub(/^.*\/|\.log$/, "", suite)
+        print seconds "\t" suite "\t" $(NF - 1) "\t" $NF
+    }' "$logs"/*.log | sort -u | sort -rn
+}
+
 # summary STATUS
 summary() {
     if [ -e "$logs/summary" ]; then
+        test_times > "$logs/times.tsv"
+        [ ! -s "$logs/times.tsv" ] || { say "the slowest tests in $logs/times.tsv" && head -n 10 "$logs/times.tsv"; }
         say "stages, in seconds"
         printf 'result %6s %6s %6s\n' wall user system
         cat "$logs/summary"

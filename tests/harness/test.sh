@@ -138,9 +138,18 @@ keeps_logs_in_the_run_directory() {
     equals 'never passed passed never' states
 }
 
+lists_the_time_of_each_test() {
+    cat > "$repo/tests/harness/suites.sh" << 'END'
+run_suite() { printf '        PASS [%8ss] (  1/558) crate::program %s\n' 0.012 module::quick 29.402 module::slow; }
+END
+    shows 'all tests passed' run lint
+    equals '29.402 lint crate::program module::slow 0.012 lint crate::program module::quick' xargs < "$CARGO_TARGET_DIR/stages/times.tsv"
+}
+
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
-    runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory; do
+    runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory \
+    lists_the_time_of_each_test; do
     create_repository
     $test
     say "$test"
