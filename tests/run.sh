@@ -2,7 +2,7 @@
 # Runs the suites that tests/README.md lists, and records their results in tests/results.tsv.
 #   tests/run.sh                    what CI runs: the tiers quick and ci
 #   tests/run.sh --no-cluster       the same without the suites that start clusters
-#   tests/run.sh quick              formatting and unit tests
+#   tests/run.sh quick              formatting, script lints, the manual, and unit tests
 #   tests/run.sh long               the long tier, with a fresh seed unless KEELSON_SEED is set
 #   tests/run.sh NAME...            these suites or tiers
 #   tests/run.sh status             what has passed, failed, never run or gone stale; fails unless all have passed

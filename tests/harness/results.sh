@@ -24,7 +24,15 @@ code_of() {
 
 row_of() { [ ! -e $results ] || awk -v suite="$1" '$1 == suite' $results; }
 
-# record SUITE passed|failed SECONDS: replaces the suite's row, unless it holds a failure of the same code.
+# repeats_seed SUITE: whether this is a long suite that has had a row with this run's seed, at any commit.
+repeats_seed() {
+    list | grep -E "^$1 +long " > /dev/null &&
+        { row_of "$1" && git log --patch --format= -- $results | sed -n 's/^+//p'; } |
+        awk -v suite="$1" -v seed="$KEELSON_SEED" '$1 == suite && $5 == seed { found = 1 } END { exit !found }'
+}
+
+# record SUITE passed|failed SECONDS: replaces the suite's row. A pass does not replace a failure of the same code, and
+# a long suite's pass needs a fresh seed.
 record() (
     flock 9
     local code result before
@@ -32,6 +40,10 @@ record() (
     read -r _ result before _ <<< "$(row_of "$1")"
     if [ "$2 $result $before" = "passed failed $code" ]; then
         echo "$1 stays failed in $results, because its code has not changed since it failed" >> "$logs/notes"
+        return
+    fi
+    if [ "$2" = passed ] && repeats_seed "$1"; then
+        echo "$1 is not recorded, because it has run with seed $KEELSON_SEED before" >> "$logs/notes"
         return
     fi
     {

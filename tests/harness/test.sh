@@ -6,9 +6,9 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-unset KEELSON_RUN_DIR
+unset KEELSON_RUN_DIR KEELSON_SEED
 repo=$work/repo
-export WORK=$work KEELSON_SEED=7 CARGO_TARGET_DIR=$work/target
+export WORK=$work CARGO_TARGET_DIR=$work/target
 
 create_repository() {
     rm -rf "$repo"
@@ -55,12 +55,23 @@ assertions_refuse_a_failed_command() {
 
 records_one_row_for_each_suite() {
     equals 'never never never never' states
-    shows 'all tests passed' run long
-    FAIL=lint fails_with 'lint: FAILED' run lint
+    KEELSON_SEED=7 shows 'all tests passed' run long
+    KEELSON_SEED=7 FAIL=lint fails_with 'lint: FAILED' run lint
     equals 'failed passed passed passed' states
-    shows 'all tests passed' run churn
-    equals 'suite,seed churn,7 lint,7 semver,7 unmeasured,7' xargs < <(cut -f 1,5 --output-delimiter , "$repo/tests/results.tsv")
+    KEELSON_SEED=8 shows 'all tests passed' run churn
+    equals 'suite,seed churn,8 lint,7 semver,7 unmeasured,7' xargs < <(cut -f 1,5 --output-delimiter , "$repo/tests/results.tsv")
     fails_with '3 passed, 1 failed, 0 stale, 0 never run' run status
+}
+
+records_no_pass_of_a_long_suite_with_a_used_seed() {
+    KEELSON_SEED=7 shows 'all tests passed' run lint churn
+    change product.rs
+    KEELSON_SEED=8 shows 'all tests passed' run churn
+    change product.rs
+    KEELSON_SEED=7 shows 'churn is not recorded' run lint churn semver
+    equals 'passed stale passed never' states
+    KEELSON_SEED=7 FAIL=churn fails_with FAILED run churn
+    equals 'passed failed passed never' states
 }
 
 keeps_a_failure_until_the_code_changes() {
@@ -149,7 +160,7 @@ END
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
     runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory \
-    lists_the_time_of_each_test; do
+    lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed; do
     create_repository
     $test
     say "$test"
