@@ -90,7 +90,7 @@ run_suite() {
         envtest) deploy/envtest/test.sh "$bin" ;;
         kubelet) "$bin/keelson-node-differential" run --lives 16 && "$bin/keelson-node-differential" handover ;;
         controllers) isolated "$bin/keelson-controller-differential" ;;
-        scenarios | faults) tests/cluster.sh tests/scenarios/run.sh --run-ignored "$ignored" -E "test(/^$1::/)" -j 6 ;;
+        scenarios | faults) tests/cluster.sh --slow-pass tests/scenarios/run.sh --run-ignored "$ignored" -E "test(/^$1::/)" -j 6 ;;
         addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
         dashboard) addons/dashboard/tests/browser.sh ;;
         gateway | nginx | streams) "$edge/$1.sh" ;;

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Fills OUT with the programs of $KEELSON_BIN, but with upstream's in place of the named ones. The units stay the same.
-#   mix.sh OUT [etcd|etcd-old|kube-apiserver|kube-controller-manager|kube-scheduler|kubelet|kube-proxy]...
+#   mix.sh OUT [etcd|etcd-old|kube-apiserver|kube-controller-manager|kube-scheduler|kubelet|kube-proxy|slow-pass]...
+# slow-pass keeps our controller manager, and shortens the interval of its slow pass.
 # etcd and etcd-old (3.4, without progress requests) replace kube-store. Use OUT as the KEELSON_BIN of deploy/up.sh.
 set -euo pipefail
 out=${1:?usage: mix.sh OUT [PROGRAM]...}
@@ -27,6 +28,10 @@ for name in "${@:2}"; do
         # Conntrack limits are read-only in a network namespace.
         kube-proxy) replace "$name" "$("$fetch" kubernetes)/$name" '"$@" --conntrack-max-per-core=0' ;;
         kube-apiserver | kube-controller-manager | kube-scheduler | kubelet) replace "$name" "$("$fetch" kubernetes)/$name" '"$@"' ;;
+        slow-pass)
+            mkdir "$out/ours" && ln "$out/kube-controller-manager" "$out/ours/"
+            replace kube-controller-manager "$(realpath "$out")/ours/kube-controller-manager" '"$@" --min-resync-period=2s'
+            ;;
         *) echo "unknown program $name" >&2; exit 2 ;;
     esac
 done
