@@ -29,6 +29,7 @@ mod discovery;
 mod history;
 mod pods;
 mod protection;
+mod removal;
 mod revision;
 mod scaled;
 mod selector_text;

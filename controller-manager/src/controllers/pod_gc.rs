@@ -1,9 +1,9 @@
 //! Pod garbage collector: force-deletes pods that no kubelet will remove.
 //!
 //! These are pods of deleted nodes, terminating pods that are unscheduled or on an out-of-service node, and the oldest
-//! finished pods beyond the threshold. A node counts as deleted after a quarantine and a live check.
+//! finished pods beyond the threshold. A node counts as deleted after a quarantine. Its state is read from the API server
+//! before each pod is deleted.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,20 +13,17 @@ use keelson_rules::taints;
 
 use keelson_controller::{Action, Plan, Queue, Verb};
 use kube::{Api, Client};
-use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::clock::time_left;
 use crate::context::Context;
 use crate::controllers::node_lifecycle::{BY_NODE, ready};
 use crate::pod_cache::CachedPod;
-use crate::pods;
+use crate::removal::{Pace, Waits};
+use crate::{pods, triggers};
 
 const NAME: &str = "pod-garbage-collector-controller";
 /// How long a node must be missing.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// By then a missing node's pods are deleted. One that is left waits through another quarantine.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// Index of finished pods, under the empty value.
 const FINISHED: &str = "finished";
@@ -35,36 +32,42 @@ const SWEEP_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let nodes = context.nodes();
-    let pods = context.cached_pods();
-    pods.add_index(BY_NODE, pods::by_node);
-    let queue: Queue<Key> = Queue::default();
-    let changed = queue.clone();
-    pods.on(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            changed.add(Key::of(event.object().as_ref()));
-        }
-    });
-    let missing: Arc<Mutex<Missing>> = Arc::default();
-    let (lost, all, quarantined) = (queue.clone(), pods.clone(), missing.clone());
-    nodes.on(move |event| {
-        let node = event.object();
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        // The node existed until now, so an earlier absence does not count.
-        quarantined.lock().remove(name);
-        if matches!(event, Event::Deleted(_)) || is_out_of_service(node) {
-            all.by_index(BY_NODE, name)
-                .iter()
-                .for_each(|pod| lost.add(Key::of(pod.as_ref())));
-        }
-    });
-    start_sweep(context, &pods);
     let collector = Arc::new(Collector {
-        nodes,
-        pods,
+        nodes: context.nodes(),
+        pods: context.cached_pods(),
         client: context.client.clone(),
-        missing,
+        quarantines: Waits::default(),
+        pace: Pace::default(),
     });
+    collector.pods.add_index(BY_NODE, pods::by_node);
+    let queue: Queue<Key> = Queue::default();
+    let shared = collector.clone();
+    triggers::on_change(&collector.pods, &queue, move |event| {
+        let key = Key::of(event.object().as_ref());
+        if !matches!(event, Event::Modified { old, new } if old.identity.uid == new.identity.uid) {
+            shared.quarantines.end(&key);
+        }
+        Some(key)
+    });
+    let shared = collector.clone();
+    triggers::on_change(&collector.nodes, &queue, move |event| {
+        let node = event.object();
+        if matches!(event, Event::Modified { .. }) && !is_out_of_service(node) {
+            return Vec::new();
+        }
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let keys = triggers::keys(&shared.pods.by_index(BY_NODE, name));
+        // The node existed until now, so an earlier absence does not count.
+        keys.iter().for_each(|key| shared.quarantines.end(key));
+        keys
+    });
+    let shared = collector.clone();
+    queue.add_source(move || {
+        let mut all = shared.pods.list();
+        all.retain(|pod| pod.identity.deletion_timestamp.is_some() || shared.lacks_node(pod));
+        triggers::keys(&all)
+    });
+    start_sweep(context, &collector.pods);
     let executor = context.executor(NAME);
     context.drive(NAME, queue, 4, move |key: Key| {
         let (collector, executor) = (collector.clone(), executor.clone());
@@ -77,46 +80,52 @@ pub fn start(context: &Context) {
     });
 }
 
-/// Since when each node has been missing.
-type Missing = HashMap<String, Instant>;
-
 struct Collector {
     nodes: Informer<Node>,
     pods: Informer<CachedPod>,
     client: Client,
-    missing: Arc<Mutex<Missing>>,
+    /// The pods whose node is missing.
+    quarantines: Waits<Key>,
+    pace: Pace,
 }
 
 impl Collector {
+    fn lacks_node(&self, pod: &CachedPod) -> bool {
+        let node = pods::node_name(pod);
+        !node.is_empty() && self.nodes.get("", node).is_none()
+    }
+
     async fn decide(&self, key: &Key, now: Instant) -> Result<Plan, kube::Error> {
-        let Some(pod) = self.pods.get_key(key) else {
+        let pod = self.pods.get_key(key);
+        let is_orphan = pod.as_ref().is_some_and(|pod| self.lacks_node(pod));
+        if !is_orphan {
+            self.quarantines.end(key);
+        }
+        let Some(pod) = pod else {
             return Ok(Plan::nothing());
         };
         let node = pods::node_name(&pod);
-        let is_missing = !node.is_empty() && self.nodes.get("", node).is_none();
-        let quarantine = is_missing.then(|| quarantine_left(&mut self.missing.lock(), node, now));
-        if quarantine == Some(Duration::ZERO) {
-            let live = Api::<Node>::all(self.client.clone()).get_opt(node).await;
-            if !matches!(live, Ok(None)) {
-                // The cache is behind, or the API server is down and the node cannot register. The wait begins again.
-                self.missing.lock().remove(node);
-                return live.map(|_| Plan::after(QUARANTINE));
-            }
-        }
+        let quarantine =
+            is_orphan.then(|| QUARANTINE.saturating_sub(self.quarantines.waited(key.clone(), now)));
         let out_of_service = self
             .nodes
             .get("", node)
             .is_some_and(|node| is_out_of_service(&node));
-        Ok(reconcile(&pod, quarantine, out_of_service))
+        let plan = reconcile(&pod, quarantine, out_of_service);
+        if plan.actions.is_empty() || node.is_empty() {
+            return Ok(plan);
+        }
+        self.pace.turn().await;
+        match Api::<Node>::all(self.client.clone()).get_opt(node).await {
+            Ok(None) if is_orphan => Ok(plan),
+            Ok(Some(live)) if out_of_service && is_out_of_service(&live) => Ok(plan),
+            // The cache is behind, or the API server is down and the node cannot register. The wait begins again.
+            live => {
+                self.quarantines.end(key);
+                live.map(|_| Plan::after(QUARANTINE))
+            }
+        }
     }
-}
-
-/// Notes that a node is missing. Returns the time until it may count as deleted.
-fn quarantine_left(missing: &mut Missing, node: &str, now: Instant) -> Duration {
-    if !missing.contains_key(node) {
-        missing.retain(|_, since| now.duration_since(*since) < FORGOTTEN_AFTER);
-    }
-    time_left(QUARANTINE, *missing.entry(node.to_owned()).or_insert(now), now)
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -135,6 +144,7 @@ fn start_sweep(context: &Context, all: &Informer<CachedPod>) {
         pods::is_finished(pod).then(String::new).into_iter().collect()
     });
     let queue = Queue::default();
+    queue.add_source(|| vec![()]);
     let due = queue.clone();
     all.on(move |event| {
         if pods::is_finished(event.object()) {
@@ -166,6 +176,10 @@ fn sweep(mut finished: Vec<Arc<CachedPod>>, threshold: usize) -> Plan {
 fn reconcile(pod: &CachedPod, quarantine: Option<Duration>, out_of_service: bool) -> Plan {
     let leaving = pod.identity.deletion_timestamp.is_some();
     let unscheduled = pods::node_name(pod).is_empty();
+    // Only finalizers hold such a pod.
+    if pods::is_finished(pod) && pod.identity.deletion_grace_period_seconds == Some(0) {
+        return Plan::nothing();
+    }
     match quarantine {
         Some(left) if !left.is_zero() => {
             let mut plan = Plan::waiting("the pod's node is missing");
@@ -230,27 +244,18 @@ mod tests {
         pod
     }
 
-    #[test]
-    fn forgets_nodes_that_were_deleted_long_ago() {
-        let mut missing = HashMap::new();
-        for (node, now_s, expected_s) in [("a", 0, 40), ("b", 30, 40), ("a", 40, 0), ("c", 1_000, 40)] {
-            assert_eq!(
-                quarantine_left(&mut missing, node, instant(now_s)).as_secs(),
-                expected_s
-            );
-        }
-        assert_eq!(Vec::from_iter(missing.keys()), ["c"]);
-    }
-
-    #[tokio::test]
-    async fn quarantine_restarts_if_only_the_cache_lacks_the_node() {
-        let client = crate::testing::client(|request| async move {
-            let list = |items| json!({"metadata": {"resourceVersion": "1"}, "items": items});
-            match request {
-                _ if request.contains("watch=true") => std::future::pending().await,
-                _ if request.contains("/pods") => list(json!([pod("n", "Running", false)])),
-                _ if request.contains("/nodes/n") => json!({}),
-                _ => list(json!([])),
+    /// A collector whose caches hold `pod` and `cached_nodes`, while the API server has a node without taints.
+    async fn collector(pod: Pod, cached_nodes: serde_json::Value) -> Collector {
+        let client = crate::testing::client(move |request| {
+            let (pod, cached_nodes) = (pod.clone(), cached_nodes.clone());
+            async move {
+                let list = |items| json!({"metadata": {"resourceVersion": "1"}, "items": items});
+                match request {
+                    _ if request.contains("watch=true") => std::future::pending().await,
+                    _ if request.contains("/pods") => list(json!([pod])),
+                    _ if request.contains("/nodes/n") => json!({}),
+                    _ => list(cached_nodes),
+                }
             }
         });
         let informers = keelson_client::Informers::new(client.clone());
@@ -258,9 +263,17 @@ mod tests {
             nodes: informers.get(),
             pods: informers.get(),
             client,
-            missing: Arc::default(),
+            quarantines: Waits::default(),
+            pace: Pace::default(),
         };
         collector.pods.synced().await;
+        collector.nodes.synced().await;
+        collector
+    }
+
+    #[tokio::test]
+    async fn quarantine_restarts_if_only_the_cache_lacks_the_node() {
+        let collector = collector(pod("n", "Running", false), json!([])).await;
         for second in [0, 40, 41] {
             let plan = collector
                 .decide(&Key::new("", ""), instant(second))
@@ -268,6 +281,25 @@ mod tests {
                 .unwrap();
             assert_eq!((plan.actions.len(), plan.retry_after), (0, Some(QUARANTINE)));
         }
+    }
+
+    #[tokio::test]
+    async fn keeps_a_pod_whose_node_is_out_of_service_only_in_the_cache() {
+        let taint = json!({"key": taints::OUT_OF_SERVICE, "effect": "NoExecute"});
+        let node = json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}});
+        let collector = collector(pod("n", "Running", true), json!([node])).await;
+        let plan = collector.decide(&Key::new("", ""), instant(0)).await.unwrap();
+        assert_eq!((plan.actions.len(), plan.retry_after), (0, Some(QUARANTINE)));
+    }
+
+    #[test]
+    fn does_not_delete_a_pod_again_that_only_finalizers_hold() {
+        let mut pod = pod("n", "Failed", true);
+        pod.metadata.deletion_grace_period_seconds = Some(0);
+        assert_eq!(
+            reconcile(&cached(pod), Some(Duration::ZERO), false),
+            Plan::nothing()
+        );
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Device taint eviction: deletes pods that use a device with a NoExecute taint which their claim does not tolerate.
 //!
-//! Taints come from ResourceSlices and DeviceTaintRules.
+//! Taints come from ResourceSlices and DeviceTaintRules, which are read from the API server before each eviction.
 
+mod due;
 mod rule_status;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -9,22 +10,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::resource::v1::{
-    DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice, ResourceSliceSpec,
-};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Note, Plan, Queue, Verb};
+use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice};
+use keelson_client::{Event, Informer, Key, Object};
+use keelson_controller::runtime::WorkError;
+use keelson_controller::{Executor, Note, Now, Plan, Queue};
 use keelson_rules::devices;
 use keelson_rules::kinds::DeviceTaintRule;
 use keelson_rules::taints;
+use kube::{Api, Client};
 use parking_lot::Mutex;
-use serde_json::json;
 
+use self::due::{Deadline, rule_deadlines, rule_taints};
 use self::rule_status::Selected;
 use crate::context::Context;
 use crate::controllers::resource_claim::{BY_CONSUMER, by_consumer};
 use crate::pod_cache::CachedPod;
+use crate::removal::{Pace, RECHECK_DELAY, Waits, disrupt};
 use crate::{pods, triggers};
 
 const NAME: &str = "device-taint-eviction-controller";
@@ -61,6 +62,10 @@ pub fn start(context: &Context) {
         pods: context.cached_pods(),
         rules: OnceLock::new(),
         evicted: Mutex::default(),
+        client: context.client.clone(),
+        executor: context.executor(NAME),
+        tainted: Waits::default(),
+        pace: Pace::default(),
     });
     let (claims, queue) = (devices.claims.clone(), Queue::default());
     devices
@@ -82,8 +87,9 @@ pub fn start(context: &Context) {
     let (shared, claim_queue) = (devices.clone(), queue.clone());
     context.once_served::<DeviceTaintRule>(move |context| follow_rules(context, shared, &claim_queue));
     let workers = context.config.concurrent.device_taint_eviction_syncs;
-    context.run_each(NAME, &claims, queue, workers, move |claim, now| {
-        devices.plan(claim, now)
+    context.drive(NAME, queue, workers, move |key: Key| {
+        let devices = devices.clone();
+        async move { devices.sync(&key).await }
     });
 }
 
@@ -102,6 +108,7 @@ fn follow_rules(context: &Context, devices: Arc<Devices>, claim_queue: &Queue<Ke
         triggers::keys(&claims)
     });
     let queue = Queue::default();
+    triggers::on_slow_pass(&rules, &queue, |_| true);
     let (own, all) = (queue.clone(), rules.clone());
     rules.on(move |event| own.add_after(Key::of(event.object().as_ref()), STATUS_DELAY));
     let own = queue.clone();
@@ -142,6 +149,17 @@ struct Devices {
     rules: OnceLock<Informer<DeviceTaintRule>>,
     /// By the uid of the rule.
     evicted: Mutex<HashMap<Option<String>, Evictions>>,
+    client: Client,
+    executor: Executor,
+    /// The claims with a taint that will evict their users.
+    tainted: Waits<Key>,
+    pace: Pace,
+}
+
+/// The object that a taint comes from.
+enum Source {
+    Slice(Arc<ResourceSlice>),
+    Rule(Arc<DeviceTaintRule>),
 }
 
 /// The evictions for one rule.
@@ -157,26 +175,71 @@ impl Devices {
         self.rules.get().map(Informer::list).unwrap_or_default()
     }
 
-    fn plan(&self, claim: &ResourceClaim, now: Timestamp) -> Plan {
-        let mut rules = self.rules();
-        rules.retain(|rule| rule.spec.taint.effect == taints::NO_EXECUTE);
-        let of_slices = devices::allocated(claim)
+    /// The taints that will evict the users of a claim.
+    fn deadlines(&self, claim: &ResourceClaim) -> Vec<(Deadline, Source)> {
+        let mut all = Vec::new();
+        for device in devices::allocated(claim) {
+            let pool = self.slices.by_index(BY_POOL, &pool_of_device(device));
+            for slice in current_slices(&pool) {
+                let deadlines = due::slice_deadlines(device, &slice.spec);
+                all.extend(deadlines.map(|deadline| (deadline, Source::Slice(slice.clone()))));
+            }
+        }
+        for rule in self
+            .rules()
             .iter()
-            .filter_map(|device| deadline_s(device, &self.slices.by_index(BY_POOL, &pool_of_device(device))));
-        let of_rules = rules.iter().filter_map(|rule| rule_deadline_s(claim, rule));
-        let Some(deadline_s) = of_slices.chain(of_rules).min() else {
-            return Plan::nothing();
+            .filter(|rule| rule.spec.taint.effect == taints::NO_EXECUTE)
+        {
+            all.extend(rule_deadlines(claim, rule).map(|deadline| (deadline, Source::Rule(rule.clone()))));
+        }
+        all
+    }
+
+    async fn sync(&self, key: &Key) -> Result<Option<Duration>, WorkError> {
+        let now = Now::read();
+        let claim = self.claims.get_key(key);
+        let deadlines = claim.iter().flat_map(|claim| self.deadlines(claim));
+        let left = deadlines.map(|(deadline, source)| {
+            let waited = self.tainted.waited(key.clone(), now.monotonic);
+            (deadline.left(waited, now.wall), source)
+        });
+        let (Some((left, source)), Some(claim)) = (left.min_by_key(|(left, _)| *left), claim) else {
+            self.tainted.end(key);
+            return Ok(None);
         };
-        if deadline_s > now.as_second() {
-            return Plan::after(Duration::from_secs(deadline_s.abs_diff(now.as_second())));
+        if !left.is_zero() {
+            return Ok(Some(left));
         }
-        let users = self.users(claim);
-        for rule in rules.iter().filter(|rule| rule_deadline_s(claim, rule).is_some()) {
-            let mut evicted = self.evicted.lock();
-            let planned = &mut evicted.entry(rule.metadata.uid.clone()).or_default().planned;
-            planned.extend(users.iter().map(|pod| pod.identity.uid.clone()));
+        let mut outcome = Ok(None);
+        for pod in self.users(&claim) {
+            // The futures are boxed, because nearly every claim needs neither.
+            if !Box::pin(self.is_confirmed(&source)).await? {
+                return outcome.and(Ok(Some(RECHECK_DELAY)));
+            }
+            self.note_eviction(&claim, &pod);
+            let result = Box::pin(self.executor.execute(evict(&pod, Timestamp::now()))).await;
+            outcome = outcome.and(result.map(|()| None).map_err(WorkError::from));
         }
-        Plan::of(users.iter().flat_map(|pod| evict(pod, now)).collect())
+        outcome
+    }
+
+    /// Waits for the next turn, and then checks that the API server has the same taint as the cache.
+    async fn is_confirmed(&self, source: &Source) -> Result<bool, kube::Error> {
+        self.pace.turn().await;
+        match source {
+            Source::Slice(slice) => has_same_spec(&self.client, slice.as_ref()).await,
+            Source::Rule(rule) => has_same_spec(&self.client, rule.as_ref()).await,
+        }
+    }
+
+    fn note_eviction(&self, claim: &ResourceClaim, pod: &CachedPod) {
+        for rule in self.rules() {
+            if rule.spec.taint.effect == taints::NO_EXECUTE && rule_deadlines(claim, &rule).next().is_some() {
+                let mut evicted = self.evicted.lock();
+                let planned = &mut evicted.entry(rule.metadata.uid.clone()).or_default().planned;
+                planned.insert(pod.identity.uid.clone());
+            }
+        }
     }
 
     /// The bound, active pods that have reserved the claim.
@@ -212,13 +275,14 @@ impl Devices {
         };
         for claim in self.claims.list() {
             selected.allocated_devices += rule_taints(&claim, rule).count();
-            if rule_deadline_s(&claim, rule).is_some() {
+            if rule_deadlines(&claim, rule).next().is_some() {
                 selected.pods.extend(triggers::keys(&self.users(&claim)));
             }
         }
         let pools = BTreeSet::from_iter(self.slices.list().iter().map(|slice| pool_of_slice(slice)));
         for pool in pools {
             for slice in current_slices(&self.slices.by_index(BY_POOL, &pool)) {
+                let slice = &slice.spec;
                 let all = slice.devices.iter().flatten();
                 let taints = all
                     .filter_map(|one| devices::rule_taint(rule, &slice.driver, &slice.pool.name, &one.name));
@@ -230,85 +294,39 @@ impl Devices {
 }
 
 /// The slices of a pool's latest generation.
-fn current_slices(pool: &[Arc<ResourceSlice>]) -> impl Iterator<Item = &ResourceSliceSpec> {
-    let specs = pool.iter().map(|slice| &slice.spec);
-    let generation = specs.clone().map(|spec| spec.pool.generation).max();
-    specs.filter(move |spec| Some(spec.pool.generation) == generation)
+fn current_slices(pool: &[Arc<ResourceSlice>]) -> impl Iterator<Item = &Arc<ResourceSlice>> {
+    let generation = pool.iter().map(|slice| slice.spec.pool.generation).max();
+    pool.iter()
+        .filter(move |slice| Some(slice.spec.pool.generation) == generation)
 }
 
-/// When the taints in its slice evict the users of an allocated device, in Unix seconds.
-fn deadline_s(allocated: &DeviceRequestAllocationResult, pool: &[Arc<ResourceSlice>]) -> Option<i64> {
-    let device = current_slices(pool)
-        .flat_map(|slice| slice.devices.iter().flatten())
-        .find(|device| device.name == allocated.device)?;
-    let evicting = device
-        .taints
-        .iter()
-        .flatten()
-        .filter(|taint| taint.effect == taints::NO_EXECUTE);
-    evicting
-        .filter_map(|taint| taint_deadline_s(allocated, taint))
-        .min()
+async fn has_same_spec<K: Object>(client: &Client, cached: &K) -> Result<bool, kube::Error> {
+    let live = Api::<K>::all(client.clone())
+        .get_metadata_opt(&Key::of(cached).name)
+        .await?;
+    let cached = cached.meta();
+    Ok(live
+        .is_some_and(|live| live.metadata.uid == cached.uid && live.metadata.generation == cached.generation))
 }
 
-/// The claim's devices that a rule selects, with its taint. They need not be published any more.
-fn rule_taints<'a>(
-    claim: &'a ResourceClaim,
-    rule: &'a DeviceTaintRule,
-) -> impl Iterator<Item = (&'a DeviceRequestAllocationResult, DeviceTaint)> {
-    let all = devices::allocated(claim).iter();
-    all.filter_map(move |one| {
-        Some((
-            one,
-            devices::rule_taint(rule, &one.driver, &one.pool, &one.device)?,
-        ))
-    })
-}
-
-/// When a rule with the effect NoExecute would evict the users of a claim.
-fn rule_deadline_s(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Option<i64> {
-    let deadlines = rule_taints(claim, rule).filter_map(|(device, mut taint)| {
-        taints::NO_EXECUTE.clone_into(&mut taint.effect);
-        taint_deadline_s(device, &taint)
-    });
-    deadlines.min()
-}
-
-/// `None` if any toleration of the taint has no time limit. As upstream, the limit counts from `timeAdded`.
-fn taint_deadline_s(allocated: &DeviceRequestAllocationResult, taint: &DeviceTaint) -> Option<i64> {
-    let tolerations = allocated.tolerations.iter().flatten();
-    let mut limits = Vec::new();
-    for toleration in tolerations.filter(|toleration| devices::tolerates(toleration, taint)) {
-        let is_for_any_effect = toleration.effect.as_deref() != Some(taints::NO_EXECUTE);
-        limits.push((is_for_any_effect, toleration.toleration_seconds?));
-    }
-    // Upstream ignores tolerations without an effect here, so they must not shorten one that names it.
-    let tolerated_s = limits.into_iter().min().map_or(0, |(_, seconds)| seconds);
-    let added_s = taint.time_added.as_ref().map_or(0, |time| time.0.as_second());
-    Some(added_s.saturating_add(tolerated_s.max(0)))
-}
-
-fn evict(pod: &CachedPod, now: Timestamp) -> [Action; 2] {
-    let patch = json!({"status": {"conditions": [{
-        "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
-        "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": Time(now),
-    }]}});
-    [
-        Action::patch(Verb::StrategicPatch, pod, patch)
-            .to_subresource("status")
-            .tolerating(&[404]),
-        Action::delete(pod).on_success(Note::normal(
+fn evict(pod: &CachedPod, now: Timestamp) -> Plan {
+    let message = "Device Taint manager: deleting due to NoExecute taint";
+    let mut actions = disrupt(pod, "DeletionByDeviceTaintManager", message, now);
+    if let Some(deletion) = actions.last_mut() {
+        deletion.on_success = Some(Note::normal(
             pod,
             "DeviceTaintManagerEviction",
             "Marking for deletion",
-        )),
-    ]
+        ));
+    }
+    Plan::of(actions)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, object};
+    use crate::testing::object;
+    use serde_json::json;
 
     #[test]
     fn pod_becomes_a_user_when_it_is_first_seen_bound() {
@@ -331,57 +349,5 @@ mod tests {
             events.each_ref().map(new_user),
             [None, Some("1"), Some("1"), None]
         );
-    }
-
-    #[test]
-    fn tolerations_delay_or_prevent_eviction() {
-        let of_effect = |seconds: Option<i64>| {
-            json!({"operator": "Exists", "effect": "NoExecute",
-            "tolerationSeconds": seconds})
-        };
-        for (effect, tolerations, expected) in [
-            ("NoSchedule", json!([]), None),
-            ("NoExecute", json!([]), Some(100)),
-            (
-                "NoExecute",
-                json!([{"operator": "Exists", "tolerationSeconds": 30}]),
-                Some(130),
-            ),
-            ("NoExecute", json!([{"operator": "Exists"}]), None),
-            ("NoExecute", json!([of_effect(Some(30)), of_effect(None)]), None),
-            (
-                "NoExecute",
-                json!([of_effect(Some(60)), of_effect(Some(30))]),
-                Some(130),
-            ),
-            (
-                "NoExecute",
-                json!([of_effect(Some(60)), {"operator": "Exists", "tolerationSeconds": 30}]),
-                Some(160),
-            ),
-        ] {
-            let device =
-                json!({"name": "d", "taints": [{"key": "k", "effect": effect, "timeAdded": at(100)}]});
-            let pool = [Arc::new(object(json!({"spec": {"devices": [device]}})))];
-            assert_eq!(
-                deadline_s(&object(json!({"device": "d", "tolerations": tolerations})), &pool),
-                expected
-            );
-        }
-    }
-
-    #[test]
-    fn rule_evicts_the_users_of_selected_devices_that_do_not_tolerate_it() {
-        let taint = json!({"key": "k", "effect": "None", "timeAdded": at(100)});
-        let rule = object(json!({"spec": {"deviceSelector": {"device": "d"}, "taint": taint}}));
-        let toleration = json!({"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5});
-        for (device, expected) in [
-            (json!({"device": "d"}), Some(100)),
-            (json!({"device": "d", "tolerations": [toleration]}), Some(105)),
-            (json!({"device": "other"}), None),
-        ] {
-            let claim = object(json!({"status": {"allocation": {"devices": {"results": [device]}}}}));
-            assert_eq!(rule_deadline_s(&claim, &rule), expected);
-        }
     }
 }

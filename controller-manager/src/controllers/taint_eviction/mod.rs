@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PodCondition, Taint};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::api::core::v1::{Node, Taint};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Action, Executor, Plan, Queue};
+use keelson_controller::{Executor, Plan, Queue};
 use keelson_rules::taints::{self, NO_EXECUTE};
 use kube::Api;
 use parking_lot::Mutex;
@@ -23,12 +22,11 @@ use self::timers::{Timers, eviction_event};
 use crate::context::Context;
 use crate::controllers::node_lifecycle::{BY_NODE, ready};
 use crate::pod_cache::CachedPod;
+use crate::removal::{Pace, RECHECK_DELAY, disrupt, is_marked};
 use crate::{pods, triggers};
 
 const NAME: &str = "taint-eviction-controller";
 const WORKERS: usize = 8;
-/// The delay before a due pod is planned again whose eviction the API server did not confirm.
-const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -38,12 +36,18 @@ pub fn start(context: &Context) {
         api: Api::all(context.client.clone()),
         executor: context.executor(NAME),
         timers: Mutex::default(),
+        pace: Pace::default(),
     });
     evictions.pods.add_index(BY_NODE, pods::by_node);
     let queue = Queue::default();
     triggers::on_change(&evictions.pods, &queue, affected_pod);
     let shared = evictions.clone();
     triggers::on_change(&evictions.nodes, &queue, move |event| shared.affected_pods(event));
+    let shared = evictions.clone();
+    queue.add_source(move || {
+        let nodes = shared.nodes.list().into_iter().map(Event::Added);
+        nodes.flat_map(|node| shared.affected_pods(&node)).collect()
+    });
     let shared = evictions.clone();
     context.spawn_synced(async move { shared.timers.lock().start(Instant::now()) });
     context.drive(NAME, queue, WORKERS, move |key: Key| {
@@ -72,6 +76,7 @@ struct Evictions {
     api: Api<Node>,
     executor: Executor,
     timers: Mutex<Timers>,
+    pace: Pace,
 }
 
 impl Evictions {
@@ -108,6 +113,11 @@ impl Evictions {
     }
 
     async fn evict(&self, pod: &CachedPod, cached: &Arc<Node>) -> Result<Option<Duration>, WorkError> {
+        // Deleting a pod again would change nothing.
+        if pod.identity.deletion_timestamp.is_some() && is_marked(pod) {
+            return Ok(None);
+        }
+        self.pace.turn().await;
         let live = self.api.get_opt(pods::node_name(pod)).await?.map(Arc::new);
         let is_due = self
             .timers
@@ -129,27 +139,11 @@ fn confirms(live: &Arc<Node>, cached: &Arc<Node>) -> bool {
     no_execute(Some(live)) == no_execute(Some(cached)) && ready(live) == ready(cached)
 }
 
-/// The first write fails if the pod has changed, because it may have a new toleration.
 fn plan_eviction(pod: &CachedPod, now: Timestamp) -> Plan {
-    if pods::condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True") {
-        let version = pod.identity.resource_version.as_deref();
-        return Plan::of(vec![Action::delete(pod).at_version(version)]);
+    let message = "Taint manager: deleting due to NoExecute taint";
+    let mut plan = Plan::of(disrupt(pod, "DeletionByTaintManager", message, now));
+    if !is_marked(pod) {
+        plan.note(eviction_event(pod, "Marking for deletion"));
     }
-    let mut conditions = pods::conditions(pod);
-    conditions.retain(|c| c.type_ != "DisruptionTarget");
-    conditions.push(PodCondition {
-        type_: "DisruptionTarget".to_owned(),
-        status: "True".to_owned(),
-        reason: Some("DeletionByTaintManager".to_owned()),
-        message: Some("Taint manager: deleting due to NoExecute taint".to_owned()),
-        last_transition_time: Some(Time(now)),
-        observed_generation: pod.identity.generation,
-        ..PodCondition::default()
-    });
-    let mut plan = Plan::of(vec![
-        pods::write_conditions(pod, &conditions).tolerating(&[404]),
-        Action::delete(pod),
-    ]);
-    plan.note(eviction_event(pod, "Marking for deletion"));
     plan
 }
