@@ -84,10 +84,21 @@ impl Executor {
     /// Returns the first failure of each plan. Adds to `writes` what was written, and what may have been.
     pub(crate) async fn carry_out(&self, plans: Vec<Plan>, writes: &mut Vec<Written>) -> Vec<Failure> {
         let mut failures = Vec::new();
-        if slow_pass::admits(&plans).await {
-            for plan in plans {
-                failures.extend(self.carry_out_one(plan, writes).await.err());
-            }
+        let has_writes = |plan: &Plan| !plan.actions.is_empty() || plan.status.is_some();
+        // The slow pass does not repeat the events of a settled object.
+        if slow_pass::is_running() && !plans.iter().any(has_writes) {
+            return failures;
+        }
+        let untriggered = slow_pass::untriggered().await;
+        for plan in plans {
+            failures.extend(self.carry_out_one(plan, writes).await.err());
+        }
+        if let Some((controller, write)) = untriggered.zip(writes.first()) {
+            tracing::warn!(
+                controller,
+                "the slow pass found work: {}",
+                write.target.path(true)
+            );
         }
         failures
     }

@@ -1,10 +1,9 @@
 //! Tells the executor that a key is planned by the slow pass, and not because something changed.
 //!
-//! Such a plan should be empty. If it has a write, the controller lacks a trigger or a timer. The write is made all the
-//! same, and the warning that is logged fails the tests.
+//! Such a plan should be empty. If one of its writes succeeds, the controller lacks a trigger or a timer. The warning
+//! that is then logged fails the tests.
 
 use crate::limits;
-use crate::plan::Plan;
 
 /// The visit of one key by the slow pass.
 pub(crate) struct Pass {
@@ -22,22 +21,15 @@ fn read_pass<T>(read: impl FnOnce(&Pass) -> T) -> Option<T> {
     PASS.try_with(|pass| pass.as_ref().map(read)).ok().flatten()
 }
 
-/// Whether `plans` are to be carried out. The slow pass does not repeat the events of plans without writes.
-pub(crate) async fn admits(plans: &[Plan]) -> bool {
-    let Some(controller) = read_pass(|pass| pass.controller) else {
-        return true;
-    };
-    let first_write = plans
-        .iter()
-        .find_map(|plan| plan.actions.first().or(plan.status.as_ref()));
-    let Some(write) = first_write else {
-        return false;
-    };
+/// Whether the current task is a visit of the slow pass.
+pub(crate) fn is_running() -> bool {
+    read_pass(|_| ()).is_some()
+}
+
+/// The controller, if this is a visit of the slow pass and nothing else would have led to it.
+pub(crate) async fn untriggered() -> Option<&'static str> {
+    let controller = read_pass(|pass| pass.controller)?;
     // A cache shows a change shortly before its trigger runs.
     tokio::time::sleep(limits::TRIGGER_DELAY_MAX).await;
-    if read_pass(|pass| (pass.is_triggered)()) == Some(false) {
-        let (verb, path) = (write.verb, write.target.path(true));
-        tracing::warn!(controller, "the slow pass found work: {verb:?} {path}");
-    }
-    true
+    (!read_pass(|pass| (pass.is_triggered)())?).then_some(controller)
 }
