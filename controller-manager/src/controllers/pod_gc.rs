@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_rules::taints;
 
-use keelson_controller::{Action, Plan, Queue, Verb};
+use keelson_controller::{Action, Now, Plan, Queue, Verb};
 use kube::{Api, Client};
 use serde_json::json;
 
@@ -72,7 +72,7 @@ pub fn start(context: &Context) {
     context.drive(NAME, queue, 4, move |key: Key| {
         let (collector, executor) = (collector.clone(), executor.clone());
         async move {
-            let plan = collector.decide(&key, Instant::now()).await?;
+            let plan = collector.decide(&key, Now::monotonic()).await?;
             let again = plan.retry_after;
             executor.execute(plan).await?;
             Ok(again)

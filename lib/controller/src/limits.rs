@@ -35,3 +35,8 @@ pub const BRAKE_WARNING: Duration = Duration::from_secs(1);
 pub const BRAKE_MEMORY: Duration = Duration::from_secs(60);
 /// The number of recent creations that are remembered for one owner.
 pub const BRAKE_TRACKED_MAX: usize = 1000;
+
+/// How often the monotonic clock is read, so that it can tell a stop of the process from idleness.
+pub const CLOCK_TICK: Duration = Duration::from_secs(1);
+/// The longest gap between two readings that counts in full.
+pub const CLOCK_GAP_MAX: Duration = Duration::from_secs(3);

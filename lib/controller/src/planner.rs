@@ -2,36 +2,14 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::Key;
 
+use crate::clock::Now;
 use crate::executor::Failure;
 use crate::plan::Plan;
-
-/// The present on both clocks.
-///
-/// The wall clock can be stepped, and a stored time includes periods in which no controller ran. A controller that
-/// waits before it acts therefore notes when it first saw the cause, on the monotonic clock.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// For times that are written to objects, or compared with those in them.
-    pub wall: Timestamp,
-    /// For every interval that this process measures.
-    pub monotonic: Instant,
-}
-
-impl Now {
-    /// Reads both clocks.
-    pub fn read() -> Self {
-        Self {
-            wall: Timestamp::now(),
-            monotonic: Instant::now(),
-        }
-    }
-}
 
 /// A controller that decides from its caches, without I/O.
 pub trait Planner: Send + Sync + 'static {

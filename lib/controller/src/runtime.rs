@@ -5,7 +5,7 @@ use std::future::Future;
 use std::hash::Hash;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use keelson_base::Shutdown;
@@ -15,11 +15,12 @@ use tokio::task::JoinSet;
 
 use crate::action::Verb;
 use crate::brake::Brake;
+use crate::clock::Now;
 use crate::executor::{Executor, Failure};
 use crate::metrics::Metrics;
 use crate::plan::Plan;
 pub use crate::planner::Controller;
-use crate::planner::{Now, Planner};
+use crate::planner::Planner;
 use crate::queue::{Cause, Queue};
 use crate::unseen::Written;
 use crate::{limits, slow_pass};
@@ -112,7 +113,7 @@ async fn work_on(
     }
     memory.failures = executor.carry_out(plans, &mut memory.unseen).await;
     if let Some(brake) = &mut memory.brake {
-        let now = Instant::now();
+        let now = Now::monotonic();
         for write in memory.unseen.iter().filter(|write| write.is_creation) {
             brake.record(&write.target.kind, write.uid(), now);
         }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::Queue;
+use keelson_controller::{Now, Queue};
 use kube::Api;
 use kube::api::ListParams;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ pub(super) fn start(
             if let Some(heartbeat) = monitor.lock().heartbeat(&node.name)
                 && Some(heartbeat.at) == expired
             {
-                *heartbeat = checked(*heartbeat, live, cached, Instant::now());
+                *heartbeat = checked(*heartbeat, live, cached, Now::monotonic());
             }
             nodes.add(node);
             Ok(None)

@@ -14,7 +14,6 @@ mod writes;
 mod zones;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -61,7 +60,7 @@ pub fn start(context: &Context) {
     })));
     let (shared, recorder) = (monitor.clone(), context.recorder.for_source(SOURCE));
     nodes.on(move |event| {
-        shared.lock().observe(event, Instant::now());
+        shared.lock().observe(event, Now::monotonic());
         record_membership(&recorder, event);
     });
     let queue = Queue::default();
@@ -72,7 +71,7 @@ pub fn start(context: &Context) {
         if lease_check::is_renewal(event)
             && let Some(heartbeat) = shared.lock().heartbeat(name)
         {
-            heartbeat.at = Instant::now();
+            heartbeat.at = Now::monotonic();
         }
     });
     let controller = Nodes {

@@ -2,7 +2,7 @@
 //! its last plan asked for, or when a refresh names it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use keelson_controller::Verb;
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE};

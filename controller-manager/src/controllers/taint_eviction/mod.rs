@@ -7,13 +7,13 @@ mod tests;
 mod timers;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Executor, Plan, Queue};
+use keelson_controller::{Executor, Now, Plan, Queue};
 use keelson_rules::taints::{self, NO_EXECUTE};
 use kube::Api;
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ pub fn start(context: &Context) {
         nodes.flat_map(|node| shared.affected_pods(&node)).collect()
     });
     let shared = evictions.clone();
-    context.spawn_synced(async move { shared.timers.lock().start(Instant::now()) });
+    context.spawn_synced(async move { shared.timers.lock().start(Now::monotonic()) });
     context.drive(NAME, queue, WORKERS, move |key: Key| {
         let evictions = evictions.clone();
         async move { evictions.sync(&key).await }
@@ -100,7 +100,7 @@ impl Evictions {
         let pod = self.pods.get_key(key);
         let node = (pod.as_ref()).and_then(|pod| self.nodes.get("", pods::node_name(pod)));
         let taints = no_execute(node.as_ref());
-        let plan = (self.timers.lock()).plan(key, pod.as_deref(), &taints, Instant::now());
+        let plan = (self.timers.lock()).plan(key, pod.as_deref(), &taints, Now::monotonic());
         let left = plan.retry_after;
         // The futures are boxed, because nearly every pod needs neither.
         if !plan.report.notes.is_empty() {
@@ -122,7 +122,7 @@ impl Evictions {
         let is_due = self
             .timers
             .lock()
-            .is_due_after_read(&Key::of(pod), Instant::now());
+            .is_due_after_read(&Key::of(pod), Now::monotonic());
         if !is_due || !live.is_some_and(|live| confirms(&live, cached)) {
             return Ok(Some(RECHECK_DELAY));
         }
