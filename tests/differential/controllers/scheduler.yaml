@@ -18,9 +18,11 @@ profiles:
           - {name: PodTopologySpread, weight: 202}
           - {name: InterPodAffinity, weight: 202}
           - {name: NodeResourcesFit, weight: 101}
-          - {name: NodeResourcesBalancedAllocation, weight: 101}
           - {name: VolumeBinding, weight: 101}
           - {name: ImageLocality, weight: 1}
+        # In 1.36 this plugin scores the change of a node's balance. The reference programs score the balance itself.
+        disabled:
+          - {name: NodeResourcesBalancedAllocation}
     # No provisioner runs, so some pods wait for their volumes until the run ends.
     pluginConfig:
       - {name: VolumeBinding, args: {bindTimeoutSeconds: 86400}}

@@ -1,4 +1,6 @@
-//! NodeResourcesBalancedAllocation: prefers nodes whose cpu and memory would be used in equal parts.
+//! NodeResourcesBalancedAllocation: prefers nodes on which the pod evens out the use of cpu and memory.
+
+use smallvec::SmallVec;
 
 use super::{Cycle, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score};
 use crate::framework::args::WeightedResource;
@@ -25,31 +27,42 @@ struct BalancedAllocation {
 }
 
 impl Score for BalancedAllocation {
-    /// 100 less the standard deviation of the used fractions; 0 for a pod that requests nothing, so that such pods
-    /// do not all go to one node.
+    /// From 50 to 100, and 75 if the pod leaves the balance as it is. A pod that requests nothing scores 0.
     fn score(&self, _: &Cycle, pod: &Requirements, at: NodeView) -> i64 {
         let names = self.resources.iter().map(|r| &*r.name);
         if names.clone().all(|name| pod.request.get(name) == 0) {
             return 0;
         }
-        let fraction = |name: &str| {
+        let (mut before, mut after) = (Fractions::new(), Fractions::new());
+        for name in names {
             let (asked, has) = (pod.request.get(name), at.node.allocatable.get(name));
-            if has == 0 || (asked == 0 && name.contains('/')) {
-                return None;
+            if has > 0 && (asked > 0 || !name.contains('/')) {
+                let used = at.node.requested.get(name);
+                let fraction = |amount: i64| (amount as f64 / has as f64).min(1.0);
+                before.push(fraction(used));
+                after.push(fraction(used.saturating_add(asked)));
             }
-            Some(((at.node.requested.get(name) + asked) as f64 / has as f64).min(1.0))
-        };
-        let (mut count, mut sum, mut squares) = (0.0, 0.0, 0.0);
-        for fraction in names.filter_map(fraction) {
-            (count, sum, squares) = (count + 1.0, sum + fraction, squares + fraction * fraction);
         }
-        if count == 0.0 {
-            return MAX_NODE_SCORE;
-        }
-        let mean = sum / count;
-        let deviation = f64::max(squares / count - mean * mean, 0.0).sqrt();
-        ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
+        let half = MAX_NODE_SCORE / 2;
+        half + (half + balance(&after) - balance(&before)) / 2
     }
+}
+
+type Fractions = SmallVec<[f64; 4]>;
+
+/// 100 less the standard deviation in percent.
+fn balance(fractions: &[f64]) -> i64 {
+    let deviation = match fractions {
+        [] => 0.0,
+        // Exact, where the square root could round across a whole percent.
+        [one, other] => (one - other).abs() / 2.0,
+        _ => {
+            let count = fractions.len() as f64;
+            let mean = fractions.iter().sum::<f64>() / count;
+            (fractions.iter().map(|f| (f - mean).powi(2)).sum::<f64>() / count).sqrt()
+        }
+    };
+    ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
 }
 
 #[cfg(test)]
@@ -58,32 +71,34 @@ mod tests {
     use crate::cache::cluster::Cluster;
     use crate::framework::args::Args;
     use crate::framework::columns::Columns;
-    use crate::testing::{node, pod};
+    use crate::testing::{node, placed, pod};
 
     #[test]
-    fn equal_parts_score_best() {
+    fn scores_the_change_of_the_balance() {
         let (cluster, columns) = (Cluster::default(), Columns::default());
         let score = (ROW.make)(&Args::default()).score.unwrap();
-        let node = node("n", "{}");
-        for (request, expected) in [
-            (r#"{"cpu":"2","memory":"4Gi"}"#, 100),
-            (r#"{"cpu":"4","memory":"0"}"#, 50),
-            (r#"{"cpu":"1","memory":"4Gi"}"#, 87),
-            (r#"{}"#, 0),
+        let spec =
+            |request| format!(r#"{{"containers":[{{"name":"c","resources":{{"requests":{request}}}}}]}}"#);
+        for (used, request, expected) in [
+            ("{}", r#"{"cpu":"2","memory":"4Gi"}"#, 75),
+            ("{}", r#"{"cpu":"4"}"#, 50),
+            ("{}", r#"{"cpu":"1","memory":"4Gi"}"#, 68),
+            (r#"{"memory":"8Gi"}"#, r#"{"cpu":"4"}"#, 100),
+            (r#"{"cpu":"2"}"#, r#"{"cpu":"1","memory":"2Gi"}"#, 75),
+            ("{}", "{}", 0),
         ] {
-            let pod = pod(
-                "p",
-                &format!(r#"{{"containers":[{{"name":"c","resources":{{"requests":{request}}}}}]}}"#),
-            );
+            let mut node = node("n", "{}");
+            node.add_pod(placed("used", "n", &spec(used)));
             let at = NodeView {
                 index: 0,
                 node: &node,
             };
-            assert_eq!(
-                score.score(&Cycle::new(&cluster, &columns), &pod.class, at),
-                expected,
-                "{request}"
+            let scored = score.score(
+                &Cycle::new(&cluster, &columns),
+                &pod("p", &spec(request)).class,
+                at,
             );
+            assert_eq!(scored, expected, "{request} on {used}");
         }
     }
 }
