@@ -119,6 +119,10 @@ impl Selector {
         self.0.is_none()
     }
 
+    pub(crate) fn is_everything(&self) -> bool {
+        self.0.as_ref().is_some_and(|all| all.is_empty())
+    }
+
     /// Both this selector and the other.
     pub fn and(self, other: &Self) -> Self {
         match (self.0, &other.0) {

@@ -124,8 +124,9 @@ pub struct AffinityTerm {
 }
 
 impl AffinityTerm {
-    /// From the API's form, for a pod of this namespace and these labels.
-    pub fn new(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Self {
+    /// From the API's form, for a pod of this namespace. The pod's labels do not matter: the API server merged
+    /// `matchLabelKeys` into the selector when it created the pod.
+    pub fn new(term: &PodAffinityTerm, namespace: &str, _labels: &Labels) -> Self {
         let mut namespaces: Vec<Box<str>> = term
             .namespaces
             .iter()
@@ -137,8 +138,7 @@ impl AffinityTerm {
         }
         Self {
             topology_key: term.topology_key.as_str().into(),
-            selector: Selector::new(term.label_selector.as_ref())
-                .and_same(term.match_label_keys.as_ref(), labels),
+            selector: Selector::new(term.label_selector.as_ref()),
             namespaces: namespaces.into(),
             namespace_selector: term.namespace_selector.as_ref().map(|s| Selector::new(Some(s))),
         }
@@ -171,12 +171,17 @@ pub struct SpreadConstraint {
 }
 
 impl SpreadConstraint {
-    /// From the API's form, for a pod of these labels.
+    /// From the API's form, for a pod of these labels. As upstream, an empty selector counts no pods.
     pub fn new(c: &api::TopologySpreadConstraint, labels: &Labels) -> Self {
+        let selector = Selector::new(c.label_selector.as_ref()).and_same(c.match_label_keys.as_ref(), labels);
         Self {
             max_skew: c.max_skew,
             topology_key: c.topology_key.as_str().into(),
-            selector: Selector::new(c.label_selector.as_ref()).and_same(c.match_label_keys.as_ref(), labels),
+            selector: if selector.is_everything() {
+                Selector::nothing()
+            } else {
+                selector
+            },
             min_domains: c.min_domains.unwrap_or(1),
             required: c.when_unsatisfiable == "DoNotSchedule",
             honor_affinity: c.node_affinity_policy.as_deref() != Some("Ignore"),
