@@ -9,8 +9,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::framework::plugins::{PLUGINS, PluginSet};
+use crate::framework::plugins::{PLUGINS, PluginSet, Row};
 pub use crate::model::Millis;
+use crate::model::class::Requirements;
 use crate::model::hint::Change;
 use crate::model::pod::{Pod, Uid};
 
@@ -55,7 +56,8 @@ pub enum Failure {
 struct Entry {
     pod: Arc<Pod>,
     attempts: u32,
-    queued_at: Millis,
+    /// Taken when it arrives, and again when an attempt fails, so that pods that keep failing starve no others.
+    turn: u64,
     first_seen: Millis,
     /// When its last attempt failed.
     failed_at: Millis,
@@ -63,17 +65,35 @@ struct Entry {
     sub_queue: SubQueue,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+impl Entry {
+    fn rank(&self) -> Rank {
+        (Reverse(self.pod.class.priority), self.turn)
+    }
+}
+
+/// The times say when the pod leaves the sub-queue by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SubQueue {
-    Active(ActiveKey),
-    Backoff(BackoffKey),
-    Unschedulable,
+    Active,
+    /// Woken during its backoff. It may go early when no pod is active.
+    Woken(Millis),
+    /// Backing off after an error.
+    Backoff(Millis),
+    Unschedulable(Millis),
     Gated,
 }
 
-type ActiveKey = (Reverse<i32>, Millis, u64);
-/// Expiry; whether the pod may not go before that even when nothing else is to do.
-type BackoffKey = (Millis, bool, u64);
+/// The smallest goes first.
+type Rank = (Reverse<i32>, u64);
+
+/// Why a pod is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It is new, a change has woken it, or its last attempt ended with an error.
+    Event,
+    /// It was refused long ago, and no change has woken it since.
+    SlowPass,
+}
 
 /// A pod taken from the queue.
 #[derive(Clone, Debug)]
@@ -88,10 +108,12 @@ pub struct Popped {
 pub struct Queue {
     backoff: Backoff,
     entries: HashMap<Uid, Entry>,
-    active: BTreeSet<(ActiveKey, Uid)>,
-    backing_off: BTreeSet<(BackoffKey, Uid)>,
-    unschedulable: BTreeSet<Uid>,
-    sequence: u64,
+    active: BTreeSet<(Rank, Uid)>,
+    woken: BTreeSet<(Rank, Uid)>,
+    /// Also has the pods of `woken`.
+    backing_off: BTreeSet<(Millis, Uid)>,
+    unschedulable: BTreeSet<(Millis, Uid)>,
+    last_turn: u64,
 }
 
 /// Pods per sub-queue, for metrics.
@@ -114,29 +136,23 @@ impl Queue {
 
     /// A pending pod appeared or changed.
     pub fn upsert(&mut self, pod: Arc<Pod>, gated: bool, now: Millis) {
-        let uid = pod.uid.clone();
-        let Some(mut entry) = self.take(&uid) else {
-            let entry = Entry {
-                pod,
-                attempts: 0,
-                queued_at: now,
-                first_seen: now,
-                failed_at: 0,
-                refused_by: PluginSet::default(),
-                sub_queue: SubQueue::Gated,
-            };
-            self.activate_or_gate(uid, entry, if gated { None } else { Some(now) });
-            return;
-        };
-        let was = entry.sub_queue.clone();
+        let mut entry = self.take(&pod.uid).unwrap_or_else(|| Entry {
+            pod: pod.clone(),
+            attempts: 0,
+            turn: self.next_turn(),
+            first_seen: now,
+            failed_at: 0,
+            refused_by: PluginSet::default(),
+            sub_queue: SubQueue::Active,
+        });
         let changed = entry.pod.class.id != pod.class.id;
         entry.pod = pod;
-        match was {
-            _ if gated => self.activate_or_gate(uid, entry, None),
-            SubQueue::Gated => self.activate_or_gate(uid, entry, Some(now)),
+        match entry.sub_queue {
+            _ if gated => self.put(entry, SubQueue::Gated),
+            SubQueue::Gated => self.put(entry, SubQueue::Active),
             // A change of the pod itself may be what it lacked.
-            SubQueue::Unschedulable if changed => self.wake(uid, entry, now),
-            sub_queue => self.put(uid, entry, sub_queue),
+            SubQueue::Unschedulable(_) if changed => self.wake(entry, now),
+            sub_queue => self.put(entry, sub_queue),
         }
     }
 
@@ -150,99 +166,89 @@ impl Queue {
     /// When none is active, one that backs off after a refusal (not after an error) goes early: there is nothing
     /// better to do.
     pub fn pop(&mut self, now: Millis) -> Option<Popped> {
-        self.flush(now);
-        let early = || {
-            self.backing_off
-                .iter()
-                .find(|((_, strict, _), _)| !strict)
-                .map(|(_, uid)| uid)
-        };
-        let uid = self.active.first().map(|(_, uid)| uid).or_else(early)?.clone();
+        self.pop_with_cause(now).map(|(popped, _)| popped)
+    }
+
+    /// A pod that is due for the slow pass stays among the refused ones until it is popped, so that a change can
+    /// still wake it.
+    pub(crate) fn pop_with_cause(&mut self, now: Millis) -> Option<(Popped, Cause)> {
+        self.end_backoffs(now);
+        let overdue = self.unschedulable.first().filter(|(due, _)| *due <= now);
+        let overdue = overdue.map(|(_, uid)| (self.entries[uid].rank(), uid.clone()));
+        let ready = self.active.first().cloned().into_iter().chain(overdue).min();
+        let (_, uid) = ready.or_else(|| self.woken.first().cloned())?;
         let entry = self.take(&uid)?;
-        Some(Popped {
+        let cause = match entry.sub_queue {
+            SubQueue::Unschedulable(_) => Cause::SlowPass,
+            _ => Cause::Event,
+        };
+        let popped = Popped {
             pod: entry.pod,
             attempts: entry.attempts + 1,
             first_seen: entry.first_seen,
-        })
+        };
+        Some((popped, cause))
     }
 
     /// Puts a popped pod back after a failure.
     pub fn requeue(&mut self, popped: Popped, failure: Failure, now: Millis) {
-        let Popped {
-            pod,
-            attempts,
-            first_seen,
-        } = popped;
-        let uid = pod.uid.clone();
-        let refused_by = if let Failure::Refused(set) = failure {
-            set
-        } else {
-            PluginSet::ALL
+        let wait = self.backoff.after(popped.attempts);
+        let (refused_by, sub_queue) = match failure {
+            Failure::Refused(plugins) => {
+                let wait = wait.max(self.backoff.unschedulable_max.as_millis() as Millis);
+                (plugins, SubQueue::Unschedulable(now + wait))
+            }
+            Failure::Error => (PluginSet::ALL, SubQueue::Backoff(now + wait)),
         };
-        let sub_queue = SubQueue::Unschedulable;
         let entry = Entry {
-            pod,
-            attempts,
-            queued_at: now,
-            first_seen,
+            pod: popped.pod,
+            attempts: popped.attempts,
+            turn: self.next_turn(),
+            first_seen: popped.first_seen,
             failed_at: now,
             refused_by,
-            sub_queue: sub_queue.clone(),
+            sub_queue,
         };
-        match failure {
-            Failure::Refused(_) => self.put(uid, entry, sub_queue),
-            Failure::Error => self.back_off(uid, entry, true),
-        }
+        self.put(entry, sub_queue);
     }
 
     /// Wakes the refused pods that a change may help.
     pub fn notice(&mut self, change: Change, now: Millis) {
-        let helps = |entry: &Entry| {
+        self.wake_if(now, |row, pod| (row.hint)(&change, pod));
+    }
+
+    /// Wakes the pods for which `helps` holds with one of the plugins that refused them.
+    pub(crate) fn wake_if(&mut self, now: Millis, helps: impl Fn(&Row, &Requirements) -> bool) {
+        let is_helped = |entry: &Entry| {
+            let mut rows = PLUGINS.iter().enumerate();
             entry.refused_by == PluginSet::ALL
-                || PLUGINS
-                    .iter()
-                    .enumerate()
-                    .any(|(at, row)| entry.refused_by.contains(at) && (row.hint)(&change, &entry.pod.class))
+                || rows.any(|(at, row)| entry.refused_by.contains(at) && helps(row, &entry.pod.class))
         };
-        let woken: Vec<Uid> = self
-            .unschedulable
-            .iter()
-            .filter(|uid| self.entries.get(uid).is_some_and(helps))
-            .cloned()
-            .collect();
-        for uid in woken {
-            if let Some(entry) = self.take(&uid) {
-                self.wake(uid, entry, now);
-            }
+        let refused = self.unschedulable.iter().map(|(_, uid)| uid);
+        for uid in Vec::from_iter(refused.filter(|uid| is_helped(&self.entries[*uid])).cloned()) {
+            self.activate(&uid, now);
         }
     }
 
     /// Wakes one refused pod.
     pub fn activate(&mut self, uid: &Uid, now: Millis) {
-        if self.unschedulable.contains(uid)
-            && let Some(entry) = self.take(uid)
-        {
-            self.wake(uid.clone(), entry, now);
+        if let Some(entry) = self.take_refused(uid) {
+            self.wake(entry, now);
         }
     }
 
     /// Treats a refused pod as if its attempt had just ended with an error.
     pub(crate) fn retry_after_backoff(&mut self, uid: &Uid, now: Millis) {
-        if self.unschedulable.contains(uid)
-            && let Some(mut entry) = self.take(uid)
-        {
-            entry.failed_at = now;
-            self.back_off(uid.clone(), entry, true);
+        if let Some(entry) = self.take_refused(uid) {
+            let end = now + self.backoff.after(entry.attempts);
+            self.put(entry, SubQueue::Backoff(end));
         }
     }
 
     /// When `pop` may next give a pod that it does not give now; `None` when only a change can bring one.
     pub fn next_due(&self) -> Option<Millis> {
-        let backoff = self.backing_off.first().map(|((at, ..), _)| *at);
-        let max = self.backoff.unschedulable_max.as_millis() as u64;
-        let waiting = self.unschedulable.iter().filter_map(|uid| self.entries.get(uid));
-        let stale = waiting.map(|e| e.failed_at + max).min();
-        backoff.into_iter().chain(stale).min()
+        let firsts = [self.backing_off.first(), self.unschedulable.first()];
+        firsts.into_iter().flatten().map(|(due, _)| *due).min()
     }
 
     /// A waiting pod.
@@ -267,59 +273,37 @@ impl Queue {
         }
     }
 
-    /// Moves pods whose backoff ended, and those refused long ago, to the active ones.
-    fn flush(&mut self, now: Millis) {
-        while let Some(((at, ..), uid)) = self.backing_off.first()
-            && *at <= now
+    fn next_turn(&mut self) -> u64 {
+        self.last_turn += 1;
+        self.last_turn
+    }
+
+    fn end_backoffs(&mut self, now: Millis) {
+        while let Some((end, uid)) = self.backing_off.first()
+            && *end <= now
+            && let Some(entry) = self.take(&uid.clone())
         {
-            let uid = uid.clone();
-            if let Some(entry) = self.take(&uid) {
-                self.activate_or_gate(uid, entry, Some(now));
-            }
-        }
-        let max = self.backoff.unschedulable_max.as_millis() as u64;
-        let stale = |uid: &&Uid| self.entries.get(*uid).is_some_and(|e| e.failed_at + max <= now);
-        let stale: Vec<Uid> = self.unschedulable.iter().filter(stale).cloned().collect();
-        for uid in stale {
-            if let Some(entry) = self.take(&uid) {
-                self.wake(uid, entry, now);
-            }
+            self.put(entry, SubQueue::Active);
         }
     }
 
-    /// Active, or backing off where its backoff has not ended.
-    fn wake(&mut self, uid: Uid, entry: Entry, now: Millis) {
-        if entry.failed_at + self.backoff.after(entry.attempts) > now {
-            self.back_off(uid, entry, false);
-        } else {
-            self.activate_or_gate(uid, entry, Some(now));
+    fn wake(&mut self, entry: Entry, now: Millis) {
+        match entry.failed_at + self.backoff.after(entry.attempts) {
+            end if end > now => self.put(entry, SubQueue::Woken(end)),
+            _ => self.put(entry, SubQueue::Active),
         }
     }
 
-    fn back_off(&mut self, uid: Uid, entry: Entry, strict: bool) {
-        self.sequence += 1;
-        let at = entry.failed_at + self.backoff.after(entry.attempts);
-        self.put(uid, entry, SubQueue::Backoff((at, strict, self.sequence)));
-    }
-
-    /// Active since `now`, or gated.
-    fn activate_or_gate(&mut self, uid: Uid, entry: Entry, now: Option<Millis>) {
-        let sub_queue = match now {
-            None => SubQueue::Gated,
-            Some(now) => {
-                self.sequence += 1;
-                let queued_at = if entry.attempts == 0 { entry.queued_at } else { now };
-                SubQueue::Active((Reverse(entry.pod.class.priority), queued_at, self.sequence))
+    fn put(&mut self, mut entry: Entry, sub_queue: SubQueue) {
+        let uid = entry.pod.uid.clone();
+        match sub_queue {
+            SubQueue::Active => _ = self.active.insert((entry.rank(), uid.clone())),
+            SubQueue::Woken(end) => {
+                self.woken.insert((entry.rank(), uid.clone()));
+                self.backing_off.insert((end, uid.clone()));
             }
-        };
-        self.put(uid, entry, sub_queue);
-    }
-
-    fn put(&mut self, uid: Uid, mut entry: Entry, sub_queue: SubQueue) {
-        match &sub_queue {
-            SubQueue::Active(key) => _ = self.active.insert((*key, uid.clone())),
-            SubQueue::Backoff(key) => _ = self.backing_off.insert((*key, uid.clone())),
-            SubQueue::Unschedulable => _ = self.unschedulable.insert(uid.clone()),
+            SubQueue::Backoff(end) => _ = self.backing_off.insert((end, uid.clone())),
+            SubQueue::Unschedulable(due) => _ = self.unschedulable.insert((due, uid.clone())),
             SubQueue::Gated => {}
         }
         entry.sub_queue = sub_queue;
@@ -327,14 +311,25 @@ impl Queue {
     }
 
     fn take(&mut self, uid: &Uid) -> Option<Entry> {
-        let entry = self.entries.remove(uid)?;
-        match &entry.sub_queue {
-            SubQueue::Active(key) => _ = self.active.remove(&(*key, uid.clone())),
-            SubQueue::Backoff(key) => _ = self.backing_off.remove(&(*key, uid.clone())),
-            SubQueue::Unschedulable => _ = self.unschedulable.remove(uid),
+        let (uid, entry) = self.entries.remove_entry(uid)?;
+        match entry.sub_queue {
+            SubQueue::Active => _ = self.active.remove(&(entry.rank(), uid)),
+            SubQueue::Woken(end) => {
+                self.woken.remove(&(entry.rank(), uid.clone()));
+                self.backing_off.remove(&(end, uid));
+            }
+            SubQueue::Backoff(end) => _ = self.backing_off.remove(&(end, uid)),
+            SubQueue::Unschedulable(due) => _ = self.unschedulable.remove(&(due, uid)),
             SubQueue::Gated => {}
         }
         Some(entry)
+    }
+
+    fn take_refused(&mut self, uid: &Uid) -> Option<Entry> {
+        match self.entries.get(uid)?.sub_queue {
+            SubQueue::Unschedulable(_) => self.take(uid),
+            _ => None,
+        }
     }
 }
 
@@ -408,7 +403,12 @@ mod tests {
         let popped = queue.pop(0).unwrap();
         queue.requeue(popped, fit(), 0);
         assert_eq!(queue.next_due(), Some(300_000));
-        assert_eq!(pop(&mut queue, 300_000).as_deref(), Some("a"));
+        assert_eq!(pop(&mut queue, 299_999), None);
+        let (popped, cause) = queue.pop_with_cause(300_000).unwrap();
+        assert_eq!(cause, Cause::SlowPass);
+        queue.requeue(popped, fit(), 300_000);
+        queue.notice(Change::NodeAdded(&node("n", "{}")), 700_000);
+        assert_eq!(queue.pop_with_cause(700_000).unwrap().1, Cause::Event);
     }
 
     #[test]

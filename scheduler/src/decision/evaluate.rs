@@ -12,7 +12,7 @@ use crate::decision::nominations::Nominations;
 use crate::extenders::Advice;
 use crate::framework::columns::Columns;
 use crate::framework::plugins::{
-    Cycle, EXTENDERS_ROW, NodeView, PLUGINS, Verdict, dynamic_resources, volume_binding,
+    Cycle, EXTENDERS_ROW, NodeView, PLUGINS, Verdict, dynamic_resources, pod_topology_spread, volume_binding,
 };
 use crate::framework::profile::{EnabledFilter, EnabledScore, Profile};
 use crate::model::class::Class;
@@ -196,7 +196,9 @@ pub fn shift_all(
     by: i32,
 ) {
     for enabled in &profile.cluster_filters {
-        for pod in pods {
+        // PodTopologySpread has not counted the terminating pods.
+        let is_spread = PLUGINS[enabled.row].name == pod_topology_spread::ROW.name;
+        for pod in pods.iter().filter(|pod| !(is_spread && pod.deleting)) {
             enabled.filter.shift(cycle, class, node, &pod.class, by);
         }
     }

@@ -12,7 +12,7 @@ use crate::cache::cluster::NodeIndex;
 use crate::cache::objects::{Budget, ObjectKey};
 use crate::decision::diagnosis::{Diagnosis, histogram};
 use crate::decision::evaluate::{Input, full_check, shift_all};
-use crate::framework::plugins::{Cycle, NodeView, Reason};
+use crate::framework::plugins::{Cycle, NodeView, PluginSet, Reason};
 use crate::model::node::Node;
 use crate::model::pod::Pod;
 
@@ -34,6 +34,17 @@ const NO_VICTIMS: Reason = Reason::Borrowed("No preemption victims found for inc
 
 /// The best candidate, or upstream's words for why there is none.
 pub fn preempt(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Result<Candidate, String> {
+    choose(input, pod, diagnosis, &mut PluginSet::default())
+}
+
+/// Like [`preempt`]. Adds to `refused_by` the plugins that refuse a node even without its victims, because a change
+/// that concerns them may make preemption possible.
+pub(crate) fn choose(
+    input: Input,
+    pod: &Pod,
+    diagnosis: &Diagnosis,
+    refused_by: &mut PluginSet,
+) -> Result<Candidate, String> {
     if !pod.class.preempts {
         return Err("not eligible due to preemptionPolicy=Never.".into());
     }
@@ -55,7 +66,7 @@ pub fn preempt(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Result<Candida
         input.tie_break as usize % helpable.len()
     };
     for node in helpable.iter().cycle().skip(start).take(helpable.len()) {
-        match try_node(input, &mut cycle, pod, *node) {
+        match try_node(input, &mut cycle, pod, *node, refused_by) {
             Ok(candidate) => candidates.push(candidate),
             Err(why) => reasons.extend(why),
         }
@@ -99,7 +110,13 @@ fn waits_for_victims(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> bool {
 }
 
 /// The fewest victims on one node: take all pods of lower priority away, then put back each that may stay.
-fn try_node(input: Input, cycle: &mut Cycle, pod: &Pod, index: NodeIndex) -> Result<Candidate, Vec<Reason>> {
+fn try_node(
+    input: Input,
+    cycle: &mut Cycle,
+    pod: &Pod,
+    index: NodeIndex,
+    refused_by: &mut PluginSet,
+) -> Result<Candidate, Vec<Reason>> {
     let mut node: Node = input.cluster.node(index).clone();
     let ahead = input.nominations.ahead_of(pod, &node.name);
     let mut lower: Vec<Arc<Pod>> = node
@@ -115,10 +132,15 @@ fn try_node(input: Input, cycle: &mut Cycle, pod: &Pod, index: NodeIndex) -> Res
     for victim in &lower {
         node.remove_pod(&victim.uid);
     }
-    ahead.iter().for_each(|p| node.add_pod(p.clone()));
     shift_all(input.profile, cycle, &pod.class, index, &lower, -1);
+    // The pod must fit without the nominated pods too, because they may never come.
+    let (mut verdict, mut row) =
+        full_check(input.profile, cycle, &pod.class, NodeView { index, node: &node });
+    ahead.iter().for_each(|p| node.add_pod(p.clone()));
     shift_all(input.profile, cycle, &pod.class, index, &ahead, 1);
-    let (verdict, _) = full_check(input.profile, cycle, &pod.class, NodeView { index, node: &node });
+    if verdict.fits() && !ahead.is_empty() {
+        (verdict, row) = full_check(input.profile, cycle, &pod.class, NodeView { index, node: &node });
+    }
     let result = if verdict.fits() {
         let mut victims = Vec::new();
         let mut violations = 0;
@@ -130,6 +152,7 @@ fn try_node(input: Input, cycle: &mut Cycle, pod: &Pod, index: NodeIndex) -> Res
         }
         Ok((victims, violations))
     } else {
+        refused_by.insert(row);
         Err(verdict.reasons().to_vec())
     };
     // The cycle is shared by all trials: leave it as it was found.

@@ -22,13 +22,13 @@ use crate::decision::nominations::Nominations;
 use crate::decision::preemption::{self, Candidate};
 use crate::extenders::Advice;
 use crate::framework::columns::{Columns, ColumnsCache};
-use crate::framework::plugins::{PLUGINS, dynamic_resources};
+use crate::framework::plugins::{PLUGINS, PluginSet, Row, dynamic_resources, pod_topology_spread};
 use crate::framework::profile::Profile;
-use crate::model::class::{ClassId, Classes};
+use crate::model::class::{ClassId, Classes, Requirements};
 use crate::model::hint::Change;
 use crate::model::node::Node;
 use crate::model::pod::{Pod, Uid};
-use crate::queue::{Backoff, Failure, Millis, Popped, Queue};
+use crate::queue::{Backoff, Cause, Failure, Millis, Popped, Queue};
 
 /// What is to be done about one pod.
 #[derive(Clone, Debug)]
@@ -84,8 +84,8 @@ impl Scheduler {
     /// A scheduler of an empty cluster.
     pub fn new(profiles: Vec<Profile>, backoff: Backoff) -> Self {
         let mut cluster = Cluster::default();
-        cluster.want_topology(crate::framework::plugins::pod_topology_spread::HOSTNAME);
-        cluster.want_topology(crate::framework::plugins::pod_topology_spread::ZONE);
+        cluster.want_topology(pod_topology_spread::HOSTNAME);
+        cluster.want_topology(pod_topology_spread::ZONE);
         for constraint in profiles
             .iter()
             .flat_map(|p| p.args.default_constraints.iter().flatten())
@@ -117,6 +117,17 @@ impl Scheduler {
                 }
             }
             Observed::Object(change) => {
+                if let ObjectChange::Selector(kind, key, selector) = &change
+                    && self
+                        .cluster
+                        .objects
+                        .selectors
+                        .get(kind)
+                        .and_then(|all| all.get(key))
+                        != selector.as_ref()
+                {
+                    self.spread_counts_changed(&key.0, now);
+                }
                 let is_class = matches!(change, ObjectChange::Devices(DeviceChange::Class(..)));
                 if let Some(change) = change.apply(&mut self.cluster.objects) {
                     self.queue.notice(change, now);
@@ -133,6 +144,14 @@ impl Scheduler {
         if let Some(change) = detail.apply(&mut self.cluster.objects, &mut self.cluster.details) {
             self.queue.notice(change, now);
         }
+    }
+
+    /// Only PodTopologySpread reads the selectors of Services and controllers, and whether a pod is terminating.
+    fn spread_counts_changed(&mut self, namespace: &str, now: Millis) {
+        let helps = |row: &Row, pod: &Requirements| {
+            row.name == pod_topology_spread::ROW.name && *pod.namespace == *namespace
+        };
+        self.queue.wake_if(now, helps);
     }
 
     /// The verdicts of NodeResourcesFit depend on which resources the device classes provide.
@@ -203,10 +222,11 @@ impl Scheduler {
         self.assumed.remove(&pod.uid);
         let before = self.node_of.insert(pod.uid.clone(), node.into());
         let before = before.and_then(|old| self.cluster.remove_pod(&old, &pod.uid));
-        let class = pod.class.clone();
+        let (class, deleting) = (pod.class.clone(), pod.deleting);
         self.cluster.add_pod(pod);
         match before {
-            Some(before) if before.class.id == class.id => {}
+            Some(before) if before.class.id == class.id && before.deleting == deleting => {}
+            Some(before) if before.class.id == class.id => self.spread_counts_changed(&class.namespace, now),
             Some(before) => {
                 self.queue
                     .notice(Change::PodRemoved { class: &before.class }, now);
@@ -284,10 +304,20 @@ impl Scheduler {
 
     /// Takes the next pod from the queue. It must be decided on or requeued before the next event is observed.
     pub fn next(&mut self, now: Millis) -> Option<Popped> {
+        self.next_with_cause(now).map(|(popped, _)| popped)
+    }
+
+    pub(crate) fn next_with_cause(&mut self, now: Millis) -> Option<(Popped, Cause)> {
         if self.cluster.objects.devices.expire(now) {
             self.queue.notice(Change::Devices, now);
         }
-        self.queue.pop(now)
+        self.queue.pop_with_cause(now)
+    }
+
+    /// When a pod may be ready without an event.
+    pub(crate) fn next_due(&self) -> Option<Millis> {
+        let devices = self.cluster.objects.devices.next_expiry();
+        self.queue.next_due().into_iter().chain(devices).min()
     }
 
     /// The nodes that the extenders are asked about.
@@ -373,16 +403,14 @@ impl Scheduler {
                 }
             }
             Err(diagnosis) => {
-                let preempted = self.preempt(input, &pod, &diagnosis);
-                self.refuse(popped, diagnosis, preempted, now)
+                let mut refused_by = diagnosis.plugins();
+                let preempted = (input.profile.preempts && diagnosis.total > 0)
+                    .then(|| preemption::choose(input, &pod, &diagnosis, &mut refused_by));
+                self.refuse(popped, diagnosis, refused_by, preempted, now)
             }
         };
         self.columns[at].put(id, columns);
         decision
-    }
-
-    fn preempt(&self, input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Option<Result<Candidate, String>> {
-        (input.profile.preempts && diagnosis.total > 0).then(|| preemption::preempt(input, pod, diagnosis))
     }
 
     fn assume(&mut self, popped: Popped, node: &str, now: Millis) {
@@ -404,6 +432,7 @@ impl Scheduler {
         &mut self,
         popped: Popped,
         diagnosis: Diagnosis,
+        refused_by: PluginSet,
         preempted: Option<Result<Candidate, String>>,
         now: Millis,
     ) -> Decision {
@@ -415,7 +444,7 @@ impl Scheduler {
                 diagnosis.message(Some("deallocating a ResourceClaim")),
                 Nomination::Keep,
             ),
-            None => (diagnosis.message(None), Nomination::Keep),
+            None => (diagnosis.message(None), Nomination::Clear),
             Some(Ok(candidate)) => {
                 let node = self.cluster.node(candidate.node).name.clone();
                 // Pods of lower priority that hoped for this node look for another one.
@@ -436,11 +465,7 @@ impl Scheduler {
             Some(Err(why)) => {
                 // The first half is the answer of DynamicResources, which has nothing to give back.
                 let after = format!("no new claims to deallocate, preemption: {why}");
-                let keeps = why.starts_with("not eligible");
-                if !keeps {
-                    self.end_nomination(&pod.uid, None, now);
-                }
-                let nomination = if keeps {
+                let nomination = if why.starts_with("not eligible") {
                     Nomination::Keep
                 } else {
                     Nomination::Clear
@@ -448,8 +473,10 @@ impl Scheduler {
                 (diagnosis.message(Some(&after)), nomination)
             }
         };
-        self.queue
-            .requeue(popped, Failure::Refused(diagnosis.plugins()), now);
+        if nomination == Nomination::Clear {
+            self.end_nomination(&pod.uid, None, now);
+        }
+        self.queue.requeue(popped, Failure::Refused(refused_by), now);
         Decision::Refuse {
             pod,
             message,
@@ -469,9 +496,9 @@ impl Scheduler {
         victims
     }
 
-    /// The driver could not make room for a pod, and did not delete the `spared` victims. The pod is tried again after
-    /// its backoff, and so are the other pods that waited for these victims.
-    pub(crate) fn making_room_failed(&mut self, uid: &Uid, spared: &[Arc<Pod>], now: Millis) {
+    /// A write for a refused pod failed, and the `spared` victims were not deleted. The pod is tried again after its
+    /// backoff, and so are the other pods that waited for these victims.
+    pub(crate) fn refusal_failed(&mut self, uid: &Uid, spared: &[Arc<Pod>], now: Millis) {
         for victim in spared {
             self.cluster.details.preempted.remove(&victim.uid);
         }
@@ -485,7 +512,8 @@ impl Scheduler {
 
     /// The binding of a pod ended. After a failure the pod is tried again.
     pub fn bound(&mut self, uid: &Uid, success: bool, now: Millis) {
-        if let Some(reservation) = self.cluster.objects.reservations.remove(uid) {
+        let reservation = self.cluster.objects.reservations.remove(uid);
+        if let Some(reservation) = &reservation {
             self.cluster
                 .objects
                 .devices
@@ -503,7 +531,11 @@ impl Scheduler {
         self.node_of.remove(uid);
         self.cluster.details.preempted.remove(uid);
         let removed = self.cluster.remove_pod(&assumed.node, uid);
-        if !assumed.popped.pod.deleting {
+        let pod = &assumed.popped.pod;
+        if !pod.deleting {
+            // Otherwise the victims' replacements take the room, and are preempted in turn.
+            let nominated = pod.nominated_node.as_deref().filter(|_| reservation.is_none());
+            self.nominations.set(pod, nominated);
             self.queue.requeue(assumed.popped, Failure::Error, now);
         }
         if let Some(pod) = removed {

@@ -46,6 +46,7 @@ pub struct Metrics {
     sli_by_attempts: Family<AttemptsLabel, Histogram>,
     pub preemption_victims: Histogram,
     pub preemption_attempts: Counter,
+    pub(crate) scheduled_after_flush: Counter,
     pending: Family<QueueLabel, Gauge>,
 }
 
@@ -61,6 +62,7 @@ impl Metrics {
             sli_by_attempts: Family::new_with_constructor(|| histogram(exponential_buckets(0.01, 2.0, 20))),
             preemption_victims: histogram(exponential_buckets(1.0, 2.0, 7)),
             preemption_attempts: Counter::default(),
+            scheduled_after_flush: Counter::default(),
             pending: Family::default(),
         };
         let attempts = "Number of attempts to schedule pods, by the result";
@@ -98,6 +100,11 @@ impl Metrics {
             "scheduler_preemption_attempts",
             attempts,
             metrics.preemption_attempts.clone(),
+        );
+        registry.register(
+            "scheduler_pod_scheduled_after_flush",
+            "Pods that the periodic retry placed, although no event had woken them",
+            metrics.scheduled_after_flush.clone(),
         );
         let pending = "Number of pending pods, by the queue type";
         registry.register("scheduler_pending_pods", pending, metrics.pending.clone());

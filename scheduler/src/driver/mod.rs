@@ -33,10 +33,10 @@ use self::writes::BindError;
 use crate::cache::details::Detail;
 use crate::cache::reservation::Reservation;
 use crate::decision::scheduler::{Decision, Nomination, Scheduler};
-use crate::extenders::Extenders;
+use crate::extenders::{self, Extenders};
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
 use crate::model::pod::{Pod, Uid};
-use crate::queue::{Failure, Millis, Popped};
+use crate::queue::{Cause, Failure, Millis, Popped};
 
 /// The earlier name of `Context`.
 pub use self::Context as Surroundings;
@@ -127,7 +127,7 @@ impl Driver {
         if !self.may_decide() {
             return None;
         }
-        let due = self.scheduler.queue.next_due()?;
+        let due = self.scheduler.next_due()?;
         Some(Duration::from_millis(due.saturating_sub(self.now()).max(1)))
     }
 
@@ -143,8 +143,8 @@ impl Driver {
                 );
                 return;
             }
-            Input::NoRoomMade(uid, spared) => {
-                self.scheduler.making_room_failed(&uid, &spared, now);
+            Input::RefusalFailed(uid, spared) => {
+                self.scheduler.refusal_failed(&uid, &spared, now);
                 Message::Written(uid)
             }
         };
@@ -184,7 +184,7 @@ impl Driver {
     /// Decides on one pod and starts its writes; false when no pod is ready. Events wait while extenders are called.
     async fn decide_one(&mut self) -> bool {
         let began = Instant::now();
-        let Some(popped) = self.scheduler.next(self.now()) else {
+        let Some((popped, cause)) = self.scheduler.next_with_cause(self.now()) else {
             return false;
         };
         let (context, pod, attempts) = (self.context.clone(), popped.pod.clone(), popped.attempts);
@@ -203,6 +203,9 @@ impl Driver {
             }
         };
         context.metrics.algorithm.observe(began.elapsed().as_secs_f64());
+        if cause == Cause::SlowPass && matches!(decision, Decision::Bind { .. }) {
+            report_missing_wake_up(&context, &pod);
+        }
         let waiter = match &mut decision {
             Decision::Bind {
                 reservation: Some(reservation),
@@ -218,7 +221,7 @@ impl Driver {
         self.writes += usize::from(waiter.is_none());
         self.write(
             pod.uid.clone(),
-            carry_out(context, decision, waiter, began, attempts),
+            carry_out(context, decision, waiter, began, attempts, cause),
         );
         true
     }
@@ -261,6 +264,7 @@ async fn carry_out(
     waiter: Option<Waiter>,
     began: Instant,
     attempts: u32,
+    cause: Cause,
 ) -> Input {
     match decision {
         Decision::Bind {
@@ -274,7 +278,8 @@ async fn carry_out(
                     Box::pin(bind_reserved(&context, &pod, &reservation, waiter)).await
                 }
                 None => {
-                    report_binding(&context, &pod, &node, write_binding(&context, &pod, &node).await).await
+                    let result = write_binding(&context, &pod, &node).await;
+                    report_binding(&context, &pod, &node, result).await
                 }
             };
             count(&context, &pod, if success { "scheduled" } else { "error" }, began);
@@ -294,15 +299,17 @@ async fn carry_out(
         } => {
             count(&context, &pod, "unschedulable", began);
             // The nomination is written first, because it reserves the room that is about to be made.
-            report_refusal(&context, &pod, message, &nomination).await;
+            let is_reported = report_refusal(&context, &pod, message, &nomination, cause).await;
             let made = match (&nomination, deallocation) {
                 (Nomination::Node(node), _) => preempt(&context, &pod, node, victims).await,
                 (_, Some(claim)) => deallocate(&context, &pod, &claim).await,
                 _ => Ok(()),
             };
             match made {
-                Ok(()) => Input::Message(Message::Written(pod.uid.clone())),
-                Err(Spared(victims)) => Input::NoRoomMade(pod.uid.clone(), victims),
+                Ok(()) if is_reported => Input::Message(Message::Written(pod.uid.clone())),
+                // Autoscalers add nodes only for pods whose status says that they are unschedulable.
+                Ok(()) => Input::RefusalFailed(pod.uid.clone(), Vec::new()),
+                Err(Spared(victims)) => Input::RefusalFailed(pod.uid.clone(), victims),
             }
         }
     }
@@ -322,10 +329,13 @@ fn count(context: &Context, pod: &Pod, result: &'static str, began: Instant) {
 }
 
 async fn write_binding(context: &Context, pod: &Pod, node: &str) -> Result<(), BindError> {
-    match context.extenders.binder(pod) {
-        Some(extender) => Ok(extender.bind(pod, node).await?),
-        None => writes::bind(&context.client, pod, node).await,
+    if let Some(extender) = context.extenders.binder(pod) {
+        match extender.bind(pod, node).await {
+            Err(error) if extender.is_ignorable() => extenders::log_skipped(error),
+            result => return Ok(result?),
+        }
     }
+    writes::bind(&context.client, pod, node).await
 }
 
 /// Binds a pod once its volumes and devices are ready. Returns whether it is bound.
@@ -338,9 +348,7 @@ async fn bind_reserved(
     let (node, signals) = (&*reservation.node, waiter.signals.clone());
     waiter.acquire().await;
     // Tells autoscalers, and a restarted scheduler, that the node is taken while volumes and devices are prepared.
-    let nomination =
-        serde_json::json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}});
-    write_status(context, pod, Some(nomination)).await;
+    write_status(context, pod, Some(writes::nomination_patch(pod, Some(node)))).await;
     let prepared = tokio::select! {
         prepared = prebind::prepare(&context.client, pod, reservation, &mut waiter) => Some(prepared),
         () = signals.cancelled.notified() => None,
@@ -348,13 +356,18 @@ async fn bind_reserved(
     let Some(prepared) = prepared.filter(|_| signals.end_wait()) else {
         let note = "the pod was deleted or preempted while its volumes and devices were being prepared";
         record_failure(context, pod, note.to_owned());
+        write_status(context, pod, Some(writes::nomination_patch(pod, None))).await;
         return false;
     };
     // A timeout ends the wait without a permit.
     waiter.acquire().await;
     let result = match prepared {
         Ok(()) => write_binding(context, pod, node).await,
-        Err(error) => Err(error.into()),
+        Err(error) => {
+            // The next attempt would prefer the nominated node, where provisioning may fail for ever.
+            write_status(context, pod, Some(writes::nomination_patch(pod, None))).await;
+            Err(error.into())
+        }
     };
     report_binding(context, pod, node, result).await
 }
@@ -400,11 +413,31 @@ async fn report_error(context: &Context, pod: &Arc<Pod>, error: String) {
     write_status(context, pod, patch).await;
 }
 
-async fn report_refusal(context: &Context, pod: &Pod, message: String, nomination: &Nomination) {
+/// Returns whether the pod's status has the refusal. A slow pass that changes nothing makes no request.
+async fn report_refusal(
+    context: &Context,
+    pod: &Pod,
+    message: String,
+    nomination: &Nomination,
+    cause: Cause,
+) -> bool {
     tracing::debug!(pod = pod.full_name(), message, "unschedulable");
     let patch = writes::refusal_patch(pod, "Unschedulable", &message, nomination, jiff::Timestamp::now());
-    record_failure(context, pod, message);
-    write_status(context, pod, patch).await;
+    if patch.is_some() || cause == Cause::Event {
+        record_failure(context, pod, message);
+    }
+    write_status(context, pod, patch).await
+}
+
+/// The slow pass has placed a pod. No watch shows the state of extenders, so that is expected for their pods.
+fn report_missing_wake_up(context: &Context, pod: &Pod) {
+    context.metrics.scheduled_after_flush.inc();
+    if !context.extenders.are_interested(pod) {
+        tracing::warn!(
+            pod = pod.full_name(),
+            "the slow pass found work: no event woke a pod that fits"
+        );
+    }
 }
 
 fn record_failure(context: &Context, pod: &Pod, note: String) {
@@ -453,10 +486,16 @@ async fn deallocate(context: &Context, pod: &Pod, claim: &ResourceClaim) -> Resu
     })
 }
 
-async fn write_status(context: &Context, pod: &Pod, patch: Option<serde_json::Value>) {
-    let Some(patch) = patch else { return };
-    if let Err(error) = writes::patch_status(&context.client, pod, patch).await {
-        let error = keelson_base::error::chain(&error);
+/// Returns false if the write failed.
+async fn write_status(context: &Context, pod: &Pod, patch: Option<serde_json::Value>) -> bool {
+    let Some(patch) = patch else { return true };
+    let written = writes::patch_status(&context.client, pod, patch).await;
+    if let Err(error) = &written {
+        let error = keelson_base::error::chain(error);
         tracing::warn!(pod = pod.full_name(), error, "cannot write the pod's status");
     }
+    written.is_ok()
 }
+
+#[cfg(test)]
+mod tests;

@@ -79,6 +79,13 @@ impl Recorder {
         Self { sender }
     }
 
+    /// A recorder that writes nothing, and what it is given.
+    #[cfg(test)]
+    pub(super) fn unconnected() -> (Self, mpsc::Receiver<Occurrence>) {
+        let (sender, receiver) = mpsc::channel(RECORDED_MAX);
+        (Self { sender }, receiver)
+    }
+
     /// Records an occurrence; dropped when too many wait.
     pub fn record(&self, occurrence: Occurrence) {
         if self.sender.try_send(occurrence).is_err() {

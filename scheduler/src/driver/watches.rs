@@ -7,7 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use keelson_client::changes::{Change, Changes, changes, namespaced_key};
 use keelson_client::projection::Projected;
 use keelson_rules::kinds::DeviceTaintRule;
@@ -17,7 +17,7 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
 
 use super::pod_fields::SchedulingFields;
-use crate::cache::details::Detail;
+use crate::cache::details::{Attachment, Detail};
 use crate::cache::devices::DeviceChange;
 use crate::cache::objects::{Budget, ObjectKey, SelectorKind};
 use crate::cache::observed::{ObjectChange, Observed};
@@ -48,8 +48,8 @@ pub(crate) enum Input {
     Detail(Detail),
     /// What follows from the change of one object, with its name.
     Object(String, Vec<Input>),
-    /// Like `Message::Written`, but room could not be made for the pod. These victims were not deleted.
-    NoRoomMade(Uid, Vec<Arc<Pod>>),
+    /// Like `Message::Written`, but a write failed. These victims were not deleted.
+    RefusalFailed(Uid, Vec<Arc<Pod>>),
 }
 
 fn observed(event: Observed) -> [Input; 1] {
@@ -57,7 +57,7 @@ fn observed(event: Observed) -> [Input; 1] {
 }
 
 /// Kinds watched: the loop decides nothing before each of them is synced.
-pub const KINDS: usize = 14;
+pub const KINDS: usize = 15;
 
 /// Starts all watches, and forwards the events that a `Message` can hold.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
@@ -113,6 +113,7 @@ pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
         ObjectChange::Namespace(key.1, object.map(|n| Labels::new(n.metadata.labels.as_ref())))
     });
     storage(client, sender);
+    attachments(client, sender);
     devices(client, sender, DeviceChange::Claim);
     devices(client, sender, |key, slice| DeviceChange::Slice(key.1, slice));
     devices(client, sender, |key, class| DeviceChange::Class(key.1, class));
@@ -164,6 +165,34 @@ fn storage(client: &Client, sender: &mpsc::Sender<Input>) {
         let capacity = ObjectChange::Capacity(key.clone(), object.map(Capacity::new));
         (capacity, Some(Detail::FreeStorage(key, free)))
     });
+}
+
+fn attachments(client: &Client, sender: &mpsc::Sender<Input>) {
+    let all = changes(
+        Api::all(client.clone()),
+        watcher::Config::default(),
+        VolumeAttachment::name_any,
+    );
+    let event = |name: String, attachment| [Input::Detail(Detail::Attachment(name.into(), attachment))];
+    let apply = move |object: VolumeAttachment| {
+        let attachment = object
+            .spec
+            .source
+            .persistent_volume_name
+            .as_deref()
+            .map(|volume| Attachment {
+                node: object.spec.node_name.as_str().into(),
+                volume: volume.into(),
+            });
+        event(object.name_any(), attachment)
+    };
+    follow(
+        all,
+        sender,
+        apply,
+        move |name| event(name, None),
+        Input::Message(Message::Synced),
+    );
 }
 
 /// An API server of an earlier version has no rules, and may start to serve them at any time.

@@ -103,6 +103,10 @@ pub fn refusal_patch(
     (!status.is_empty()).then(|| json!({"metadata": {"uid": pod.uid.0}, "status": status}))
 }
 
+pub(super) fn nomination_patch(pod: &Pod, node: Option<&str>) -> Value {
+    json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}})
+}
+
 /// Patches a pod's status; a pod that is gone is no error.
 pub async fn patch_status(client: &Client, pod: &Pod, patch: Value) -> Result<(), kube::Error> {
     let pods: Objects<api::Pod> = Objects::new(client, Some(&pod.class.namespace));

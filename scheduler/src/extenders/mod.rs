@@ -115,12 +115,20 @@ impl Extender {
         Ok(result)
     }
 
+    pub(crate) fn is_ignorable(&self) -> bool {
+        self.config.ignorable
+    }
+
     /// Asks the extender to bind the pod.
     pub async fn bind(&self, pod: &Pod, node: &str) -> Result<(), ExtenderError> {
         let arguments = json!({"PodName": pod.name, "PodNamespace": pod.class.namespace, "PodUID": pod.uid.0,
             "Node": node});
         self.call(&self.config.bind_verb, &arguments).await.map(drop)
     }
+}
+
+pub(crate) fn log_skipped(error: ExtenderError) {
+    tracing::warn!(error = keelson_base::error::chain(&error), "skipping an extender");
 }
 
 impl Extenders {
@@ -168,9 +176,6 @@ impl Extenders {
             .iter()
             .filter(|extender| extender.is_interested(pod))
             .collect();
-        let skip = |error: ExtenderError| {
-            tracing::warn!(error = keelson_base::error::chain(&error), "skipping an extender")
-        };
         for extender in &interested {
             if extender.config.filter_verb.is_empty() || nodes.is_empty() {
                 continue;
@@ -183,7 +188,7 @@ impl Extenders {
                 .await
             {
                 Ok(result) => advice.apply_filter(&result, &mut nodes),
-                Err(error) if extender.config.ignorable => skip(error),
+                Err(error) if extender.config.ignorable => log_skipped(error),
                 Err(error) => return Err(error),
             }
         }
@@ -199,7 +204,7 @@ impl Extenders {
                 .await
             {
                 Ok(scores) => advice.add_scores(&scores, extender.config.weight),
-                Err(error) => skip(error),
+                Err(error) => log_skipped(error),
             }
         }
         Ok(advice)

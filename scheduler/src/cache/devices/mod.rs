@@ -141,6 +141,10 @@ impl Devices {
         }
     }
 
+    pub(crate) fn next_expiry(&self) -> Option<Millis> {
+        self.assumed.values().filter_map(|assumed| assumed.expires).min()
+    }
+
     /// Drops assumptions that the watch never confirmed. Returns whether there were any.
     pub fn expire(&mut self, now: Millis) -> bool {
         let before = self.assumed.len();

@@ -4,6 +4,8 @@ mod devices;
 mod nominations;
 mod preemption;
 mod storage;
+mod topology;
+mod wake_ups;
 
 use serde_json::{Value, json};
 

@@ -28,7 +28,8 @@ pub(super) const ROW: Row = Row {
         Change::PodRemoved { class } => {
             !pod.anti_affinity.is_empty() || !class.anti_affinity.is_empty() || !pod.affinity.is_empty()
         }
-        Change::NodeAdded(_) => true,
+        // The pods of a removed node no longer count in its domains.
+        Change::NodeAdded(_) | Change::NodeRemoved => true,
         Change::NodeUpdated { before, after } => before.labels != after.labels,
         Change::NamespaceLabels => true,
         _ => false,

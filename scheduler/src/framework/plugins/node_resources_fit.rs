@@ -26,9 +26,12 @@ pub(super) const ROW: Row = Row {
             score: Some(Box::new(score)),
         }
     },
-    hint: |change, pod| match change {
-        Change::NodeAdded(node) => may_fit(pod, node),
-        Change::NodeUpdated { before, after } => grew(before, after) && may_fit(pod, after),
+    // A node that is too full can still help, through preemption.
+    hint: |change, _| match change {
+        Change::NodeAdded(_) => true,
+        Change::NodeUpdated { before, after } => {
+            before.allocatable != after.allocatable || before.pods_allowed < after.pods_allowed
+        }
         // A finished or deleted pod frees its place in the count of pods at least.
         Change::PodRemoved { .. } => true,
         _ => false,
@@ -116,23 +119,6 @@ fn insufficient(pod: &Requirements, node: &Node, ignored: impl Fn(&str) -> bool)
         );
     }
     lacks
-}
-
-/// A DeviceClass may provide an extended resource that the node lacks.
-fn may_fit(pod: &Requirements, node: &Node) -> bool {
-    insufficient(pod, node, |name| {
-        name.contains('/') && node.allocatable.get(name) == 0
-    })
-    .is_empty()
-}
-
-fn grew(before: &Node, after: &Node) -> bool {
-    let (b, a) = (&before.allocatable, &after.allocatable);
-    after.pods_allowed > before.pods_allowed
-        || a.milli_cpu > b.milli_cpu
-        || a.memory > b.memory
-        || a.ephemeral_storage > b.ephemeral_storage
-        || a.scalars.iter().any(|(name, amount)| *amount > b.get(name))
 }
 
 impl Filter for Fit {

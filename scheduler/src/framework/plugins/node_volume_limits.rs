@@ -1,10 +1,11 @@
 //! NodeVolumeLimits: a CSI driver's volumes on a node are no more than the driver says it can have there.
 //!
 //! A volume counts once, however many pods use it. Claims that have no volume yet count for the driver that will make it.
-//! A driver can also demand that it is installed on the node.
+//! A volume that is still attached counts without a pod. A driver can also demand that it is installed on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::volume_restrictions::shares_volume;
 use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
 use crate::cache::objects::Objects;
 use crate::model::class::Requirements;
@@ -19,7 +20,8 @@ pub(super) const ROW: Row = Row {
         filter: Some(Box::new(NodeVolumeLimits)),
         score: None,
     },
-    hint: |change, _| match change {
+    hint: |change, pod| match change {
+        Change::PodAdded { class } => shares_volume(class, pod),
         Change::PodRemoved { class } => !class.volumes.is_empty(),
         Change::NodeAdded(_) | Change::Storage => true,
         _ => false,
@@ -87,6 +89,12 @@ impl Filter for NodeVolumeLimits {
             .pods
             .iter()
             .for_each(|pod| collect(objects, &pod.class, &mut there));
+        for attachment in cycle.cluster.details.attachments.on(&at.node.name) {
+            let volume = objects.volumes.get(&attachment.volume);
+            if let Some((driver, handle)) = volume.and_then(|volume| volume.csi.as_ref()) {
+                there.entry(driver).or_default().insert(("", handle));
+            }
+        }
         for (driver, volumes) in wanted {
             let there = there.entry(driver).or_default();
             let is_new = volumes.iter().any(|volume| !there.contains(volume));

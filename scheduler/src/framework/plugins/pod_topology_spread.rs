@@ -12,7 +12,7 @@ use crate::model::hint::Change;
 use crate::model::labels::Selector;
 use crate::model::terms::SpreadConstraint;
 
-pub(super) const ROW: Row = Row {
+pub(crate) const ROW: Row = Row {
     name: "PodTopologySpread",
     weight: 2,
     scope: Scope::Cluster,
@@ -26,7 +26,8 @@ pub(super) const ROW: Row = Row {
     hint: |change, pod| match change {
         Change::PodAdded { class } | Change::PodRemoved { class } => {
             let selects = |c: &SpreadConstraint| c.selector.matches(&class.labels);
-            class.namespace == pod.namespace && pod.spread.iter().any(selects)
+            // The selector of default constraints is not known here.
+            class.namespace == pod.namespace && (pod.spread.is_empty() || pod.spread.iter().any(selects))
         }
         Change::NodeAdded(_) | Change::NodeRemoved => true,
         Change::NodeUpdated { before, after } => {

@@ -15,13 +15,27 @@ pub(super) const ROW: Row = Row {
         score: None,
     },
     hint: |change, pod| match change {
-        Change::PodRemoved { class } => class.volumes.iter().any(|v| pod.volumes.contains(v)),
+        Change::PodRemoved { class } => shares_volume(class, pod),
         Change::NodeAdded(_) | Change::Storage => true,
         _ => false,
     },
 };
 
 struct VolumeRestrictions;
+
+/// Whether both pods name the same claim or disk.
+pub(super) fn shares_volume(one: &Requirements, other: &Requirements) -> bool {
+    let is_same = |a: &Volume, b: &Volume| match (a, b) {
+        (Volume::Claim { name: a, .. }, Volume::Claim { name: b, .. }) => {
+            a == b && one.namespace == other.namespace
+        }
+        (Volume::Disk { id: a, .. }, Volume::Disk { id: b, .. }) => a == b,
+        _ => false,
+    };
+    one.volumes
+        .iter()
+        .any(|a| other.volumes.iter().any(|b| is_same(a, b)))
+}
 
 /// Whether both uses of a disk cannot be on one node.
 fn conflict(a: &Volume, b: &Volume) -> bool {
@@ -71,8 +85,8 @@ impl Filter for VolumeRestrictions {
                 uses(&placement.class, claim) && placement.nodes.iter().any(|(index, _)| index != at.index)
             });
             if here || elsewhere {
-                let reason = "node has pod using PersistentVolumeClaim with the same name and \
-                    ReadWriteOncePod access mode";
+                let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode \
+                    already in-use by another pod";
                 return Verdict::unschedulable(reason);
             }
         }

@@ -70,3 +70,25 @@ fn cleared_or_moved_nomination_wakes_a_waiting_pod() {
         assert_eq!(world.scheduler.queue.depths().unschedulable, 0);
     }
 }
+
+#[test]
+fn preemptor_keeps_its_room_after_a_failed_binding() {
+    let mut world = World::new(&[node("n1", "{}")]);
+    world.urgent(Some("n1"));
+    assert_eq!(world.decide().unwrap(), "n1");
+    world.scheduler.bound(&Uid("urgent".into()), false, 0);
+    world.pod("replacement", json!({}), cpu("3"));
+    let message = world.decide().unwrap();
+    assert!(message.contains("Insufficient cpu"), "{message}");
+}
+
+#[test]
+fn refusal_without_preemption_clears_the_nomination() {
+    let mut world = World::new(&[]);
+    world.urgent(Some("n1"));
+    let Some(Decision::Refuse { nomination, .. }) = world.scheduler.decide(0) else {
+        panic!("the pod is refused");
+    };
+    assert_eq!(nomination, Nomination::Clear);
+    assert!(world.scheduler.nominations.is_empty());
+}

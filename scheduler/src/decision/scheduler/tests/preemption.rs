@@ -58,7 +58,7 @@ impl World {
 
     fn fail_deletion(&mut self, preemptor: &str, spared: &[Arc<Pod>]) {
         self.scheduler
-            .making_room_failed(&Uid(preemptor.into()), spared, self.now);
+            .refusal_failed(&Uid(preemptor.into()), spared, self.now);
     }
 }
 

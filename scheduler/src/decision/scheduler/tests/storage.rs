@@ -1,6 +1,7 @@
 //! Pods with claims, on node `a` in zone `a` and node `b` in zone `b`.
 
 use super::*;
+use crate::cache::details::Attachment;
 use crate::framework::plugins::pod_topology_spread::ZONE;
 use crate::model::volume::{BoundVolume, Capacity, Claim, Class};
 use crate::testing::object;
@@ -205,4 +206,35 @@ fn first_of_a_pods_equal_claims_gets_the_existing_volume() {
         .map(|choice| (choice.claim.metadata.name.as_deref(), choice.volume.as_deref()))
         .collect();
     assert_eq!(chosen, [(Some("z"), Some("disk")), (Some("a"), None)]);
+}
+
+#[test]
+fn attachment_without_a_pod_takes_a_slot_until_it_is_deleted() {
+    let mut world = World::new(&[node("n", "{}")]);
+    let limits = Some([("d".into(), 1)].into());
+    world.see(Observed::Object(ObjectChange::VolumeLimits("n".into(), limits)));
+    for name in ["old", "new"] {
+        world.volume(
+            name,
+            json!({"spec": {"csi": {"driver": "d", "volumeHandle": name}}}),
+        );
+        world.claim(name, json!({keelson_rules::volumes::BIND_COMPLETED: "yes"}), name);
+    }
+    let attach = |world: &mut World, volume: Option<&str>| {
+        let attachment = volume.map(|volume| Attachment {
+            node: "n".into(),
+            volume: volume.into(),
+        });
+        world
+            .scheduler
+            .observe_detail(Detail::Attachment("a".into(), attachment), 0);
+    };
+    attach(&mut world, Some("old"));
+    let message = world.schedule_user("other", "new");
+    assert!(message.contains("exceed max volume count"), "{message}");
+    assert_eq!(world.schedule_user("returning", "old"), "n");
+    world.see(Observed::PodGone(Uid("returning".into())));
+    assert_eq!(world.decide(), Some(message));
+    attach(&mut world, None);
+    assert_eq!(world.decide().unwrap(), "n");
 }
