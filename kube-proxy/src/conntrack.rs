@@ -24,6 +24,8 @@ pub(crate) struct Backlog {
     pub(crate) frontends: Frontends,
     /// Consecutive failed attempts.
     failures: u32,
+    /// Addresses were dropped unchecked, so the slow pass has to check all.
+    pub(crate) has_dropped: bool,
 }
 
 impl Backlog {
@@ -32,11 +34,14 @@ impl Backlog {
         (self.frontends, self.failures) = (left, 0);
     }
 
-    /// Keeps the addresses for another attempt, because a flow that goes on sending never expires.
+    /// Keeps the addresses for a few more attempts, because a flow that goes on sending never expires.
     pub(crate) fn failed(&mut self) {
         self.failures += 1;
         if self.failures == FLOW_ATTEMPTS_MAX {
-            *self = Self::default();
+            *self = Self {
+                has_dropped: true,
+                ..Self::default()
+            };
         }
     }
 
@@ -162,7 +167,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             assert!(backlog.has_failed() && !backlog.frontends.is_empty());
         }
         backlog.failed();
-        assert!(!backlog.has_failed() && backlog.frontends.is_empty());
+        assert!(!backlog.has_failed() && backlog.frontends.is_empty() && backlog.has_dropped);
     }
 
     #[test]

@@ -26,13 +26,8 @@ pub fn choose(all: &[Endpoint], node: &NodeInfo) -> Chosen {
             .filter(|e| e.serving && e.terminating && (e.local || !local_only));
         ending.cloned().collect()
     };
-    let near = ready
-        .iter()
-        .filter(|e| is_near(e, &ready, node))
-        .map(|e| (*e).clone())
-        .collect();
     let local = ready.iter().filter(|e| e.local).map(|e| (*e).clone()).collect();
-    let cluster = or_ending(near, false);
+    let cluster = or_ending(near(&ready, node), false);
     let local = or_ending(local, true);
     Chosen {
         any: !cluster.is_empty() || !local.is_empty(),
@@ -41,18 +36,17 @@ pub fn choose(all: &[Endpoint], node: &NodeInfo) -> Chosen {
     }
 }
 
-/// Whether hints let this endpoint be used from this node. They count only when every ready endpoint has one and one
-/// of them is for us.
-fn is_near(endpoint: &Endpoint, ready: &[&Endpoint], node: &NodeInfo) -> bool {
-    let by_node = |e: &Endpoint| e.for_nodes.contains(&node.name);
-    if ready.iter().all(|e| !e.for_nodes.is_empty()) && ready.iter().any(|e| by_node(e)) {
-        return by_node(endpoint);
-    }
-    let by_zone = |e: &Endpoint| node.zone.as_ref().is_some_and(|zone| e.for_zones.contains(zone));
-    if ready.iter().all(|e| !e.for_zones.is_empty()) && ready.iter().any(|e| by_zone(e)) {
-        return by_zone(endpoint);
-    }
-    true
+/// The endpoints that hints assign to this node. Hints count only when every ready endpoint has one and one of them is
+/// for this node or its zone.
+fn near(ready: &[&Endpoint], node: &NodeInfo) -> Vec<Endpoint> {
+    let hinted = |hints: fn(&Endpoint) -> &Vec<String>, own: Option<&String>| {
+        let own = own.filter(|_| ready.iter().all(|e| !hints(e).is_empty()))?;
+        let chosen = Vec::from_iter(ready.iter().copied().filter(|e| hints(e).contains(own)).cloned());
+        (!chosen.is_empty()).then_some(chosen)
+    };
+    hinted(|e| &e.for_nodes, Some(&node.name))
+        .or_else(|| hinted(|e| &e.for_zones, node.zone.as_ref()))
+        .unwrap_or_else(|| ready.iter().copied().cloned().collect())
 }
 
 #[cfg(test)]

@@ -145,6 +145,7 @@ impl Checked {
 /// The servers of `healthCheckNodePort`s.
 pub struct ServiceServers {
     health: Health,
+    ports: BTreeMap<ServiceName, u16>,
     running: BTreeMap<ServiceName, (u16, JoinHandle<()>)>,
     shutdown: Shutdown,
 }
@@ -154,6 +155,7 @@ impl ServiceServers {
     pub fn new(health: Health, shutdown: Shutdown) -> Self {
         Self {
             health,
+            ports: BTreeMap::new(),
             running: BTreeMap::new(),
             shutdown,
         }
@@ -161,14 +163,35 @@ impl ServiceServers {
 
     /// Starts and stops servers so that exactly these run.
     pub async fn update(&mut self, wanted: BTreeMap<ServiceName, Checked>) {
-        self.running.retain(|name, (port, task)| {
-            let stays = wanted.get(name).is_some_and(|checked| checked.port == *port);
-            if !stays {
-                task.abort();
-            }
-            stays
+        self.want(wanted);
+        for (name, error) in self.reconcile().await {
+            tracing::warn!(service = %name, "cannot open the health check node port: {error:#}");
+        }
+    }
+
+    pub(crate) fn want(&mut self, wanted: BTreeMap<ServiceName, Checked>) {
+        self.ports = wanted
+            .iter()
+            .map(|(name, checked)| (name.clone(), checked.port))
+            .collect();
+        self.health.state.lock().local_endpoints = wanted
+            .into_iter()
+            .map(|(name, checked)| (name, checked.local_endpoints))
+            .collect();
+    }
+
+    /// Starts the wanted servers that do not run, and stops the others. Returns those that could not be started.
+    pub(crate) async fn reconcile(&mut self) -> Vec<(ServiceName, anyhow::Error)> {
+        let ended = self.running.extract_if(.., |name, (port, task)| {
+            self.ports.get(name) != Some(port) || task.is_finished()
         });
-        for (name, checked) in &wanted {
+        for (_, (_, task)) in Vec::from_iter(ended) {
+            task.abort();
+            // Another Service may have the port now, and it is free only once the task has ended.
+            _ = task.await;
+        }
+        let mut failures = Vec::new();
+        for (name, port) in &self.ports {
             if self.running.contains_key(name) {
                 continue;
             }
@@ -176,24 +199,22 @@ impl ServiceServers {
             let handler: Handler = Arc::new(move |_| health.answer_service(&service));
             let serve = |address| server::serve(address, handler.clone(), self.shutdown.clone());
             // The IPv6 wildcard serves both families, unless the kernel has no IPv6.
-            let mut served = serve((Ipv6Addr::UNSPECIFIED, checked.port).into()).await;
-            if served.is_err() {
-                served = serve((Ipv4Addr::UNSPECIFIED, checked.port).into()).await;
+            let mut served = serve((Ipv6Addr::UNSPECIFIED, *port).into()).await;
+            if served.as_ref().is_err_and(|error| !is_in_use(error)) {
+                served = serve((Ipv4Addr::UNSPECIFIED, *port).into()).await;
             }
             match served {
-                Ok(task) => {
-                    self.running.insert(name.clone(), (checked.port, task));
-                }
-                Err(error) => {
-                    tracing::warn!(service = %name, "cannot open the health check node port: {error:#}")
-                }
+                Ok(task) => _ = self.running.insert(name.clone(), (*port, task)),
+                Err(error) => failures.push((name.clone(), error)),
             }
         }
-        self.health.state.lock().local_endpoints = wanted
-            .into_iter()
-            .map(|(name, checked)| (name, checked.local_endpoints))
-            .collect();
+        failures
     }
+}
+
+fn is_in_use(error: &anyhow::Error) -> bool {
+    let cause = error.downcast_ref::<std::io::Error>();
+    cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::AddrInUse)
 }
 
 #[cfg(test)]

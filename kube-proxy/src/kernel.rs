@@ -6,13 +6,23 @@ use anyhow::{Context, Result};
 use keelson_hostnet::{Error, command};
 use keelson_machinery::time::parse_std_duration;
 
+use crate::census::Census;
 use crate::conntrack::{self, Flow, Frontends};
 use crate::flags::Flags;
-use crate::limits::FLOWS_MAX;
+use crate::limits::{CONNTRACK_ENTRIES_MAX, FLOWS_MAX};
+use crate::model::Family;
+use crate::render::TABLE;
 
 /// Applies one transaction.
 pub async fn nft(text: &str) -> Result<()> {
     Ok(keelson_hostnet::nft::apply(text).await?)
+}
+
+/// What the kernel's table has.
+pub(crate) async fn census(family: Family) -> Result<Census> {
+    let family = if family == Family::V4 { "ip" } else { "ip6" };
+    let listing = command::run("nft", &["--json", "list", "table", family, TABLE], "").await?;
+    Census::parse(&listing).context("cannot parse the output of nft")
 }
 
 /// Deletes up to `FLOWS_MAX` stale flows, and leaves in `unchecked` the addresses that have more.
@@ -59,7 +69,9 @@ pub fn sysctls(flags: &Flags) -> Result<Vec<Sysctl>> {
     let max = if per_core == 0 {
         0
     } else {
-        (per_core * cores).max(flags.conntrack_min.into())
+        (per_core * cores)
+            .min(CONNTRACK_ENTRIES_MAX)
+            .max(flags.conntrack_min.into())
     };
     let mut all = vec![Sysctl {
         path: "nf_conntrack_max",
@@ -109,6 +121,14 @@ pub struct Sysctl {
 
 /// Sets them as far as the kernel lets us; inside a container it may not.
 pub fn set(all: &[Sysctl]) {
+    if let Err(error) = try_set(all) {
+        tracing::info!("{error:#}");
+    }
+}
+
+/// Tries them all, and returns the first failure.
+pub(crate) fn try_set(all: &[Sysctl]) -> Result<()> {
+    let mut outcome = Ok(());
     for sysctl in all.iter().filter(|s| s.value > 0) {
         let path = Path::new("/proc/sys/net/netfilter").join(sysctl.path);
         let present: u64 = std::fs::read_to_string(&path)
@@ -118,8 +138,11 @@ pub fn set(all: &[Sysctl]) {
         if present == sysctl.value || (sysctl.at_least && present > sysctl.value) {
             continue;
         }
-        if let Err(error) = std::fs::write(&path, sysctl.value.to_string()) {
-            tracing::info!(path = %path.display(), %error, "cannot set sysctl");
+        let written = std::fs::write(&path, sysctl.value.to_string());
+        if written.is_ok() {
+            tracing::info!("changed {} from {present} to {}", sysctl.path, sysctl.value);
         }
+        outcome = outcome.and(written.with_context(|| format!("cannot set {}", path.display())));
     }
+    outcome
 }

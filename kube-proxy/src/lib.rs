@@ -12,6 +12,8 @@ pub mod health;
 pub mod kernel;
 mod node_ports;
 mod own_node;
+mod reports;
+mod slow_pass;
 pub mod table;
 #[cfg(test)]
 mod trace;
@@ -33,6 +35,7 @@ pub mod frame;
 
 pub mod rules;
 
+mod census;
 pub mod limits;
 pub mod model;
 mod unimplemented;

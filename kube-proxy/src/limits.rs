@@ -10,5 +10,13 @@ pub const RETRY: Duration = Duration::from_secs(1);
 pub const CONNECTIONS_MAX: usize = 32;
 /// Conntrack deletions per sync; the rest follow in the next one.
 pub const FLOWS_MAX: usize = 256;
-/// Consecutive failed attempts to delete stale conntrack entries, after which kube-proxy gives them up.
+/// Consecutive failed attempts to delete stale conntrack entries, after which only the slow pass tries again.
 pub(crate) const FLOW_ATTEMPTS_MAX: u32 = 5;
+/// The longest time between two slow passes, which repair what has failed or changed on the host without an event.
+pub(crate) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// After listing the tables, the slow pass lists none for this many times as long as that took.
+pub(crate) const LISTING_PAUSE_FACTOR: u32 = 100;
+/// Conntrack entries that the number of cores can ask for.
+pub(crate) const CONNTRACK_ENTRIES_MAX: u64 = 1 << 20;
+/// A lasting failure is reported again after this time, because Events expire.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(20 * 60);

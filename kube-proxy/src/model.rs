@@ -202,7 +202,7 @@ impl Slice {
             return Self::default();
         }
         let ports = slice.ports.iter().flatten().filter_map(|p| {
-            let number = u16::try_from(p.port?).ok()?;
+            let number = u16::try_from(p.port?).ok().filter(|number| *number > 0)?;
             let protocol = Protocol::parse(p.protocol.as_deref())?;
             let endpoints = slice
                 .endpoints
@@ -230,7 +230,7 @@ fn endpoint(
         ip: endpoint.addresses.first()?.parse().ok()?,
         port,
         ready,
-        serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
+        serving: conditions.and_then(|c| c.serving).unwrap_or(true),
         terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),
         local: endpoint.node_name.as_deref() == Some(own_node),
         for_nodes: hints

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::endpoints::{Chosen, choose};
 use crate::frame::{MARK, REJECT};
-use crate::model::{Endpoint, Entry, Family, NodeInfo, Port, ServiceInfo};
+use crate::model::{Endpoint, Entry, Family, NodeInfo, Port, ServiceInfo, primary_addresses};
 use crate::rules::{Action, Key, Map, Match, Piece, Rule, Verdict, commented, rule};
 use crate::slots::{PICK, SLOTS, Slots};
 
@@ -353,7 +353,7 @@ impl PortRules<'_> {
 
     /// `loadBalancerSourceRanges`.
     fn firewall(&mut self) {
-        let ranges: Vec<IpNet> = self
+        let mut ranges: Vec<IpNet> = self
             .info
             .source_ranges
             .iter()
@@ -369,6 +369,11 @@ impl PortRules<'_> {
             .collect();
         if self.info.source_ranges.is_empty() || ips.is_empty() {
             return;
+        }
+        // A node that has the load balancer's address on an interface uses it as the source of its own connections.
+        let own = primary_addresses(self.context.node.addresses.iter());
+        if own.iter().any(|ip| ranges.iter().any(|range| range.contains(ip))) {
+            ranges.extend(ips.iter().copied().map(IpNet::from));
         }
         let chain = self.name("firewall", None);
         let matches = if ranges.is_empty() {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use crate::census::Census;
 use crate::frame::MARK;
 use crate::model::ServiceName;
 use crate::render::{Dialect, TABLE, Transaction, key_text};
@@ -18,6 +19,7 @@ pub(crate) const SLOTS: usize = 32;
 pub(crate) const PICK: &str = "pick-endpoint";
 /// The set of (source, destination, original destination) of pods that reach themselves through a cluster IP.
 const HAIRPINS: &str = "hairpins";
+const HAIRPIN_CHAIN: &str = "nat-hairpin";
 
 /// One Service's elements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +36,13 @@ impl Slots {
         let has = |map, key| piece.elements.contains_key(&(map, key));
         self.endpoints.retain(|key, _| has(Map::ServiceIps, key.clone()));
         self.hairpins.retain(|(_, ip)| has(Map::ClusterIps, Key::Ip(*ip)));
+    }
+
+    pub fn count(&self, census: &mut Census) {
+        for slot in self.endpoints.values().flat_map(|endpoints| 1..=endpoints.len()) {
+            census.add_elements(&map_name(slot), 1);
+        }
+        census.add_elements(HAIRPINS, self.hairpins.len());
     }
 
     /// The elements that `other` lacks, as set, key and the text that follows the key.
@@ -95,8 +104,14 @@ pub(crate) fn render_frame(d: Dialect, transaction: &mut Transaction) {
         "add set {ip} {TABLE} {HAIRPINS} {{ type {address} . {address} . {address} ; }}"
     ));
     transaction.declare(format_args!(
-        "add chain {ip} {TABLE} nat-hairpin {{ type nat hook postrouting priority srcnat - 1 ; }}"
+        "add chain {ip} {TABLE} {HAIRPIN_CHAIN} {{ type nat hook postrouting priority srcnat - 1 ; }}"
     ));
     let rule = format!("{ip} saddr . {ip} daddr . ct original {ip} daddr @{HAIRPINS} jump {MARK}");
-    transaction.add_rule(d, "nat-hairpin", &rule);
+    transaction.add_rule(d, HAIRPIN_CHAIN, &rule);
+}
+
+/// Counts what `render_frame` writes.
+pub(crate) fn count_frame(census: &mut Census) {
+    census.add_rules(PICK, SLOTS);
+    census.add_rules(HAIRPIN_CHAIN, 1);
 }

@@ -1,15 +1,15 @@
-//! The sync loop: applies API changes to the kernel, and restores rules that another program removed.
+//! The sync loop: applies API changes to the kernel, and restores rules that another program removed. A slow pass
+//! repairs what has failed, or has changed on the host without an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
-use keelson_client::{EventType, Recorder};
+use keelson_client::Recorder;
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Sentinel};
 use tokio::sync::mpsc;
@@ -26,7 +26,9 @@ use crate::node_ports::NodePorts;
 use crate::own_node::{NodeChanged, next_node};
 use crate::precedence::Denied;
 use crate::render::{Dialect, TABLE};
+use crate::reports::Reports;
 use crate::service_rules::Context;
+use crate::slow_pass::Schedule;
 use crate::table::Table;
 use crate::watches::{KINDS, Message};
 
@@ -45,10 +47,12 @@ pub struct Proxy {
     changed: BTreeMap<ServiceName, Entry>,
     /// As of the last successful sync.
     denied: Denied,
-    /// For Events, of the Services that have external or load balancer addresses.
+    /// For Events, of the Services that have external or load balancer addresses, or a health check.
     uids: BTreeMap<ServiceName, String>,
     unchecked: Backlog,
-    /// Set again after the first rules have made the kernel load conntrack.
+    /// The next successful sync checks the flows of all Services.
+    checks_all_flows: bool,
+    /// Set again by the slow pass, also because the first rules may have made the kernel load conntrack.
     sysctls: Vec<Sysctl>,
     unsynced: usize,
     servers: ServiceServers,
@@ -94,6 +98,7 @@ impl Proxy {
             denied: Denied::default(),
             uids: BTreeMap::new(),
             unchecked: Backlog::default(),
+            checks_all_flows: false,
             sysctls: kernel::sysctls(flags)?,
             unsynced: KINDS,
             servers: ServiceServers::new(health.clone(), shutdown),
@@ -117,6 +122,8 @@ impl Proxy {
             self.take_in(message)?;
         }
         let (mut is_due, mut earliest, mut flows_retry) = (true, Instant::now(), Instant::now());
+        let mut reports = Reports::new(recorder, self.context.node.name.clone());
+        let mut slow_pass = Schedule::new(Instant::now());
         loop {
             tokio::select! {
                 Some(message) = receiver.recv() => {
@@ -124,21 +131,20 @@ impl Proxy {
                     is_due = true;
                 }
                 () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
-                () = rules.changed() => if self.tables.iter().any(|(_, sentinel)| !sentinel.is_intact()) {
-                    // Before the first sync there are no rules to lose.
-                    if self.tables.iter().any(|(table, _)| table.is_known()) {
-                        self.report_lost_rules(&recorder);
+                () = rules.changed() => {
+                    slow_pass.rules_changed();
+                    if self.has_lost_rules(&reports) {
+                        (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
                     }
-                    self.health.behind();
-                    (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
-                },
+                }
+                () = sleep_until(slow_pass.due) => is_due |= self.slow_pass(&mut slow_pass, &mut reports).await,
                 () = sleep_until(flows_retry), if !is_due && self.unchecked.has_failed() => is_due = true,
                 () = sleep_until(earliest), if is_due => {
                     while let Ok(message) = receiver.try_recv() {
                         self.take_in(message)?;
                     }
                     earliest = Instant::now() + pause;
-                    match self.sync(&recorder).await {
+                    match self.sync(&mut reports).await {
                         Ok(()) => {
                             is_due = !self.unchecked.frontends.is_empty() && !self.unchecked.has_failed();
                             flows_retry = Instant::now() + RETRY;
@@ -146,7 +152,7 @@ impl Proxy {
                         Err(error) => {
                             self.metrics.failures.inc();
                             tracing::error!("cannot sync the rules; retrying: {error:#}");
-                            self.tables.iter_mut().for_each(|(table, _)| table.failed());
+                            reports.failure("FailedToSyncServiceRules", &error.context("cannot sync the rules"));
                             earliest = Instant::now() + RETRY;
                         }
                     }
@@ -172,9 +178,10 @@ impl Proxy {
                 };
             }
             Message::Service(name, uid, info) => {
-                let is_external = info
-                    .iter()
-                    .any(|info| info.external_ips.len() + info.load_balancer_ips.len() > 0);
+                let is_external = info.iter().any(|info| {
+                    info.external_ips.len() + info.load_balancer_ips.len() > 0
+                        || info.health_check_node_port > 0
+                });
                 match uid.filter(|_| is_external) {
                     Some(uid) => self.uids.insert(name.clone(), uid),
                     None => self.uids.remove(&name),
@@ -203,11 +210,10 @@ impl Proxy {
         }
     }
 
-    async fn sync(&mut self, recorder: &Recorder) -> Result<()> {
+    async fn sync(&mut self, reports: &mut Reports) -> Result<()> {
         let began = Instant::now();
         let addresses = self.node_ports.fetch(&self.context.node).await?;
-        let rebuilt = self.write_rules(&addresses).await?;
-        kernel::set(&std::mem::take(&mut self.sysctls));
+        self.write_rules(&addresses).await?;
         let denied = Denied::of(&self.model);
         for (name, old) in std::mem::take(&mut self.changed) {
             let new = self
@@ -220,9 +226,9 @@ impl Proxy {
                 .extend(conntrack::changed(&old, &new.unwrap_or_default()));
         }
         for (name, ip) in denied.beyond(&self.denied) {
-            self.report_denied(name, ip, recorder);
+            reports.denied(name, self.uids.get(name), ip);
         }
-        if rebuilt || addresses != self.node_port_ips {
+        if std::mem::take(&mut self.checks_all_flows) || addresses != self.node_port_ips {
             let entries = self.model.iter().map(|(name, entry)| denied.apply(name, entry));
             self.unchecked
                 .frontends
@@ -235,7 +241,10 @@ impl Proxy {
         match kernel::clear_stale_flows(&mut left).await {
             Ok(()) => self.unchecked.succeeded(left),
             Err(error) => {
-                tracing::warn!("cannot delete stale UDP conntrack entries: {error:#}");
+                reports.failure(
+                    "FailedToDeleteConntrackEntries",
+                    &error.context("cannot delete stale UDP conntrack entries"),
+                );
                 self.unchecked.failed();
             }
         }
@@ -243,47 +252,78 @@ impl Proxy {
             .model
             .iter()
             .filter_map(|(name, entry)| Checked::new(entry).map(|checked| (name.clone(), checked)));
-        let checked = checked.collect();
-        self.servers.update(checked).await;
+        self.servers.want(checked.collect());
+        self.open_ports(reports).await;
         self.health.updated();
         let families = self.tables.iter().map(|(table, _)| table.family());
         self.metrics.synced(families, began.elapsed(), Timestamp::now());
         Ok(())
     }
 
-    fn report_lost_rules(&self, recorder: &Recorder) {
-        tracing::warn!("the nftables rules are missing or were replaced; restoring them");
-        // As for the kubelet's events, the name stands in for the UID.
-        let name = Some(self.context.node.name.clone());
-        let node = ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Node".to_owned()),
-            uid: name.clone(),
-            name,
-            ..ObjectReference::default()
-        };
-        let message = "Restoring the rules of Services, which another program removed";
-        recorder.event_on(node, EventType::Warning, "ServiceRulesRestored", message);
+    async fn open_ports(&mut self, reports: &mut Reports) {
+        for (name, error) in self.servers.reconcile().await {
+            reports.closed_port(&name, self.uids.get(&name), &error);
+        }
     }
 
-    fn report_denied(&self, name: &ServiceName, ip: IpAddr, recorder: &Recorder) {
-        let message = format!(
-            "Address {ip} is ignored: it is a cluster IP, or the load balancer address of another namespace"
-        );
-        tracing::warn!(service = %name, "{message}");
-        let service = ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Service".to_owned()),
-            namespace: Some(name.namespace.clone()),
-            name: Some(name.name.clone()),
-            uid: self.uids.get(name).cloned(),
-            ..ObjectReference::default()
-        };
-        recorder.event_on(service, EventType::Warning, "AddressConflict", message);
+    /// Whether a table was deleted, flushed or replaced. It is then rebuilt by the next sync.
+    fn has_lost_rules(&mut self, reports: &Reports) -> bool {
+        let mut has_lost = false;
+        for (table, sentinel) in &mut self.tables {
+            if table.is_known() && !sentinel.is_intact() {
+                table.failed();
+                has_lost = true;
+            }
+        }
+        if has_lost {
+            tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+            reports.restoring_rules();
+            self.health.behind();
+        }
+        has_lost
     }
 
-    /// Returns whether a table was rebuilt from scratch.
-    async fn write_rules(&mut self, addresses: &[IpAddr]) -> Result<bool> {
+    /// Makes no API request unless something is wrong. Returns whether a sync has to follow.
+    async fn slow_pass(&mut self, schedule: &mut Schedule, reports: &mut Reports) -> bool {
+        self.open_ports(reports).await;
+        if let Err(error) = kernel::try_set(&self.sysctls) {
+            // The kernel refuses some of them in a container, where that is no fault of the node.
+            reports.log("sysctl", &error);
+        }
+        self.checks_all_flows |= std::mem::take(&mut self.unchecked.has_dropped);
+        let began = Instant::now();
+        if schedule.wants_listing(began) {
+            let compared = self.compare_tables(reports).await;
+            schedule.listed(began, Instant::now(), compared.is_ok());
+            if let Err(error) = compared {
+                reports.log("listing", &error);
+            }
+        }
+        schedule.passed(Instant::now());
+        self.checks_all_flows || self.tables.iter().any(|(table, _)| !table.is_known())
+    }
+
+    /// Has the next sync rebuild each table in which another program has deleted or added rules or elements.
+    async fn compare_tables(&mut self, reports: &Reports) -> Result<()> {
+        for (table, sentinel) in self.tables.iter_mut().filter(|(table, _)| table.is_known()) {
+            let found = kernel::census(table.family()).await;
+            // `has_lost_rules` deals with a table that is gone.
+            if sentinel.is_intact()
+                && let Some(difference) = table
+                    .census()
+                    .difference(&found.context("cannot check the rules")?)
+            {
+                tracing::warn!("the slow pass found work: {difference}; restoring the nftables rules");
+                reports.restoring_rules();
+                self.health.behind();
+                table.failed();
+            }
+        }
+        Ok(())
+    }
+
+    /// Each family has a transaction of its own, so that a kernel that refuses one still gets the other.
+    async fn write_rules(&mut self, addresses: &[IpAddr]) -> Result<()> {
         let names: BTreeSet<ServiceName> = self.changed.keys().cloned().collect();
         let mut services = names
             .iter()
@@ -291,20 +331,25 @@ impl Proxy {
         if services.any(|info| info.cluster_ips.iter().any(IpAddr::is_ipv6)) {
             self.tables.extend(self.v6.take());
         }
-        let (mut text, mut rebuilt) = (String::new(), Vec::new());
+        let mut outcome = Ok(());
         for (table, sentinel) in &mut self.tables {
-            if !table.is_known() || !sentinel.is_intact() {
+            let is_rebuilt = !table.is_known() || !sentinel.is_intact();
+            if is_rebuilt {
                 table.failed();
-                rebuilt.push(sentinel);
+                self.checks_all_flows = true;
             }
-            text += &table.update(&self.model, &names, &self.context, addresses);
+            let text = table.update(&self.model, &names, &self.context, addresses);
+            let write = async {
+                if !text.is_empty() {
+                    kernel::nft(&text).await?;
+                }
+                if is_rebuilt {
+                    sentinel.record()?;
+                }
+                anyhow::Ok(())
+            };
+            outcome = outcome.and(write.await.inspect_err(|_| table.failed()));
         }
-        if !text.is_empty() {
-            kernel::nft(&text).await?;
-        }
-        for sentinel in &mut rebuilt {
-            sentinel.record()?;
-        }
-        Ok(!rebuilt.is_empty())
+        outcome
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use crate::census::Census;
 use crate::frame::frame;
 use crate::model::{Entry, Family, ServiceName};
 use crate::precedence::Denied;
@@ -151,12 +152,27 @@ impl Table {
         }
     }
 
+    /// What the kernel's table should have.
+    pub(crate) fn census(&self) -> Census {
+        let mut census = Census::default();
+        slots::count_frame(&mut census);
+        for piece in self.pieces() {
+            for (chain, rules) in &piece.chains {
+                census.add_rules(chain, rules.len());
+            }
+            for (map, _) in piece.elements.keys() {
+                census.add_elements(map.name(), 1);
+            }
+        }
+        self.slots().for_each(|slots| slots.count(&mut census));
+        census
+    }
+
     /// Every piece, for tracing.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         std::iter::once(&self.frame).chain(self.services.values().map(|(piece, _)| piece))
     }
 
-    #[cfg(test)]
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Slots> {
         self.services.values().map(|(_, slots)| slots)
     }

@@ -52,6 +52,7 @@ fn table(info: ServiceInfo, endpoints: &[(&str, &str, bool)]) -> Table {
     let context = Context {
         node: NodeInfo {
             name: "here".into(),
+            addresses: vec![HOST.parse().unwrap()],
             ..NodeInfo::default()
         },
         cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
@@ -204,6 +205,34 @@ fn source_ranges_guard_load_balancers() {
             ("192.0.2.1", "198.51.100.9:80", "drop"),
             ("192.0.2.1", "192.168.0.1:30080", "10.244.1.2:8080 masq"),
         ],
+    );
+}
+
+#[test]
+fn source_ranges_with_the_node_admit_the_load_balancer_address() {
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "198.51.100.9"}]}});
+    for (range, fate) in [
+        ("192.168.0.0/24", "10.244.1.2:8080 masq"),
+        ("203.0.113.0/24", "drop"),
+    ] {
+        let guarded = json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]});
+        check(
+            service(guarded, status.clone()),
+            THERE,
+            &[("198.51.100.9", "198.51.100.9:80", fate)],
+        );
+    }
+}
+
+#[test]
+fn slices_serve_by_default_and_have_no_port_zero() {
+    let slice = json!({"addressType": "IPv4", "ports": [{"name": "zero", "port": 0}, {"port": 80}],
+        "endpoints": [{"addresses": [POD], "conditions": {"ready": false, "terminating": true}}]});
+    let slice = Slice::new(&serde_json::from_value(slice).unwrap(), "here");
+    let endpoints = slice.ports.iter().flat_map(|(_, _, endpoints)| endpoints);
+    assert_eq!(
+        Vec::from_iter(endpoints.map(|e| (e.port, e.serving))),
+        [(80, true)]
     );
 }
 

@@ -4,7 +4,7 @@ use keelson_base::settings::{Setting, describe_fields, valued};
 
 pub(crate) const MODES: &str = "only the nftables mode is implemented";
 pub(crate) const LOOPBACK: &str = "NodePorts are not served on loopback addresses";
-pub(crate) const RESYNC: &str = "rules are synced when the API or the kernel reports a change";
+pub(crate) const RESYNC: &str = "rules are synced on every change, and checked every 30 s";
 pub(crate) const BIND: &str = "failing to bind the health or metrics port is always fatal";
 pub(crate) const OOM: &str = "set OOMScoreAdjust= in the systemd unit";
 pub(crate) const OBSOLETE: &str = "upstream does not use it either";

@@ -176,7 +176,7 @@ impl Bed {
 }
 
 impl Node {
-    fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("n{}", self.number)
     }
 

@@ -1,6 +1,6 @@
 //! kube-proxy against a real kernel: firewall reloads, conntrack, node port addresses and health checks.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -30,6 +30,58 @@ fn restores_rules_after_a_firewall_reload() {
         node.netns.sh(script);
         eventually([true; 2], || node.netns.reaches(&service_ips(1), 8));
     }
+}
+
+#[test]
+fn slow_pass_reopens_a_health_check_port_and_restores_a_sysctl() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    let spec = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000,
+        "ports": [{"port": 8, "targetPort": 80}]});
+    bed.service(1, spec, &pod, &json!({}));
+    let holder = node.netns.enter(|| TcpListener::bind("0.0.0.0:31000").unwrap());
+    let _proxy = node.proxy(&[]);
+    eventually([true; 2], || node.netns.reaches(&service_ips(1), 8));
+    eventually(true, || {
+        bed.api.has_event("s1", "FailedToStartServiceHealthcheck")
+    });
+    let sysctl = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    node.netns.sh(&format!("echo 7 > {sysctl}"));
+    drop(holder);
+    for ip in host_ips(1) {
+        eventually(Some(200), || {
+            Some(bed.outside.get((ip, 31000).into(), "/healthz")?.0)
+        });
+    }
+    eventually("3600\n", || node.netns.sh(&format!("cat {sysctl}")));
+}
+
+#[test]
+fn slow_pass_rebuilds_only_a_table_that_was_edited() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    let ports = json!([{"port": 8, "targetPort": 80}]);
+    bed.service(1, json!({"ports": ports}), &pod, &json!({}));
+    let sticky = json!({"sessionAffinity": "ClientIP", "externalTrafficPolicy": "Local",
+        "ports": [{"port": 8, "nodePort": 30080, "targetPort": 80}]});
+    bed.service(2, sticky, &pod, &json!({}));
+    bed.service(3, json!({"ports": ports}), &pod, &json!({"ready": false}));
+    let _proxy = node.proxy(&[]);
+    let reached = |number| node.netns.reaches(&service_ips(number), 8);
+    eventually([true; 2], || reached(2));
+    let handle = || {
+        node.netns
+            .sh("nft --handle list table ip6 kube-proxy | sed -n 1p")
+    };
+    let before = handle();
+    node.netns.sh("nft flush map ip kube-proxy endpoint-1");
+    eventually([true; 2], || reached(1));
+    eventually(true, || bed.api.has_event(&node.name(), "ServiceRulesRestored"));
+    assert_eq!(handle(), before);
 }
 
 #[test]
