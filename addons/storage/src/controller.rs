@@ -11,6 +11,7 @@ use keelson_rules::volumes::{SELECTED_NODE, claim_class};
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
 
+use crate::lost_nodes::{self, Absences};
 use crate::volume::{self, Task};
 use crate::{expand, provision, reclaim};
 
@@ -22,6 +23,7 @@ pub struct Provisioner {
     classes: Informer<StorageClass>,
     nodes: Informer<Node>,
     events: Informer<Event>,
+    absences: Absences,
     data_dir: PathBuf,
 }
 
@@ -37,6 +39,7 @@ impl Provisioner {
                 Api::namespaced(informers.client().clone(), "default"),
                 about_volumes,
             ),
+            absences: Absences::default(),
             data_dir,
         };
         this.events.add_index(BY_VOLUME, |event| {
@@ -50,7 +53,20 @@ impl Provisioner {
         });
         this.resync_on(&this.classes, queue);
         this.resync_on(&this.nodes, queue);
+        offer_to_slow_pass(&this.claims, queue);
+        offer_to_slow_pass(&this.volumes, queue);
         this
+    }
+
+    /// Has to run beside the controller, once the caches are synced.
+    pub fn confirm_lost_nodes(&self, api: Api<Node>, queue: Queue<Key>) -> impl Future<Output = ()> + use<> {
+        lost_nodes::confirm(
+            api,
+            self.nodes.clone(),
+            self.volumes.clone(),
+            self.absences.clone(),
+            queue,
+        )
     }
 
     /// Queues the unfinished claims and volumes when an object is added, deleted or relabelled.
@@ -108,7 +124,7 @@ impl Provisioner {
     fn plan_volume(&self, key: &Key) -> Option<Plan> {
         let volume = self.volumes.get_key(key)?;
         let node = volume::node(&volume)?;
-        let node_exists = self.nodes.get("", node).is_some();
+        let node_exists = self.nodes.get("", node).is_some() || !self.absences.is_lost(node);
         let events = self.events.by_index(BY_VOLUME, &volume.uid()?);
         let confirmed = Task::of(&volume)
             .is_some_and(|task| events.iter().any(|event| task.is_confirmed_by(event, node)));
@@ -146,4 +162,9 @@ fn claim_key(volume: &PersistentVolume) -> Key {
 fn enqueue<K: Object>(informer: &Informer<K>, queue: &Queue<Key>, key: fn(&K) -> Key) {
     let queue = queue.clone();
     informer.on(move |change| queue.add(key(change.object())));
+}
+
+fn offer_to_slow_pass<K: Object>(informer: &Informer<K>, queue: &Queue<Key>) {
+    let informer = informer.clone();
+    queue.add_source(move || informer.list().iter().map(|object| Key::of(&**object)).collect());
 }

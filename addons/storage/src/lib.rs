@@ -14,6 +14,7 @@ mod controller;
 mod usage;
 
 mod directory;
+mod lost_nodes;
 mod provision;
 mod reclaim;
 

@@ -46,6 +46,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         let queue = Queue::default();
         let provisioner = Arc::new(Provisioner::new(&informers, &queue, flags.data_dir.clone()));
         let executor = Executor::new(client.clone(), informers.clone(), recorder.clone());
+        let lost_nodes = provisioner.confirm_lost_nodes(Api::all(client.clone()), queue.clone());
         let controller = keelson_controller::run(
             provisioner,
             queue,
@@ -57,7 +58,10 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         let informers = informers.clone();
         tokio::spawn(async move {
             informers.synced().await;
-            controller.await;
+            tokio::select! {
+                () = controller => {}
+                () = lost_nodes => {}
+            }
         });
     }
     if flags.metrics_port != 0 {
