@@ -3,7 +3,7 @@
 //! An aggregated API that fails breaks discovery and namespace deletion for the whole cluster. No kubelet probes a host
 //! process, so the instances probe each other. One that was withdrawn by mistake publishes itself again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::limits::{PROBE_PERIOD, PROBE_TIMEOUT, WRITE_TIMEOUT};
+use crate::limits::{PROBE_FAILURES, PROBE_PERIOD, PROBE_TIMEOUT, SLOW_PASS_INTERVAL, WRITE_TIMEOUT};
 
 const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "keelson-metrics";
@@ -33,6 +33,28 @@ pub struct Endpoints {
     slice_name: String,
     /// Connections to the instances that passed the last probe.
     peers: HashMap<Uri, Client>,
+    failures: Failures,
+}
+
+/// How many probes in a row each instance has failed, by the name of its slice.
+#[derive(Default)]
+struct Failures(BTreeMap<String, usize>);
+
+impl Failures {
+    /// Records the instances that failed in one round, and returns the one to withdraw, if any.
+    ///
+    /// When several fail at once, the fault may be this node's. The wait therefore grows with their number.
+    fn record(&mut self, failed: impl Iterator<Item = String>) -> Option<String> {
+        let counted = failed.map(|name| (self.0.get(&name).map_or(1, |count| count + 1), name));
+        self.0 = counted.map(|(count, name)| (name, count)).collect();
+        let needed = PROBE_FAILURES * self.0.len();
+        let (name, _) = self
+            .0
+            .iter()
+            .filter(|(_, count)| **count >= needed)
+            .max_by_key(|(_, count)| **count)?;
+        self.0.remove_entry(&name.clone()).map(|(name, _)| name)
+    }
 }
 
 impl Endpoints {
@@ -45,6 +67,7 @@ impl Endpoints {
             services: informer(Api::namespaced(client, NAMESPACE), named),
             slice_name: format!("{SERVICE}-{node}"),
             peers: HashMap::new(),
+            failures: Failures::default(),
             api,
             node,
             address,
@@ -59,7 +82,7 @@ impl Endpoints {
         self.services.on(move |_| service_changed.notify_one());
         loop {
             match self.sync().await {
-                Ok(()) if self.slices.len() <= 1 => changed.notified().await,
+                Ok(()) if self.slices.len() <= 1 => _ = timeout(SLOW_PASS_INTERVAL, changed.notified()).await,
                 Ok(()) => {}
                 Err(error) => tracing::warn!(
                     "cannot update the endpoints of {NAMESPACE}/{SERVICE}; retrying: {error:#}"
@@ -108,16 +131,19 @@ impl Endpoints {
             let client = known.remove(&url);
             Some(async move { (probe(&url, client).await, url, slice) })
         });
+        let mut failed = HashMap::new();
         for (outcome, url, slice) in futures::future::join_all(probes).await {
             match outcome {
                 Ok(client) => _ = self.peers.insert(url, client),
-                Err(error) => {
-                    tracing::warn!(%url, "withdrawing an instance that does not respond: {error:#}");
-                    self.delete(&slice.name_any(), slice.resource_version()).await?;
-                }
+                Err(error) => _ = failed.insert(slice.name_any(), (error, url, slice)),
             }
         }
-        Ok(())
+        let Some(name) = self.failures.record(failed.keys().cloned()) else {
+            return Ok(());
+        };
+        let (error, url, slice) = &failed[&name];
+        tracing::warn!(%url, "withdrawing an instance that does not respond: {error:#}");
+        self.delete(&name, slice.resource_version()).await
     }
 
     async fn delete(&self, name: &str, resource_version: Option<String>) -> anyhow::Result<()> {
@@ -171,4 +197,27 @@ async fn probe(url: &Uri, client: Option<Client>) -> anyhow::Result<Client> {
     let status = timeout(PROBE_TIMEOUT, client.send(request)).await??.status();
     anyhow::ensure!(status.is_success(), "/livez responded with {status}");
     Ok(client)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each round lists the instances that fail, by one letter each.
+    fn withdrawn(rounds: &str) -> String {
+        let mut failures = Failures::default();
+        let record = |round: &str| {
+            failures
+                .record(round.chars().map(String::from))
+                .unwrap_or("-".to_owned())
+        };
+        rounds.split(',').map(record).collect()
+    }
+
+    #[test]
+    fn withdraws_after_consecutive_failures_and_later_if_several_fail() {
+        assert_eq!(withdrawn("a,a,a"), "--a");
+        assert_eq!(withdrawn("a,a,,a,a"), "-----");
+        assert_eq!(withdrawn("ab,ab,ab,ab,ab,ab,a"), "-----ba");
+    }
 }

@@ -26,6 +26,10 @@ pub const HISTORY_LABEL_BYTES_MAX: usize = 8 << 10;
 /// Time between health probes of the other instances.
 pub const PROBE_PERIOD: Duration = Duration::from_secs(1);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Failed probes in a row after which an instance is withdrawn, for each instance that fails.
+pub(crate) const PROBE_FAILURES: usize = 3;
+/// How often an instance without peers compares its endpoint with the cache, if nothing changes.
+pub(crate) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// Timeout of a write to an EndpointSlice.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long requests are still served after the endpoint is withdrawn at shutdown.
