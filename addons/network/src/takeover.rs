@@ -1,7 +1,7 @@
 //! Detects that the container runtime has changed to another pod network.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use keelson_base::health::Condition;
@@ -12,20 +12,25 @@ use crate::cni::{bridge_ranges, file_names, items, read_conf};
 use crate::directory_watch::DirectoryWatch;
 use crate::flags::Flags;
 use crate::render::{CONF_FILE, NETWORK};
+use crate::wake::SLOW_PASS_INTERVAL;
 
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 /// Where runtimes look for plugins unless they are told otherwise.
 const DEFAULT_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
-/// How often a missing plugin is looked for. Its directory may not exist yet, so it cannot be watched.
-const PLUGIN_RETRY: Duration = Duration::from_secs(1);
+/// How often a file that takes precedence is checked. Its plugin's directory may not exist yet, and cannot be watched.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new file must stay usable before this network gives way, because only a restart undoes that.
+const SETTLE: Duration = Duration::from_secs(5);
 
 /// Waits until the runtime can use another pod network, and returns the name of its file. Notifies `changed` of every
 /// change in the configuration directory.
 ///
-/// While the other network's plugin is missing, no pod can move to it. Ours then stays for the running pods.
+/// While the other file names no plugin, or a missing one, no pod can move to it. Ours then stays for the running pods.
 pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> Result<String> {
     let (dir, watch) = (&flags.cni_conf_dir, DirectoryWatch::new()?);
-    let mut last_problem = None;
+    let (mut last_problem, mut usable_since) = (None, None);
+    // A file that is there at the start keeps this network from being set up at all.
+    let mut wait = Duration::ZERO;
     loop {
         watch.follow(dir)?;
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
@@ -35,19 +40,21 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
             .filter(|name| supersedes(name, &read(name), &own))
             .min();
         let mut problem = None;
-        if let Some(name) = first {
-            let conf = serde_json::from_str(&read(&name)).unwrap_or_default();
-            let dirs = runtime_plugin_dirs();
-            let Some(plugin) =
-                missing_plugin(&conf, &dirs).filter(|_| !has_pods(&conf, &flags.cni_state_dir))
-            else {
-                return Ok(name);
-            };
-            problem = Some(format!(
-                "new pods cannot start: {name} takes precedence, but its plugin {plugin:?} is not in {dirs:?}, \
-                 where the runtime looks; link the plugin there or remove the file"
-            ));
+        let since = usable_since.take().unwrap_or_else(Instant::now);
+        if let Some(name) = &first {
+            let conf = serde_json::from_str(&read(name)).unwrap_or_default();
+            match obstacle(&conf, &runtime_plugin_dirs()) {
+                _ if has_pods(&conf, &flags.cni_state_dir) => return Ok(name.clone()),
+                None if since.elapsed() >= wait => return Ok(name.clone()),
+                None => usable_since = Some(since),
+                Some(why) => {
+                    problem = Some(format!(
+                        "new pods cannot start: {name} takes precedence, but {why}"
+                    ))
+                }
+            }
         }
+        wait = SETTLE;
         if problem != last_problem {
             problem.iter().for_each(|problem| tracing::warn!("{problem}"));
             problem
@@ -60,7 +67,7 @@ pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> R
                 outcome?;
                 changed.notify_one();
             }
-            () = tokio::time::sleep(PLUGIN_RETRY), if last_problem.is_some() => {}
+            () = tokio::time::sleep(if first.is_some() { CHECK_INTERVAL } else { SLOW_PASS_INTERVAL }) => {}
         }
     }
 }
@@ -119,6 +126,16 @@ fn plugin_dirs(config: &str) -> Vec<PathBuf> {
         return DEFAULT_PLUGIN_DIRS.map(PathBuf::from).into();
     }
     named
+}
+
+/// Why the runtime cannot attach a pod with this configuration.
+fn obstacle(conf: &Value, dirs: &[PathBuf]) -> Option<String> {
+    if items(&conf["plugins"]).is_empty() && !conf["type"].is_string() {
+        return Some("it names no plugin; remove the file".to_owned());
+    }
+    missing_plugin(conf, dirs).map(|plugin| {
+        format!("its plugin {plugin:?} is not in {dirs:?}, where the runtime looks; link the plugin there or remove the file")
+    })
 }
 
 fn missing_plugin<'a>(conf: &'a Value, dirs: &[PathBuf]) -> Option<&'a str> {

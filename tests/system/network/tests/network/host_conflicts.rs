@@ -157,6 +157,8 @@ fn stays_for_running_pods_while_the_other_networks_plugin_is_missing() {
     let node = &bed.nodes[0];
     let _networks = bed.networks(&[DUAL_STACK]);
     let [a, b] = bed.nodes.each_ref().map(|node| node.pod("x", "p"));
+    node.write("net.d/05-other.conflist", &json!({"name": "other"}));
+    node.wait_unready("05-other.conflist takes precedence, but it names no plugin");
     let other = json!({"name": "other", "plugins": [{"type": "not-installed"}]});
     node.write("net.d/05-other.conflist", &other);
     node.wait_unready("05-other.conflist takes precedence, but its plugin \"not-installed\" is not in");

@@ -32,7 +32,10 @@ fn either_program_keeps_pods_from_loopback_listeners() {
         }
     };
     check();
-    node.write("net.d/10-flannel.conflist", &json!({"name": "cbr0"}));
+    node.write(
+        "net.d/10-flannel.conflist",
+        &json!({"name": "cbr0", "plugins": [{"type": "bridge"}]}),
+    );
     eventually(false, || node.conf().exists());
     check();
 

@@ -184,7 +184,10 @@ fn removes_routes_of_deleted_nodes_and_yields_to_another_cni() {
     eventually(2, routes);
     bed.api.delete("nodes", bed.nodes[1].object(&[]));
     eventually(0, routes);
-    node.write("net.d/10-flannel.conflist", &json!({"name": "cbr0"}));
+    node.write(
+        "net.d/10-flannel.conflist",
+        &json!({"name": "cbr0", "plugins": [{"type": "bridge"}]}),
+    );
     eventually(false, || {
         node.conf().exists() || node.netns.sh("nft list tables; ip link").contains("keelson")
     });
