@@ -10,9 +10,10 @@ use keelson_client::Key;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Resource};
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::flags::Flags;
-use crate::limits::{NODE_ADDRESSES_INTERVAL, NODE_ADDRESSES_MAX, RETRY_INTERVAL};
+use crate::limits::{NODE_ADDRESSES_INTERVAL, NODE_ADDRESSES_MAX, RETRY_INTERVAL, SLOW_PASS_INTERVAL};
 use crate::program::COMPONENT;
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::proxy_ports::{ADDRESSES_ANNOTATION, allocated_addresses, parse_address};
@@ -104,8 +105,11 @@ impl Publication<'_> {
             // Two proxies with one node name would otherwise overwrite each other without a pause.
             tokio::time::sleep(RETRY_INTERVAL).await;
             let mut checks = tokio::time::interval(NODE_ADDRESSES_INTERVAL);
+            let mut slow_pass =
+                tokio::time::interval_at(Instant::now() + SLOW_PASS_INTERVAL, SLOW_PASS_INTERVAL);
             loop {
                 tokio::select! {
+                    _ = slow_pass.tick() => if is_outdated() { break },
                     Ok(()) = updates.changed() => if is_outdated() { break },
                     _ = checks.tick() => if interface_addresses() != interfaces { break },
                 }

@@ -44,6 +44,8 @@ pub const STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 pub const LINGER: Duration = Duration::from_millis(500);
 /// An unfinished line is shipped once its file has not changed for this long.
 pub const SETTLE: Duration = Duration::from_secs(5);
+/// The longest time between two listings of the log directories.
+pub(crate) const LISTING_INTERVAL: Duration = Duration::from_secs(60);
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a container or the journal waits after the sink refused one of its streams.
 pub const HOLD: Duration = Duration::from_secs(5);

@@ -9,7 +9,8 @@ use std::time::Instant;
 use crate::checkpoint::Positions;
 use crate::discovery::{Discovery, Found};
 use crate::limits::{
-    BATCH_BYTES, BATCH_RECORDS, DELETED_BYTES_MAX, DELETED_FILES_MAX, FILES_MAX, NAMESPACE_FILES_MAX, SETTLE,
+    BATCH_BYTES, BATCH_RECORDS, DELETED_BYTES_MAX, DELETED_FILES_MAX, FILES_MAX, LISTING_INTERVAL,
+    NAMESPACE_FILES_MAX, SETTLE,
 };
 use crate::log_file::LogFile;
 use crate::metrics::Metrics;
@@ -36,6 +37,8 @@ pub struct Tailer {
     /// Positions from the last run, until one listing has succeeded.
     stored: Positions,
     turns: u64,
+    /// When the directories are listed even without an event. There is none if a parent is renamed or mounted over.
+    next_listing: Instant,
     /// The failure that was last logged.
     problem: Option<String>,
 }
@@ -49,6 +52,7 @@ impl Tailer {
             sources: BTreeMap::new(),
             stored,
             turns: 0,
+            next_listing: Instant::now() + LISTING_INTERVAL,
             problem: None,
         };
         tailer.open_new_files();
@@ -61,13 +65,15 @@ impl Tailer {
         tokio::select! {
             () = self.discovery.changed() => {}
             () = tokio::time::sleep(SETTLE), if needs_timer => {}
+            () = tokio::time::sleep_until(self.next_listing.into()) => {}
         }
     }
 
     /// Opens new files and closes deleted ones.
     pub fn refresh(&mut self) {
-        if self.discovery.take_events() || self.problem.is_some() {
+        if self.discovery.take_events() || self.problem.is_some() || Instant::now() >= self.next_listing {
             self.open_new_files();
+            self.next_listing = Instant::now() + LISTING_INTERVAL;
         }
         for (name, source) in &mut self.sources {
             for error in source.files.iter_mut().filter_map(|file| file.refresh().err()) {
@@ -381,6 +387,20 @@ mod tests {
         let mut tailer = start(dir.path(), Positions::new());
         fs::remove_dir_all(dir.path().join("ns_pod_uid")).unwrap();
         assert_eq!(drain(&mut tailer), ["a", "bc", "d", "e"]);
+    }
+
+    #[tokio::test]
+    async fn slow_pass_finds_the_logs_in_a_replaced_directory() {
+        let dir = tempdir().unwrap();
+        let root = dir.path().join("pods");
+        fs::create_dir(&root).unwrap();
+        let mut tailer = start(&root, Positions::new());
+        fs::rename(&root, dir.path().join("old")).unwrap();
+        append(&root, "c/0.log", "2026-01-01T00:00:00Z stdout F new\n");
+        assert_eq!(drain(&mut tailer), [""; 0]);
+        tailer.next_listing = Instant::now();
+        tailer.changed().await;
+        assert_eq!(drain(&mut tailer), ["new"]);
     }
 
     #[tokio::test]

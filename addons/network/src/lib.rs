@@ -34,6 +34,7 @@ pub mod flags;
 mod members;
 mod sysctl;
 mod table;
+
 mod wake;
 
 mod host;

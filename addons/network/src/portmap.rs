@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::cni::{self, items};
 use crate::takeover;
+use crate::wake::SLOW_PASS_INTERVAL;
 
 /// Rules must be missing for this long, because they also go just before their pod does.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -47,8 +48,13 @@ pub async fn keep(conf_dir: &Path, state_dir: &Path, ready: &Condition) -> Resul
         }
         ready.pass();
         tokio::time::sleep(PAUSE).await;
+        let slow_pass = Instant::now() + SLOW_PASS_INTERVAL;
         while tokio::time::timeout(INTERVAL, monitor.changed()).await.is_err() {
-            if has_legacy_nat("ip") || has_legacy_nat("ip6") || has_ended(&restored) {
+            if has_legacy_nat("ip")
+                || has_legacy_nat("ip6")
+                || has_ended(&restored)
+                || Instant::now() >= slow_pass
+            {
                 break;
             }
         }

@@ -136,7 +136,7 @@ impl<'a> Router<'a> {
                 () = changed.notified() => {}
                 () = rules.changed(), if last_error.is_none() => {}
                 () = routes.changed(), if last_error.is_none() => {}
-                () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
+                () = tokio::time::sleep(interval.unwrap_or(wake::SLOW_PASS_INTERVAL)) => {}
             }
         }
     }

@@ -1,11 +1,18 @@
 //! An nftables table that is rewritten when its desired content changes or another program has removed it.
+//!
+//! An edit of single rules or elements cannot be detected cheaply, so the slow pass writes the table again.
+
+use std::time::Instant;
 
 use keelson_hostnet::Error;
 use keelson_hostnet::nft::{self, Family, Sentinel};
 
+use crate::wake::SLOW_PASS_INTERVAL;
+
 pub struct Table {
     sentinel: Sentinel,
     written: String,
+    written_at: Instant,
 }
 
 impl Table {
@@ -14,15 +21,17 @@ impl Table {
         Self {
             sentinel: Sentinel::new(family, name, chain),
             written: String::new(),
+            written_at: Instant::now(),
         }
     }
 
     /// Applies `transaction` unless it is already in effect.
     pub async fn ensure(&mut self, transaction: &str) -> Result<(), Error> {
-        if self.written == transaction {
-            if self.sentinel.is_intact() {
+        if self.written == transaction && self.sentinel.is_intact() {
+            if self.written_at.elapsed() < SLOW_PASS_INTERVAL {
                 return Ok(());
             }
+        } else if self.written == transaction {
             tracing::warn!("the nftables rules are missing or were replaced; restoring them");
             crate::repairs::note(
                 "NetworkRulesRestored",
@@ -31,6 +40,7 @@ impl Table {
         }
         nft::apply(transaction).await?;
         transaction.clone_into(&mut self.written);
+        self.written_at = Instant::now();
         self.sentinel.record().map(drop)
     }
 

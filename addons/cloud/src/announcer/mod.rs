@@ -31,8 +31,8 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Changes that arrive within this time after an update share the next one.
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// An Event expires after an hour, and in an idle cluster no change would repeat it.
-const WARNING_INTERVAL: Duration = Duration::from_mins(20);
+/// An update at this interval looks at the interfaces again, and repeats warnings before their Events expire.
+const SLOW_PASS_INTERVAL: Duration = Duration::from_mins(20);
 
 /// An interface, and whether the addresses are IPv6.
 type SegmentKey = (Link, bool);
@@ -44,8 +44,6 @@ struct Announcer<'a> {
     /// Dropping a sender makes its task hand over its addresses and end.
     segments: HashMap<SegmentKey, watch::Sender<Candidacies>>,
     tasks: JoinSet<()>,
-    /// Whether the last update found an address that this node cannot announce.
-    has_warned: bool,
 }
 
 /// Runs until shutdown, then hands over this node's addresses.
@@ -80,20 +78,21 @@ pub async fn run(
         recorder,
         segments: HashMap::new(),
         tasks: JoinSet::new(),
-        has_warned: false,
     };
     let follow = async {
         informers.synced().await;
         loop {
             while let Err(error) = announcer.update().await {
                 tracing::error!("cannot announce load balancer addresses; retrying: {error:#}");
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                // The interfaces that work must still follow changes.
+                tokio::time::sleep(UPDATE_INTERVAL_MIN).await;
+                _ = tokio::time::timeout(RETRY_INTERVAL, changed.notified()).await;
             }
             tokio::time::sleep(UPDATE_INTERVAL_MIN).await;
             tokio::select! {
                 () = changed.notified() => {}
                 () = interfaces.changed() => {}
-                () = tokio::time::sleep(WARNING_INTERVAL), if announcer.has_warned => {}
+                () = tokio::time::sleep(SLOW_PASS_INTERVAL) => {}
             }
         }
     };
@@ -122,24 +121,30 @@ impl Announcer<'_> {
         self.segments
             .retain(|key, sender| wanted.contains_key(key) && !sender.is_closed());
         while self.tasks.try_join_next().is_some() {}
+        let mut outcome = Ok(());
         for (key, candidacies) in wanted {
             let sender = match self.segments.entry(key) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let (link, ipv6) = entry.key().clone();
+                    let segment = match Segment::open(link, ipv6, self.node, self.recorder.clone()) {
+                        Ok(segment) => segment,
+                        Err(error) => {
+                            outcome = Err(error);
+                            continue;
+                        }
+                    };
                     let (sender, receiver) = watch::channel(Candidacies::new());
-                    self.tasks
-                        .spawn(Segment::open(link, ipv6, self.node, self.recorder.clone())?.run(receiver));
+                    self.tasks.spawn(segment.run(receiver));
                     entry.insert(sender)
                 }
             };
             sender.send_replace(candidacies);
         }
-        Ok(())
+        outcome
     }
 
-    async fn candidacies(&mut self) -> anyhow::Result<HashMap<SegmentKey, Candidacies>> {
-        self.has_warned = false;
+    async fn candidacies(&self) -> anyhow::Result<HashMap<SegmentKey, Candidacies>> {
         let mut wanted: HashMap<_, Candidacies> = HashMap::new();
         let mut services = self.informers.get::<Service>().list();
         services.retain(|service| is_assigned(service));
@@ -166,7 +171,6 @@ impl Announcer<'_> {
                     );
                     self.recorder
                         .event(service.as_ref(), EventType::Warning, "CannotAnnounce", message);
-                    self.has_warned = true;
                     continue;
                 };
                 wanted

@@ -48,6 +48,16 @@ pub async fn run<P: Provider>(context: Arc<Context<P>>, flags: &Flags) {
 }
 
 impl<P> Context<P> {
+    /// A queue whose slow pass visits the relevant objects of a kind.
+    fn queue_with_slow_pass<K: Object>(&self, is_relevant: fn(&K) -> bool) -> Queue<Key> {
+        let (queue, informer) = (Queue::default(), self.informers.get::<K>());
+        queue.add_source(move || {
+            let relevant = informer.list().into_iter().filter(|object| is_relevant(object));
+            relevant.map(|object| Key::of(&*object)).collect()
+        });
+        queue
+    }
+
     /// Queues the `key` of every object that changes, and syncs one key at a time.
     async fn work<K: Object, F>(
         &self,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{EventType, Key};
-use keelson_controller::{Action, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Note, Plan, Verb};
 use serde_json::json;
 
 use super::{Context, Synced, failed};
@@ -14,8 +14,9 @@ use crate::provider::{Instance, Provider};
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 pub async fn run<P: Provider>(context: Arc<Context<P>>) {
+    let queue = context.queue_with_slow_pass(|node| is_managed(node, P::ID_PREFIX));
     context
-        .work("cloud-node", Queue::default(), Key::of::<Node>, |key| {
+        .work("cloud-node", queue, Key::of::<Node>, |key| {
             sync(context.clone(), key)
         })
         .await;

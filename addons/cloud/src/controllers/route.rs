@@ -69,9 +69,10 @@ async fn sync<P: Provider>(
                 .event(&*node, EventType::Warning, "FailedToCreateRoute", message);
         }
     }
+    let mut deleted = Ok(());
     for route in present {
         if in_cluster(&route) && missing.remove(&route).is_none() {
-            context.provider.delete_route(route).await.map_err(failed)?;
+            deleted = deleted.and(context.provider.delete_route(route).await.map_err(failed));
         }
     }
     for (route, node) in missing {
@@ -85,7 +86,7 @@ async fn sync<P: Provider>(
                 .event(node.as_ref(), EventType::Warning, "FailedToCreateRoute", message);
         }
     }
-    Ok(Some(period.max(PERIOD_MIN)))
+    deleted.map(|()| Some(period.max(PERIOD_MIN)))
 }
 
 /// Of two overlapping ranges the older Node's is routed, and at the same age the one that already is.

@@ -35,7 +35,9 @@ struct Failure {
 }
 
 pub async fn run<P: Provider>(context: Arc<Context<P>>) {
-    let queue = Queue::default();
+    let queue = context.queue_with_slow_pass(|service| {
+        wants_load_balancer(service, P::LOAD_BALANCER_CLASS) || is_assigned(service)
+    });
     let controller = Arc::new(Controller {
         context: context.clone(),
         services: context.informers.get(),

@@ -30,6 +30,7 @@ use crate::flags::Flags;
 use crate::host::Host;
 use crate::members::{Checker, Members};
 use crate::table::Table;
+use crate::wake::SLOW_PASS_INTERVAL;
 use compile::ingress::Sources;
 use compile::{Cluster, compile};
 use watches::{State, Watches};
@@ -118,9 +119,11 @@ impl<'a> Enforcer<'a> {
                 safe.notify_one();
             }
             drop(state);
+            let slow_pass = tokio::time::Instant::now() + SLOW_PASS_INTERVAL;
             loop {
                 tokio::select! {
                     () = watches.changed.notified() => break,
+                    () = tokio::time::sleep_until(slow_pass) => break,
                     changed = self.results.changed() => break changed?,
                     () = rules.changed(), if self.is_active => if !self.table.is_intact() { break },
                 }

@@ -81,7 +81,15 @@ pub(super) async fn run(controller: Arc<Controller>, metrics: Metrics, shutdown:
         nodes,
         by_namespace,
     });
-    let queue = Queue::default();
+    let (queue, gateways) = (Queue::default(), driver.gateways.clone());
+    queue.add_source(move || {
+        let namespaces = gateways
+            .namespaces()
+            .into_iter()
+            .filter(|name| name != EVERYTHING);
+        let all = [Task::Classes, Task::Ports, Task::Uses].into_iter();
+        all.chain(namespaces.map(Task::Namespace)).collect()
+    });
     tokio::select! {
         () = drive("keelson-gateway", queue.clone(), WORKERS, metrics, shutdown, |task| driver.clone().sync(task)) => {}
         () = driver.enqueue(&queue) => {}
