@@ -74,6 +74,7 @@ impl Api {
             "PersistentVolume" => "/api/v1/persistentvolumes".to_owned(),
             "CSIDriver" => "/apis/storage.k8s.io/v1/csidrivers".to_owned(),
             "ResourceClaim" => format!("/apis/resource.k8s.io/v1/namespaces/{namespace}/resourceclaims"),
+            "PriorityClass" => "/apis/scheduling.k8s.io/v1/priorityclasses".to_owned(),
             "RuntimeClass" => "/apis/node.k8s.io/v1/runtimeclasses".to_owned(),
             kind => format!("/api/v1/namespaces/{namespace}/{}s", kind.to_lowercase()),
         };

@@ -148,6 +148,12 @@ impl Report {
         )
     }
 
+    /// The explanation of the entry that accepts a bad day's difference.
+    pub fn why(&self, day: &str, path: &str, sides: [&str; 2]) -> Option<&str> {
+        let mut entries = self.deviations.iter();
+        Some(&entries.find(|entry| entry.explains(day, path, sides))?.why)
+    }
+
     /// `names` are those of the directed lives, by number.
     pub fn check_shown(&self, names: &[String]) -> Result<()> {
         keelson_deviations::check_shown(&*self.deviations, |entry, name| {

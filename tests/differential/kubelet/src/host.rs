@@ -31,7 +31,16 @@ const GATES: [&str; 6] = [
     "KubeletCrashLoopBackOffMax",
 ];
 
+const UPSTREAM_FLAGS: [&str; 2] = [
+    // Statistics are not compared, and collecting them is costly.
+    "--housekeeping-interval=60s",
+    // Otherwise the periodic collection counts an instance that is being started as dead, and removes its predecessor.
+    "--minimum-container-ttl-duration=10s",
+];
+
 pub struct Host {
+    pub node: String,
+    pub upstream_flags: &'static [&'static str],
     log_prefix: PathBuf,
     kubelet: PathBuf,
     upstream: bool,
@@ -51,6 +60,8 @@ impl Host {
             files.display()
         ))?;
         Ok(Self {
+            node: "node".into(),
+            upstream_flags: &UPSTREAM_FLAGS,
             log_prefix: log_prefix.to_owned(),
             kubelet: kubelet.to_owned(),
             upstream,
@@ -140,13 +151,10 @@ impl Host {
         command.args([
             &format!("--config={WORK}/kubelet.json"),
             &format!("--kubeconfig={WORK}/kubeconfig.yaml"),
-            "--hostname-override=node",
+            &format!("--hostname-override={}", self.node),
             "--node-ip=198.51.100.2",
         ]);
-        // Statistics are not compared, and collecting them is costly.
-        command.args(self.upstream.then_some("--housekeeping-interval=60s"));
-        // Otherwise the periodic collection counts an instance that is being started as dead, and removes its predecessor.
-        command.args(self.upstream.then_some("--minimum-container-ttl-duration=10s"));
+        command.args(self.upstream_flags.iter().filter(|_| self.upstream));
         self.running = Some(self.spawn("kubelet", &mut command)?);
         Ok(())
     }
@@ -160,6 +168,13 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// A command that runs this program on a new test host.
+pub fn isolated() -> Result<Command> {
+    let mut command = Command::new(repository().join("tests/harness/isolated.sh"));
+    command.arg(std::env::current_exe()?);
+    Ok(command)
 }
 
 pub fn shell(script: &str) -> Result<()> {

@@ -2,6 +2,7 @@
 
 mod api;
 mod compare;
+mod days;
 mod directed;
 mod driver;
 mod generate;
@@ -15,7 +16,7 @@ mod process;
 mod settle;
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode};
+use std::process::{Child, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
@@ -49,6 +50,11 @@ enum Task {
     Show(Lives),
     /// Ends pods in every way and restarts Keelson's kubelet: no two pods may have one volume, device, CPU or host port
     Handover(Handover),
+    /// Runs both kubelets through generated shortages: Keelson's may remove no more pods, and none more important
+    BadDays(days::Days),
+    /// Records one kubelet's bad day; must run under tests/harness/isolated.sh
+    #[command(hide = true)]
+    RecordDay(days::RecordDay),
 }
 
 #[derive(Args)]
@@ -139,6 +145,11 @@ fn main() -> Result<ExitCode> {
             tokio::runtime::Runtime::new()?.block_on(record)?;
         }
         Task::Handover(options) => run_handover(&options)?,
+        Task::BadDays(days) => {
+            let passed = tokio::runtime::Runtime::new()?.block_on(days.run())?;
+            return Ok(ExitCode::from(u8::from(!passed)));
+        }
+        Task::RecordDay(day) => tokio::runtime::Runtime::new()?.block_on(day.run())?,
         Task::Show(lives) => println!("{}", serde_json::to_string_pretty(&lives.generate()?)?),
     }
     Ok(ExitCode::SUCCESS)
@@ -248,16 +259,13 @@ fn run_handover(options: &Handover) -> Result<()> {
         let rounds = handover::run(&kubelet, options.seed, options.rounds, &logs);
         return tokio::runtime::Runtime::new()?.block_on(rounds);
     }
-    let mut command = Command::new(keelson_testkit::repository().join("tests/harness/isolated.sh"));
-    command
-        .arg(std::env::current_exe()?)
-        .args(["handover", "--inside"])
-        .args([
-            format!("--seed={}", options.seed),
-            format!("--rounds={}", options.rounds),
-            format!("--keep={}", directory.display()),
-            format!("--bin={}", kubelet.with_file_name("").display()),
-        ]);
+    let mut command = host::isolated()?;
+    command.args(["handover", "--inside"]).args([
+        format!("--seed={}", options.seed),
+        format!("--rounds={}", options.rounds),
+        format!("--keep={}", directory.display()),
+        format!("--bin={}", kubelet.with_file_name("").display()),
+    ]);
     let status = command.status().context("start tests/harness/isolated.sh")?;
     ensure!(status.success(), "the handover test failed");
     Ok(())
@@ -267,8 +275,8 @@ fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> 
     if out.exists() {
         return Ok(None);
     }
-    let mut command = Command::new(keelson_testkit::repository().join("tests/harness/isolated.sh"));
-    command.arg(std::env::current_exe()?).arg("record").args([
+    let mut command = host::isolated()?;
+    command.arg("record").args([
         format!("--seed={}", lives.seed),
         format!("--first={}", lives.first),
         format!("--lives={}", lives.lives),

@@ -113,6 +113,10 @@ impl Scripted {
         found.map(|it| (it.status.id.clone(), it.holder.clone()))
     }
 
+    pub fn containers(&self) -> Vec<cri::Container> {
+        self.state.lock().list_containers(Default::default()).containers
+    }
+
     /// The messages of `GetContainerEvents`.
     pub fn events(&self) -> impl futures::Stream<Item = Bytes> + use<> {
         futures::stream::unfold(self.exits.subscribe(), |mut exits| async move {
@@ -136,7 +140,7 @@ impl Scripted {
                     cgroup_driver: cri::CgroupDriver::Cgroupfs.into(),
                 }),
             }),
-            "ImageFsInfo" => encode(image_filesystem()),
+            "ImageFsInfo" => encode(image_filesystem(crate::host::KUBELET_ROOT)),
             "UpdateRuntimeConfig"
             | "UpdatePodSandboxResources"
             | "ListImages"
@@ -512,11 +516,11 @@ fn status() -> cri::StatusResponse {
     }
 }
 
-fn image_filesystem() -> cri::ImageFsInfoResponse {
+pub fn image_filesystem(mountpoint: &str) -> cri::ImageFsInfoResponse {
     let usage = cri::FilesystemUsage {
         timestamp: now(),
         fs_id: Some(cri::FilesystemIdentifier {
-            mountpoint: crate::host::KUBELET_ROOT.into(),
+            mountpoint: mountpoint.into(),
         }),
         used_bytes: Some(cri::UInt64Value { value: 1000 }),
         inodes_used: Some(cri::UInt64Value { value: 1 }),
