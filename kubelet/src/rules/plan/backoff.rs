@@ -14,13 +14,15 @@ pub struct Backoff {
 }
 
 /// How long to wait yet, when the key is held back since `event_time` (the failure).
+///
+/// A failure in the future means that the clock was set back, and ends the wait.
 pub fn remaining(
     entry: Option<&Backoff>,
     event_time: Timestamp,
     now: Timestamp,
     bounds: Bounds,
 ) -> Option<SignedDuration> {
-    let entry = entry.filter(|e| !expired(e, event_time, bounds))?;
+    let entry = entry.filter(|e| !expired(e, event_time, bounds) && event_time <= now)?;
     let left = SignedDuration::from_secs(entry.delay_s) - now.duration_since(event_time);
     (left > SignedDuration::ZERO).then_some(left)
 }
@@ -85,5 +87,13 @@ mod tests {
         };
         let entry = next(None, at(0), at(0), bounds);
         assert!(remaining(Some(&entry), at(100), at(101), bounds).is_some());
+    }
+
+    #[test]
+    fn clock_that_steps_back_does_not_prolong_the_wait() {
+        let [before, failed_at] = [1_000, 5_000].map(|s| Timestamp::from_second(s).unwrap());
+        let bounds = crate::settings::values::DEFAULT_BACKOFF;
+        let entry = next(None, failed_at, failed_at, bounds);
+        assert_eq!(remaining(Some(&entry), failed_at, before, bounds), None);
     }
 }

@@ -130,11 +130,12 @@ impl PodSeen {
         self.sort();
     }
 
+    /// The attempt decides, because the clock may have been set back between two instances.
     pub fn sort(&mut self) {
         self.sandboxes
             .sort_by_key(|s| std::cmp::Reverse((s.attempt, s.created_at)));
         self.containers
-            .sort_by_key(|c| std::cmp::Reverse((c.created_at, c.attempt)));
+            .sort_by_key(|c| std::cmp::Reverse((c.attempt, c.created_at)));
     }
 }
 
@@ -204,4 +205,28 @@ pub fn nanos(ns: i64) -> Option<Timestamp> {
 
 fn restart_count(annotations: &HashMap<String, String>) -> Option<u32> {
     annotations.get(labels::RESTART_COUNT)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_attempt_is_newer_although_the_clock_was_behind() {
+        let mut runtime = PodSeen::default();
+        for (attempt, created_at) in [(0, 2_000), (1, 1_000)] {
+            let metadata = Some(cri::ContainerMetadata {
+                name: "c".into(),
+                attempt,
+            });
+            let status = cri::ContainerStatus {
+                id: attempt.to_string(),
+                metadata,
+                created_at,
+                ..Default::default()
+            };
+            runtime.put_container(container("s", &status));
+        }
+        assert_eq!(runtime.latest("c").unwrap().attempt, 1);
+    }
 }
