@@ -190,7 +190,7 @@ async fn feed<K>(
             Ok(watcher::Event::Delete(_)) => Known::Absent,
             Err(error) => {
                 // A lost watch resumes by itself; only a reference that never had an answer fails.
-                if !matches!(*sender.borrow(), Known::Present(_)) {
+                if !matches!(*sender.borrow(), Known::Present(_) | Known::Absent) {
                     sender.send_replace(Known::Failed(keelson_base::error::chain(&error)));
                 }
                 tokio::time::sleep(pause).await;
@@ -222,5 +222,23 @@ mod tests {
             let selector = keelson_machinery::fields::Selector::parse(&name_selector(name)).unwrap();
             assert_eq!(selector.requires_exact_match("metadata.name"), Some(name));
         }
+    }
+
+    #[tokio::test]
+    async fn absent_object_stays_absent_while_the_api_is_down() {
+        let (requested, mut requests) = watch::channel(0);
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            requested.send_modify(|count| *count += 1);
+            let (code, body) = match *requested.borrow() {
+                1 => (200, r#"{"metadata": {"resourceVersion": "1"}, "items": []}"#),
+                _ => (500, r#"{"status": "Failure", "code": 500}"#),
+            };
+            let body = kube::client::Body::from(body.as_bytes().to_vec());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        let maps = Watched::<ConfigMap>::new(kube::Client::new(service, "n"), Arc::new(|_| {}));
+        assert_eq!(maps.get("u", "n", "optional").await, Err(Missing::NotFound));
+        requests.wait_for(|count| *count >= 3).await.unwrap();
+        assert_eq!(maps.get("u", "n", "optional").await, Err(Missing::NotFound));
     }
 }
