@@ -219,14 +219,17 @@ impl Claims {
         checkpoint::write(&path, &parts)?;
         drop(guards);
         for (part, mut driver) in parts.iter_mut().zip(drivers) {
-            let answer = driver
-                .node_prepare_resources(request(
-                    pb::NodePrepareResourcesRequest {
-                        claims: part.to_wire(),
-                    },
-                    TIMEOUT,
-                ))
-                .await?;
+            let (guard, claims) = (self.lock(&part.uid).await, part.to_wire());
+            // In a task that holds the lock, so that the deletion of the pod cannot unprepare the claim before it ends.
+            let call = tokio::spawn(async move {
+                let _guard = guard;
+                driver
+                    .node_prepare_resources(request(pb::NodePrepareResourcesRequest { claims }, TIMEOUT))
+                    .await
+            });
+            let answer = call
+                .await
+                .map_err(|error| tonic::Status::internal(error.to_string()))??;
             let result = answer
                 .into_inner()
                 .claims

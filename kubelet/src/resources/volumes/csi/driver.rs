@@ -11,7 +11,9 @@ use keelson_proto::csi::v1::{
     node_service_capability::rpc,
 };
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -58,19 +60,32 @@ pub struct Driver {
     /// Whether it implements `NodeGetVolumeStats`.
     pub(super) reports_usage: bool,
     pub capabilities: Capabilities,
+    /// The lock of the volume that this clone works on.
+    lock: Option<Arc<OwnedMutexGuard<()>>>,
 }
 
 impl Driver {
-    /// Reads the node info and capabilities of the driver at `endpoint`.
-    pub(crate) async fn open(name: &str, endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
+    fn at(name: &str, endpoint: &Path) -> Self {
         let channel = socket::channel(PathBuf::from(endpoint));
-        let mut driver = Driver {
+        Driver {
             node: NodeClient::new(channel.clone()),
             channel,
             name: name.into(),
             reports_usage: false,
             capabilities: Capabilities::default(),
-        };
+            lock: None,
+        }
+    }
+
+    /// Keeps a volume's lock until this value is dropped and its calls have ended.
+    pub(super) fn holding(mut self, lock: OwnedMutexGuard<()>) -> Self {
+        self.lock = Some(Arc::new(lock));
+        self
+    }
+
+    /// Reads the node info and capabilities of the driver at `endpoint`.
+    pub(crate) async fn open(name: &str, endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
+        let mut driver = Self::at(name, endpoint);
         let mut node = driver.node.clone();
         let info = driver.node_get_info().await?;
         let can = node.node_get_capabilities(limited(NodeGetCapabilitiesRequest {}));
@@ -119,26 +134,27 @@ impl Driver {
         answer
     }
 
+    /// Completes a call even if the pod is deleted meanwhile. Otherwise a late mount could follow the call that undoes it.
+    async fn uninterrupted<T: Send + 'static>(
+        &self,
+        method: &'static str,
+        call: impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static,
+    ) -> Result<(), Error> {
+        let driver = self.clone();
+        let answer = tokio::spawn(async move { driver.timed(method, call).await }).await;
+        unwrap_response(answer.map_err(|error| Status::internal(error.to_string()))?).map(drop)
+    }
+
     pub(crate) async fn node_stage(&self, request: NodeStageVolumeRequest) -> Result<(), Error> {
-        unwrap_response(
-            self.timed(
-                "NodeStageVolume",
-                self.node.clone().node_stage_volume(limited(request)),
-            )
-            .await,
-        )
-        .map(drop)
+        let mut node = self.node.clone();
+        let call = async move { node.node_stage_volume(limited(request)).await };
+        self.uninterrupted("NodeStageVolume", call).await
     }
 
     pub(crate) async fn node_publish(&self, request: NodePublishVolumeRequest) -> Result<(), Error> {
-        unwrap_response(
-            self.timed(
-                "NodePublishVolume",
-                self.node.clone().node_publish_volume(limited(request)),
-            )
-            .await,
-        )
-        .map(drop)
+        let mut node = self.node.clone();
+        let call = async move { node.node_publish_volume(limited(request)).await };
+        self.uninterrupted("NodePublishVolume", call).await
     }
 
     pub(crate) async fn node_expand(&self, request: NodeExpandVolumeRequest) -> Result<(), Error> {
@@ -248,5 +264,22 @@ mod tests {
             ..Capabilities::default()
         };
         assert_eq!(Capabilities::new(&answer), expected);
+    }
+
+    #[tokio::test]
+    async fn cancelled_publish_keeps_the_volume_locked_until_the_driver_answers() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("csi.sock");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let lock = Arc::new(tokio::sync::Mutex::new(()));
+        let driver = Driver::at("silent", &socket).holding(lock.clone().lock_owned().await);
+        let connection = tokio::select! {
+            accepted = listener.accept() => accepted.unwrap(),
+            answer = driver.node_publish(Default::default()) => panic!("{answer:?}"),
+        };
+        drop(driver);
+        assert!(lock.try_lock().is_err());
+        drop((connection, listener));
+        drop(lock.lock().await);
     }
 }

@@ -144,7 +144,7 @@ impl Csi {
             false => Texts::new(),
         };
         let driver = (self.drivers.wait_for(&source.driver).await).map_err(failed("SetUp"))?;
-        let _guard = lock.lock().await;
+        let driver = driver.holding(lock.lock_owned().await);
         let staging = match driver.capabilities.stages && !source.is_inline {
             true => {
                 (self.stage(&id, source, &driver, &context, group).await).map_err(failed("MountDevice"))?
