@@ -17,6 +17,8 @@ use tonic::{Code, Request, Status};
 
 /// Added to a call's own time limit, for the runtime's bookkeeping around it.
 const GRACE: Duration = Duration::from_secs(10);
+/// Stands for no deadline. Longer times overflow in gRPC's header and in the runtimes.
+const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// The release from which upstream refuses runtimes without `RuntimeConfig`.
 const RUNTIME_CONFIG_REQUIRED: &str = "1.38.0";
 
@@ -274,11 +276,12 @@ impl Cri {
 
     /// TERM, and KILL after `timeout_s`.
     pub async fn stop_container(&self, id: &str, timeout_s: i64) -> Result<(), Status> {
+        let grace = Duration::from_secs(timeout_s.max(0).unsigned_abs()).min(FOREVER);
         let request = pb::StopContainerRequest {
             container_id: id.into(),
-            timeout: timeout_s,
+            timeout: grace.as_secs().cast_signed(),
         };
-        let limit = self.timeout + Duration::from_secs(timeout_s.max(0).unsigned_abs());
+        let limit = self.timeout + grace;
         gone_is_fine(call!(self, runtime.stop_container, request, limit).map(drop))
     }
 
@@ -311,6 +314,7 @@ impl Cri {
         call!(self, runtime.reopen_container_log, request, self.timeout).map(drop)
     }
 
+    /// Runs a command for at most `timeout_s`; 0 sets no limit. The time that a slow runtime needs to start it is extra.
     pub async fn exec_sync(
         &self,
         id: &str,
@@ -323,8 +327,8 @@ impl Cri {
             timeout: timeout_s,
         };
         let limit = match timeout_s {
-            0 => Duration::from_secs(3600),
-            s => Duration::from_secs(s.unsigned_abs()) + GRACE,
+            0 => FOREVER,
+            s => self.timeout + Duration::from_secs(s.unsigned_abs()).min(FOREVER),
         };
         call!(self, runtime.exec_sync, request, limit)
     }

@@ -18,10 +18,11 @@ use tokio::sync::mpsc;
 use tonic::Code;
 
 use crate::resources::cri::Cri;
+use crate::resources::images::{access::Access, intent::Intent};
 use crate::resources::metrics::Metrics;
 use crate::resources::runtime_events::{self, Listener, Owner, RuntimeEvent};
 use crate::settings::RuntimeConfig;
-use crate::settings::values::Driver;
+use crate::settings::values::{Driver, PullVerification};
 
 /// The response message, if any, and the status of a method.
 fn answer(method: &str, (name, version): (&str, &str)) -> (Option<Vec<u8>>, Code) {
@@ -61,12 +62,25 @@ fn answer(method: &str, (name, version): (&str, &str)) -> (Option<Vec<u8>>, Code
             ..Default::default()
         }
         .encode_to_vec(),
+        "ImageStatus" => pb::ImageStatusResponse {
+            image: Some(image("pulled")),
+            ..Default::default()
+        }
+        .encode_to_vec(),
         _ => return (None, Code::Unimplemented),
     };
     (Some(message), Code::Ok)
 }
 
-/// Starts the mock. Returns a client and the names of the methods that are called.
+fn image(tag: &str) -> pb::Image {
+    pb::Image {
+        id: tag.into(),
+        repo_tags: vec![format!("registry.test/app:{tag}")],
+        ..Default::default()
+    }
+}
+
+/// Starts the mock. Returns a client and the names of the methods that are called; for `ExecSync`, its deadline.
 fn start() -> (Cri, mpsc::UnboundedReceiver<String>) {
     start_as(("cri-o", "1.32.4"))
 }
@@ -84,7 +98,10 @@ fn start_as(runtime: (&'static str, &'static str)) -> (Cri, mpsc::UnboundedRecei
     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
         let (message, code) = answer(&method, runtime);
-        let _ = called.send(method);
+        let _ = called.send(match request.headers().get("grpc-timeout") {
+            Some(deadline) if method == "ExecSync" => deadline.to_str().unwrap().into(),
+            _ => method,
+        });
         let frame = message.map(|bytes| [&[0], &(bytes.len() as u32).to_be_bytes()[..], &bytes].concat());
         let status = (
             HeaderName::from_static("grpc-status"),
@@ -175,4 +192,37 @@ async fn uses_cri_events_only_from_containerd_2() {
         };
         assert_eq!(first, expected, "{version}");
     }
+}
+
+#[tokio::test]
+async fn exec_deadline_allows_for_a_slow_runtime_and_for_long_hooks() {
+    let (cri, mut calls) = start();
+    for (timeout_s, deadline) in [(1, "61000000u"), (0, "71582788M")] {
+        cri.exec_sync("c", Vec::new(), timeout_s).await.unwrap_err();
+        assert_eq!(calls.recv().await.unwrap(), deadline);
+    }
+}
+
+#[tokio::test]
+async fn sends_a_stop_with_the_longest_grace_period() {
+    let (cri, _) = start();
+    let answer = cri.stop_container("c", i64::MAX).await;
+    assert_eq!(answer.unwrap_err().code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn cancelled_private_pull_protects_only_its_own_image() {
+    let (dir, (cri, _calls)) = (tempfile::tempdir().unwrap(), start());
+    let access = Arc::new(Access::load(
+        dir.path().join("pulls.json"),
+        PullVerification::ExemptPreloaded,
+    ));
+    drop(Intent::begin(&cri, &access, "registry.test/app", "registry.test/app:pulled").unwrap());
+    assert!(!access.allows(&image("preloaded"), &[]));
+    // The cleanup holds the other reference until it is done.
+    while Arc::strong_count(&access) > 1 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(access.allows(&image("preloaded"), &[]));
+    assert!(!access.allows(&image("pulled"), &[]));
 }

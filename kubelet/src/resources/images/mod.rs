@@ -3,6 +3,7 @@
 pub mod access;
 
 pub mod credentials;
+pub(super) mod intent;
 pub mod keyring;
 pub mod name;
 pub mod providers;

@@ -3,6 +3,7 @@
 //! Pulls of one image by several pods share one transfer in the runtime; here only their number is bounded.
 
 use super::access::{self, ANY_POD, Access};
+use super::intent::Intent;
 use super::providers::Providers;
 use super::{credentials, keyring, name};
 use crate::resources::activity;
@@ -270,15 +271,16 @@ impl Images {
         login: Login,
         sandbox: &PodSandboxConfig,
     ) -> Result<Image, tonic::Status> {
-        let (repository, is_private) = (image.repository(), login.proofs != [ANY_POD]);
-        if is_private {
-            self.access.begin_pull(repository)?;
+        let name = image.with_default_tag();
+        let mut intent = None;
+        if login.proofs != [ANY_POD] {
+            intent = Some(Intent::begin(&self.cri, &self.access, image.repository(), &name)?);
         }
-        let pulled = match self
+        let reference = self
             .cri
-            .pull_image(&image.with_default_tag(), login.auth, Some(sandbox.clone()))
-            .await
-        {
+            .pull_image(&name, login.auth, Some(sandbox.clone()))
+            .await;
+        let pulled = match reference {
             Ok(reference) => {
                 let found = self.cri.image_status(&reference).await?;
                 let found = found
@@ -289,9 +291,7 @@ impl Images {
             }
             Err(status) => Err(status),
         };
-        if is_private {
-            self.access.end_pull(repository)?;
-        }
+        intent.map_or(Ok(()), Intent::end)?;
         pulled
     }
 }
