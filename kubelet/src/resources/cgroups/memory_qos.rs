@@ -46,7 +46,7 @@ impl Cgroups {
             systemd::set_memory(driver::leaf(path), memory)?;
         }
         for (file, value) in memory.files() {
-            self.write("memory", path, file, &value);
+            self.write("memory", path, file, &value)?;
         }
         Ok(())
     }

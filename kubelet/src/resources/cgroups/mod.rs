@@ -5,6 +5,7 @@
 pub(crate) mod contention;
 pub(crate) mod details;
 mod driver;
+mod limits;
 mod memory_qos;
 pub mod systemd;
 pub mod usage;
@@ -12,8 +13,8 @@ pub mod usage;
 pub use crate::settings::values::Driver;
 
 use crate::rules::pod;
-use crate::rules::runtime::memory_qos::{MemoryQos, Reserved};
-use crate::rules::runtime::resources::{self, PodLimits, Qos};
+use crate::rules::runtime::memory_qos::MemoryQos;
+use crate::rules::runtime::resources::{self, Qos};
 use crate::settings::Config;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_proto::cri::v1::LinuxContainerResources;
@@ -156,18 +157,6 @@ impl Cgroups {
         }
     }
 
-    /// Creates `kubepods` with the limits of all pods together, and the QoS cgroups.
-    pub fn prepare(&self, all: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
-        self.apply(&self.class(Qos::Guaranteed), all, pids_max)?;
-        self.weigh(Qos::Burstable, 0)?;
-        self.weigh(Qos::BestEffort, 0)?;
-        // Running pods keep their protection until the pod table has been read.
-        match self.memory_qos.reserves {
-            true => Ok(()),
-            false => self.reserve(Reserved::default()),
-        }
-    }
-
     /// The parent of the pods of a QoS class. Guaranteed pods are directly in `kubepods`.
     pub fn class(&self, qos: Qos) -> String {
         let all = self.driver.child(&self.root, "kubepods");
@@ -178,16 +167,6 @@ impl Cgroups {
         }
     }
 
-    /// Sets the CPU weight of a QoS class from the sum of its pods' requests.
-    pub fn weigh(&self, qos: Qos, milli_cpu: i64) -> io::Result<()> {
-        let limits = PodLimits {
-            cpu_shares: resources::shares(milli_cpu),
-            cpu_quota_us: None,
-            memory_bytes: None,
-        };
-        self.apply(&self.class(qos), limits, None)
-    }
-
     /// The pod's cgroup as CRI wants it; empty when the kubelet manages none.
     pub fn pod_parent(&self, pod: &Pod) -> String {
         if !self.enabled {
@@ -195,65 +174,6 @@ impl Cgroups {
         }
         self.driver
             .child(&self.class(resources::qos(pod)), &format!("pod{}", pod::uid(pod)))
-    }
-
-    /// Creates the pod's cgroup, or updates its limits.
-    pub fn create_pod(&self, pod: &Pod) -> io::Result<()> {
-        let (path, mut limits) = (self.pod_parent(pod), resources::of_pod(pod));
-        let is_pinned = self.exclusive_cpus && crate::rules::cpu_policy::has_exclusive(pod);
-        limits.cpu_quota_us = limits
-            .cpu_quota_us
-            .filter(|_| self.enforces_cpu_limits && !is_pinned);
-        self.apply(&path, limits, self.pids_max)?;
-        self.set_memory(&path, self.memory_qos.of_pod(pod))?;
-        for (name, limit) in resources::totals(pod).limits().iter().filter(|_| self.enabled) {
-            if let Some(size) = resources::huge_page_bytes(name).map(resources::huge_page_cgroup_name) {
-                let file = format!(
-                    "hugetlb.{size}.{}",
-                    if self.v2 { "max" } else { "limit_in_bytes" }
-                );
-                self.write("hugetlb", &path, &file, &limit.value().to_string());
-            }
-        }
-        Ok(())
-    }
-
-    fn apply(&self, path: &str, limits: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
-        if !self.enabled {
-            return Ok(());
-        }
-        if self.driver == Driver::Systemd {
-            systemd::apply(driver::leaf(path), limits, pids_max, self.period_us, self.v2)?;
-        }
-        // Also under systemd, which does not manage every controller.
-        self.create(path)?;
-        self.write_limits(path, limits);
-        if let Some(most) = pids_max {
-            self.write("pids", path, "pids.max", &most.to_string());
-        }
-        Ok(())
-    }
-
-    fn write_limits(&self, path: &str, limits: PodLimits) {
-        self.write_shares(path, limits.cpu_shares);
-        if let Some(quota) = limits.cpu_quota_us {
-            let period = self.period_us.unwrap_or(resources::CPU_PERIOD_US);
-            let quota = resources::quota_per(period, quota);
-            if self.v2 {
-                self.write("", path, "cpu.max", &format!("{quota} {period}"));
-            } else {
-                self.write("cpu", path, "cpu.cfs_period_us", &period.to_string());
-                self.write("cpu", path, "cpu.cfs_quota_us", &quota.to_string());
-            }
-        }
-        if let Some(bytes) = limits.memory_bytes {
-            let file = if self.v2 {
-                "memory.max"
-            } else {
-                "memory.limit_in_bytes"
-            };
-            self.write("memory", path, file, &bytes.to_string());
-        }
     }
 
     /// The number of the pod's processes and threads; zero if they are not counted.
@@ -327,20 +247,15 @@ impl Cgroups {
                         enable_controllers(&dir);
                     }
                 }
-                Err(error) => last = Some(error),
+                Err(error) => {
+                    tracing::warn!(directory = %dir.display(), %error, "failed to create a cgroup");
+                    last = Some(error);
+                }
             }
         }
         match last {
             Some(error) if !made => Err(error),
             _ => Ok(()),
-        }
-    }
-
-    fn write_shares(&self, path: &str, shares: i64) {
-        if self.v2 {
-            self.write("", path, "cpu.weight", &resources::weight(shares).to_string());
-        } else {
-            self.write("cpu", path, "cpu.shares", &shares.to_string());
         }
     }
 
@@ -353,15 +268,6 @@ impl Cgroups {
             self.trees.first()
         } else {
             self.trees.iter().find(has)
-        }
-    }
-
-    /// Writes one file, best effort: a controller that is not there limits nothing.
-    fn write(&self, controller: &str, path: &str, file: &str, value: &str) {
-        let Some(tree) = self.tree(controller) else { return };
-        let target = tree.join(path.trim_start_matches('/')).join(file);
-        if let Err(error) = std::fs::write(&target, value) {
-            tracing::debug!(file = %target.display(), %error, "failed to write a cgroup file");
         }
     }
 }
