@@ -102,7 +102,7 @@ fn occasional(pod: &Pod, known: &Known, seen: &Seen) -> Vec<(&'static str, Verdi
         out.push(("PodResizePending", because(pending.reason, &pending.message)));
     }
     // Clients take a resize for finished when its generation is observed and this condition is absent.
-    if !known.stopped && plan::is_resizing(pod, seen) {
+    if !known.stopped && (plan::is_resizing(pod, seen) || known.resize_failed.is_some()) {
         out.push((
             "PodResizeInProgress",
             known

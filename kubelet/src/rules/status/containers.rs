@@ -293,7 +293,7 @@ fn unseen(
     }
     status.state = Some(match known.waiting.get(&c.name) {
         Some(w) => waiting(&w.reason, &w.message),
-
+        None if is_init_passed(pod, seen, c) => completed(),
         None if has_init => waiting("PodInitializing", ""),
         None => waiting("ContainerCreating", ""),
     });

@@ -79,7 +79,7 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
     status.observed_generation = pod.metadata.generation;
     match &known.failed {
         // As upstream, the reason appears together with the phase.
-        Some((reason, message)) if pod::is_terminal_phase(&phase) => {
+        Some((reason, message)) if phase == "Failed" => {
             status.reason = Some(reason.clone());
             status.message = Some(message.clone());
         }

@@ -492,3 +492,38 @@ fn restarted_kubelet_finds_the_pod_level_resources_in_the_totals() {
         assert_eq!(crate::rules::allocation::remembered(&wanted).spec, given.spec);
     }
 }
+
+#[test]
+fn removed_init_container_succeeded_without_an_earlier_status() {
+    let pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    let seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
+    let status = json!(generate(&pod, &seen, &Known::default(), at(9)));
+    assert_eq!(status["phase"], "Running");
+    assert_eq!(
+        status["initContainerStatuses"][0]["state"]["terminated"]["reason"],
+        "Completed"
+    );
+}
+
+#[test]
+fn clean_exit_succeeds_unless_the_deadline_has_passed() {
+    for (reason, exit_code, expected) in [
+        ("Preempting", 0, ("Succeeded", None)),
+        ("Preempting", 143, ("Failed", Some("Preempting"))),
+        ("Evicted", 0, ("Succeeded", None)),
+        ("DeadlineExceeded", 0, ("Failed", Some("DeadlineExceeded"))),
+    ] {
+        let pod = pod(json!({"containers": [{"name": "c"}]}));
+        let known = Known {
+            stopped: true,
+            failed: Some((reason.into(), String::new())),
+            ..Known::default()
+        };
+        let seen = seen(vec![container("c", 0, ContainerState::Exited, exit_code)]);
+        let status = generate(&pod, &seen, &known, at(9));
+        assert_eq!(
+            (status.phase.as_deref().unwrap(), status.reason.as_deref()),
+            expected
+        );
+    }
+}

@@ -8,3 +8,4 @@ mod phase;
 mod totals;
 
 pub use generate::{Known, generate};
+pub(crate) use phase::DEADLINE_EXCEEDED;

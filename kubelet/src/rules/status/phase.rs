@@ -5,6 +5,9 @@ use crate::rules::plan::restart;
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 
+/// The reason of a pod that has outlasted `activeDeadlineSeconds`.
+pub(crate) const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
+
 /// How many containers are in which state.
 #[derive(Default)]
 struct Count {
@@ -16,8 +19,14 @@ struct Count {
 
 /// The phase; terminal ones only when nothing runs any more.
 pub(super) fn of(pod: &Pod, status: &PodStatus, known: &Known) -> String {
-    if known.failed.is_some() {
-        return if known.stopped { "Failed" } else { pod::phase(pod) }.into();
+    if let Some((reason, _)) = &known.failed {
+        return match known.stopped {
+            false => pod::phase(pod),
+            true if reason == DEADLINE_EXCEEDED || pod::is_static(pod) => "Failed",
+            // As upstream, a pod that is evicted, preempted or shut down succeeds if its containers exit with 0.
+            true => terminal(status),
+        }
+        .into();
     }
     let phase = from_containers(pod, status);
     if pod::is_terminal_phase(phase) && !known.stopped {
