@@ -222,7 +222,7 @@ impl Pods {
             return crate::worker::removal::remove_pod(&self.host, uid).await;
         }
         // The successor may have the same uid, so it starts only when nothing of this pod is left.
-        crate::worker::removal::remove_pod(&self.host, uid).await;
+        crate::worker::removal::remove_all_but_logs(&self.host, uid).await;
         if let Some(successor) = self.remove(uid) {
             if pod::uid(&successor) == uid {
                 activity::count(&ACTIVITY.restarted_pods, &[("static", "true")]);

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 const DIRECTORY: &str = "final_statuses";
 
-fn path(root: &Path, uid: &str) -> PathBuf {
+pub(crate) fn path(root: &Path, uid: &str) -> PathBuf {
     root.join(DIRECTORY).join(format!("{uid}.json"))
 }
 
@@ -33,10 +33,12 @@ pub(crate) fn list(root: &Path) -> Vec<(String, PathBuf)> {
     entries.filter_map(|entry| of_pod(entry.path())).collect()
 }
 
-/// Removes entries of [`list`].
+/// Removes records, given as by [`list`]. A missing one is no error.
 pub(crate) fn remove(records: impl IntoIterator<Item = (String, PathBuf)>) {
     for (uid, path) in records {
-        if let Err(error) = fs::remove_file(path) {
+        if let Err(error) = fs::remove_file(path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
             tracing::warn!(uid, %error, "failed to remove a pod's final status");
         }
     }

@@ -9,13 +9,17 @@ use std::path::{Path, PathBuf};
 
 /// Removes everything the runtime still has of a pod that is gone, its logs and its recorded status.
 pub async fn remove_pod(host: &Host, uid: &str) {
+    remove_all_but_logs(host, uid).await;
+    remove_pod_logs(host, uid);
+}
+
+/// Leaves the logs to garbage collection, so that a static pod that returns continues its restart count.
+pub(crate) async fn remove_all_but_logs(host: &Host, uid: &str) {
     let _permit = host.turns.removal().await;
     if let Err(status) = remove_sandboxes(&host.cri, uid).await {
         tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
     }
-    remove_pod_logs(host, uid);
-    let records = final_statuses::list(&host.settings.root_dir);
-    final_statuses::remove(records.into_iter().filter(|(owner, _)| owner == uid));
+    final_statuses::remove([(uid.to_owned(), final_statuses::path(&host.settings.root_dir, uid))]);
 }
 
 /// Removes a pod's sandboxes with their containers. Tries all of them, and returns the first error.
@@ -91,11 +95,31 @@ pub(crate) fn remove_logs(directories: impl Iterator<Item = (String, PathBuf)>) 
     remove_dead_links(Path::new("/var/log/containers"));
 }
 
+/// Removes the links into directories that are gone. A running container's file is missing while it is rotated.
 fn remove_dead_links(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
-        if path.is_symlink() && !path.exists() {
+        let is_dead = |target: PathBuf| dir.join(target).parent().is_some_and(|parent| !parent.exists());
+        if std::fs::read_link(&path).is_ok_and(is_dead) {
             let _ = std::fs::remove_file(path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_link_of_a_log_that_is_being_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("running")).unwrap();
+        let is_kept = ["running", "removed"].map(|container| {
+            let link = dir.path().join(format!("{container}.log"));
+            std::os::unix::fs::symlink(dir.path().join(container).join("0.log"), &link).unwrap();
+            remove_dead_links(dir.path());
+            link.is_symlink()
+        });
+        assert_eq!(is_kept, [true, false]);
     }
 }
