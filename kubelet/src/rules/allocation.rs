@@ -45,6 +45,15 @@ pub fn is_resize(given: &Pod, new: &Pod) -> bool {
     }) || resources_differ(&pod::spec(given).resources, &pod::spec(new).resources)
 }
 
+/// Whether the pod's status shows a resize that is accepted and not yet applied.
+pub(crate) fn is_in_progress(pod: &Pod) -> bool {
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "PodResizeInProgress")
+}
+
 /// The new version with the resources that were given before.
 pub fn keep(given: &Pod, new: &Pod) -> Pod {
     let before: BTreeMap<&str, &Container> = pod::workload_containers(given)

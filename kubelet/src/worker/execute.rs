@@ -1,5 +1,6 @@
 //! Executes the planner's actions against the runtime.
 
+use super::stop::Target;
 use super::{Next, Worker};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::volumes::MountError;
@@ -33,7 +34,7 @@ enum RuntimeClassError {
 }
 
 impl Worker {
-    /// Executes the actions in order; the first failure ends the round.
+    /// Executes the actions in order. A failure ends the round, except that of a kill, which no other action needs.
     pub(super) async fn execute(&mut self, actions: Vec<PodAction>) -> Next {
         if let Some(at) = self.volumes.blocks_until(Timestamp::now()) {
             return Next::Wait(Some(at));
@@ -45,24 +46,31 @@ impl Worker {
             return Next::Wait(Some(Timestamp::now() + NETWORK_RETRY));
         }
         self.seen.note_sandbox_change(&self.pod, &actions);
+        let mut is_complete = true;
         for action in actions {
-            if !self.execute_one(action).await {
-                self.report();
-                let now = Timestamp::now();
-                let retries = [self.volumes.retry_at, self.seen.sandbox_retry_at]
-                    .into_iter()
-                    .flatten();
-                return Next::Wait(retries.filter(|at| *at > now).min().or(Some(now + KILL_RETRY)));
+            let is_kill = matches!(action, PodAction::KillContainer { .. });
+            let is_done = self.execute_one(action).await;
+            is_complete &= is_done;
+            if self.is_stale || !(is_done || (is_kill && self.volumes.ready)) {
+                break;
             }
         }
-        Next::Again
+        if is_complete {
+            return Next::Again;
+        }
+        self.report();
+        let now = Timestamp::now();
+        let retries = [self.volumes.retry_at, self.seen.sandbox_retry_at]
+            .into_iter()
+            .flatten();
+        Next::Wait(retries.filter(|at| *at > now).min().or(Some(now + KILL_RETRY)))
     }
 
     async fn execute_one(&mut self, action: PodAction) -> bool {
         match action {
             PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
             PodAction::CreateSandbox { attempt } => {
-                if let Err(error) = self.update_cgroup().await {
+                if let Err(error) = self.widen_cgroup().await {
                     return self
                         .sandbox_failed(&format!("failed to ensure that the pod's cgroup exists: {error}"));
                 }
@@ -97,8 +105,7 @@ impl Worker {
                 reason,
             } => return self.kill_one(&id, &name, &message, reason).await,
             PodAction::RestartAll => {
-                self.probes.stop_all();
-                if !self.stop_containers(0).await {
+                if !self.stop_containers(Target::All, 0).await {
                     return false;
                 }
                 self.seen.supersede_all(&self.pod);
@@ -177,6 +184,9 @@ impl Worker {
             return self.sandbox_failed(&error.to_string());
         }
         let config = self.render_sandbox(attempt);
+        if let Err(error) = sandbox_config::check_hostname(&config) {
+            return self.sandbox_failed(&error.to_string());
+        }
         if let Err(error) = std::fs::create_dir_all(&config.log_directory) {
             return self.sandbox_failed(&format!(
                 "cannot create log directory {}: {error}",
@@ -345,7 +355,7 @@ impl Worker {
         config
     }
 
-    fn volume_context(&self) -> Context {
+    pub(super) fn volume_context(&self) -> Context {
         let settings = &self.host.settings;
         Context {
             host_ips: settings.host_ips.clone(),
@@ -366,8 +376,8 @@ impl Worker {
     }
 
     pub(super) async fn ensure_volumes(&mut self) -> bool {
-        let (pod, context) = (self.pod.clone(), self.volume_context());
-        let result = self.host.volumes.ensure(&pod, &context).await;
+        let (host, pod, context) = (self.host.clone(), self.pod.clone(), self.volume_context());
+        let result = self.reporting(host.volumes.ensure(&pod, &context)).await;
         self.note_volumes(result)
     }
 
@@ -407,8 +417,11 @@ impl Worker {
         }
     }
 
-    /// Stops one container of a pod that goes on.
+    /// Stops one container of a pod that goes on, unless its successor could not start for lack of a volume.
     async fn kill_one(&mut self, id: &str, name: &str, message: &str, reason: KillReason) -> bool {
+        if !self.volumes.ready && !self.ensure_volumes().await {
+            return false;
+        }
         let member = pod::find(&self.pod, name).map(|m| (m.kind, m.container.into_owned()));
         let own = member.as_ref().and_then(|(_, c)| match reason {
             KillReason::Liveness => c.liveness_probe.as_ref()?.termination_grace_period_seconds,
@@ -416,13 +429,8 @@ impl Worker {
             _ => None,
         });
         let grace = own.unwrap_or_else(|| pod::grace_period_s(&self.pod));
-        self.probes.stop(id);
-        if !self.stopper(grace).stop(id, name, message).await {
-            return false;
-        }
-        self.observe_container(id).await;
-        self.seen.note_kill(&self.pod, id, reason);
-        true
+        self.stop_containers(Target::Killed { id, message, reason }, grace)
+            .await
     }
 }
 

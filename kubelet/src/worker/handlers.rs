@@ -71,6 +71,20 @@ pub(crate) enum Error {
     NotServing(&'static str),
 }
 
+impl Error {
+    /// Whether the node lacked the means to connect, which says nothing about the container.
+    pub(super) fn is_local(&self) -> bool {
+        match self {
+            Self::Get { source, .. } => source.is_local(),
+            Self::Dial(_, error) => matches!(
+                error.raw_os_error(),
+                Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM)
+            ),
+            _ => false,
+        }
+    }
+}
+
 /// The answer to an HTTP request: status and the head of the body.
 pub struct HttpAnswer {
     pub status: u16,

@@ -34,7 +34,6 @@ pub struct Verdict {
 pub(super) struct Mail {
     pub pod: Arc<Pod>,
     pub dirty: HashSet<String>,
-    pub verdicts: Vec<Verdict>,
     pub relist: bool,
     pub refresh_volumes: bool,
     pub evictions: Vec<Eviction>,
@@ -242,13 +241,16 @@ impl Mailbox {
         Mail {
             pod: inbox.pod.clone(),
             dirty: std::mem::take(&mut inbox.dirty),
-            verdicts: std::mem::take(&mut inbox.verdicts),
             relist: std::mem::take(&mut inbox.relist),
             refresh_volumes: std::mem::take(&mut inbox.refresh_volumes),
             evictions: std::mem::take(&mut inbox.evictions),
             reclaim: std::mem::take(&mut inbox.reclaim),
             pending: inbox.pending.clone(),
         }
+    }
+
+    pub(super) fn take_verdicts(&self) -> Vec<Verdict> {
+        std::mem::take(&mut self.inbox.lock().verdicts)
     }
 
     pub(super) fn take_evictions(&self) -> Vec<Eviction> {

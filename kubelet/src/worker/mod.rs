@@ -17,7 +17,9 @@ mod reclaim;
 pub(crate) mod removal;
 mod report;
 mod resize;
+mod resync;
 mod start;
+mod static_status;
 pub(crate) mod status_sender;
 mod stop;
 mod terminate;
@@ -31,7 +33,7 @@ use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
 use crate::rules::runtime::resources;
-use crate::rules::status::Known;
+use crate::rules::status::{DEADLINE_EXCEEDED, Known};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use keelson_proto::cri::v1::PodSandboxConfig;
@@ -68,6 +70,11 @@ pub struct Worker {
     sandbox_limits: resources::PodLimits,
     /// Whether this process set up the pod's cgroup. An earlier one may have accepted a resize without applying it.
     created_sandbox: bool,
+    /// A limit of the pod's cgroup remains to be lowered.
+    cgroup_is_outdated: bool,
+    resync: resync::Resync,
+    /// A resync is due, and has not yet checked the pod's files.
+    must_repair: bool,
     volumes: VolumeState,
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
@@ -78,6 +85,8 @@ pub struct Worker {
     user_namespace: Option<crate::resources::user_namespaces::Mapping>,
     /// Whether `seen` is complete. It is not after a restart or an interrupted step, until the runtime is listed.
     adopted: bool,
+    /// The last reading of the runtime failed. The worker still reports, but acts only after the next listing.
+    is_stale: bool,
     /// A plan is being executed: if it is interrupted, what it did is not known.
     executing: bool,
     /// Calls started by `uninterrupted` that are still running.
@@ -137,6 +146,10 @@ impl Worker {
         Worker {
             sandbox_limits: resources::of_pod(&crate::rules::allocation::remembered(&pod)),
             created_sandbox: false,
+            cgroup_is_outdated: crate::rules::allocation::is_in_progress(&pod),
+            resync: resync::Resync::new(),
+            must_repair: false,
+            is_stale: false,
             host,
             mailbox,
             pod,
@@ -252,9 +265,7 @@ impl Worker {
         self.note_evictions(mail.evictions);
         self.must_reclaim |= mail.reclaim;
         self.note_pending_resize(mail.pending);
-        for verdict in mail.verdicts {
-            self.note_verdict(&verdict);
-        }
+        self.take_verdicts();
         if matches!(self.phase, Phase::Terminated | Phase::Released) {
             // The status is final.
             return;
@@ -285,37 +296,46 @@ impl Worker {
         }
     }
 
-    fn note_verdict(&mut self, verdict: &Verdict) {
-        let slot = self.seen.probes.entry(verdict.container_id.clone()).or_default();
-        match verdict.probe {
-            probes::Type::Startup => slot.started = Some(verdict.success),
-            probes::Type::Readiness => slot.ready = Some(verdict.success),
-            probes::Type::Liveness => slot.live = Some(verdict.success),
+    /// Returns whether there were any.
+    fn take_verdicts(&mut self) -> bool {
+        let verdicts = self.mailbox.take_verdicts();
+        for verdict in &verdicts {
+            let slot = self.seen.probes.entry(verdict.container_id.clone()).or_default();
+            match verdict.probe {
+                probes::Type::Startup => slot.started = Some(verdict.success),
+                probes::Type::Readiness => slot.ready = Some(verdict.success),
+                probes::Type::Liveness => slot.live = Some(verdict.success),
+            }
         }
+        !verdicts.is_empty()
     }
 
-    async fn wait(&self, until: Option<Timestamp>) {
-        let Some(until) = until else {
-            return self.mailbox.arrived().await;
-        };
-        let left = until.duration_since(Timestamp::now()).max(SignedDuration::ZERO);
-        let left = Duration::try_from(left).unwrap_or_default();
-        // A timeout and new mail are handled alike.
-        let _ = tokio::time::timeout(left, self.mailbox.arrived()).await;
+    /// Waits for mail, for `until` or for the next resync, whichever comes first.
+    async fn wait(&mut self, until: Option<Timestamp>) {
+        let left = until.map_or(Duration::MAX, |until| {
+            Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default()
+        });
+        let _ = tokio::time::timeout(left.min(self.resync.left()), self.mailbox.arrived()).await;
+        self.must_repair |= self.resync.take_due();
     }
 
     /// One round for a pod that is to run.
     async fn sync(&mut self) -> Next {
         let now = Timestamp::now();
-        if self.deadline().is_some_and(|at| at <= now) {
-            return self.fail(
-                "DeadlineExceeded",
-                "Pod was active on the node longer than the specified deadline",
-            );
-        }
+        self.follow_clock(now);
         if pod::is_terminal_phase(pod::phase(&self.pod)) {
             self.phase = next_phase(self.phase, PodEvent::Finished);
             return Next::Again;
+        }
+        if self.deadline().is_some_and(|at| at <= now) {
+            return self.fail(
+                DEADLINE_EXCEEDED,
+                "Pod was active on the node longer than the specified deadline",
+            );
+        }
+        if self.is_stale {
+            self.report();
+            return Next::Wait(None);
         }
         let plan = crate::rules::plan::pod_actions(&self.basis(), &self.seen, now);
         self.known
@@ -326,6 +346,7 @@ impl Worker {
         }
         self.known.waiting.extend(plan.waiting.clone());
         self.probes.reconcile(&self.pod, &self.seen);
+        self.settle_cgroup(now).await;
         self.note_resize_progress();
         self.report();
         if plan.finished {
@@ -334,6 +355,9 @@ impl Worker {
         }
         if plan.actions.is_empty() {
             self.refresh_volumes(now).await;
+            if std::mem::take(&mut self.must_repair) {
+                self.repair_volumes().await;
+            }
             let prune_at = self.prune(now).await;
             return Next::Wait(self.wake_at(&plan, now).into_iter().chain(prune_at).min());
         }
@@ -355,6 +379,7 @@ impl Worker {
             self.deadline(),
             self.volumes.refresh_at,
             self.volumes.retry_at,
+            self.seen.pod_resize_retry_at.filter(|at| *at > now),
         ]
         .into_iter()
         .flatten()

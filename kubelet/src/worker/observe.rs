@@ -16,8 +16,9 @@ impl Worker {
     pub(super) async fn observe_all(&mut self) {
         match self.list().await {
             Ok(seen) => {
+                self.restore_static_status(&seen);
                 let prefix = &self.host.settings.runtime_name;
-                for (id, verdicts) in remembered::verdicts(&self.pod, &seen, prefix) {
+                for (id, verdicts) in remembered::verdicts(&self.basis(), &seen, prefix) {
                     self.seen.probes.entry(id).or_insert(verdicts);
                 }
                 for (id, resources) in remembered::resources(&self.pod, &seen) {
@@ -33,15 +34,20 @@ impl Worker {
                     .probes
                     .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
                 self.replace_runtime_state(seen);
-                self.adopted = true;
+                (self.adopted, self.is_stale) = (true, false);
             }
             Err(status) => {
                 tracing::warn!(pod = %pod::full_name(&self.pod), error = %cri::describe(&status),
                     "failed to read the pod's runtime state");
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-                self.mailbox.put_relist();
+                self.note_failed_reading();
             }
         }
+    }
+
+    fn note_failed_reading(&mut self) {
+        self.is_stale = true;
+        self.mailbox.put_relist();
     }
 
     async fn list(&mut self) -> Result<PodSeen, tonic::Status> {
@@ -99,7 +105,7 @@ impl Worker {
             Err(status) if status.code() == Code::NotFound => {
                 self.seen.runtime.containers.retain(|c| c.id != id)
             }
-            Err(_) => self.mailbox.put_relist(),
+            Err(_) => self.note_failed_reading(),
         }
     }
 
@@ -109,7 +115,7 @@ impl Worker {
             Err(status) if status.code() == Code::NotFound => {
                 self.seen.runtime.sandboxes.retain(|s| s.id != id)
             }
-            Err(_) => self.mailbox.put_relist(),
+            Err(_) => self.note_failed_reading(),
         }
     }
 

@@ -25,8 +25,28 @@ impl Worker {
         self.host
             .metrics
             .terminations(&basis.status.unwrap_or_default(), &status);
+        self.save_static_status(&status);
         self.reported = Some(status.clone());
         self.host.sender.set(&self.pod, status);
+    }
+
+    /// Awaits a step that may take minutes, and reports the results of probes meanwhile. Other mail waits.
+    pub(super) async fn reporting<T>(&mut self, step: impl Future<Output = T>) -> T {
+        let (mut step, mut has_mail) = (std::pin::pin!(step), false);
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut step => break result,
+                () = self.mailbox.arrived() => has_mail = true,
+            }
+            if self.take_verdicts() {
+                self.report();
+            }
+        };
+        if has_mail {
+            self.mailbox.wake();
+        }
+        result
     }
 
     /// Only for containers that set one: an API server that has the feature turned off drops the field in both places.

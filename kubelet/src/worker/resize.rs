@@ -1,14 +1,17 @@
 //! Applies in-place resizes to the pod's cgroup and its running containers.
+//!
+//! The pod's limits rise before those of its containers, and fall after the last of them.
 
 use super::Worker;
 use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::cgroups::Cgroups;
 use crate::resources::cri;
 use crate::rules::allocation::Pending;
 use crate::rules::runtime::resources;
 use crate::rules::runtime::state::ContainerState;
 use crate::rules::{plan, pod};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::UpdatePodSandboxResourcesRequest;
 use serde_json::{Value, json};
@@ -19,7 +22,7 @@ const RETRY: SignedDuration = SignedDuration::from_secs(10);
 enum ResizeError {
     #[error("{}", cri::describe(.0))]
     Runtime(#[from] tonic::Status),
-    #[error("cannot update the pod's cgroup: {0}")]
+    #[error(transparent)]
     Cgroup(#[from] std::io::Error),
     #[error(
         "cannot decrease memory limits: attempting to set container {name:?} memory limit ({limit}) below \
@@ -34,9 +37,8 @@ impl Worker {
         let Some(container) = pod::find(&self.pod, name).map(|m| m.container.into_owned()) else {
             return;
         };
-        match self.apply(&[(id, &container)]).await {
+        match self.apply(&[(id.to_owned(), &container)]).await {
             Ok(()) => {
-                self.announce_limits().await;
                 self.seen.retry_at.remove(name);
                 self.seen
                     .applied
@@ -51,14 +53,14 @@ impl Worker {
 
     /// Applies pod-level resources, which also bound the containers that have no limits of their own.
     pub(super) async fn resize_pod(&mut self) {
-        let running = pod::workload_containers(&self.pod).filter_map(|container| {
+        let pod = self.pod.clone();
+        let running = pod::workload_containers(&pod).filter_map(|container| {
             let latest = self.seen.runtime.latest(&container.name)?;
-            (latest.state == ContainerState::Running).then_some((latest.id.as_str(), container))
+            (latest.state == ContainerState::Running).then_some((latest.id.clone(), container))
         });
         let running: Vec<_> = running.collect();
         match self.apply(&running).await {
             Ok(()) => {
-                self.announce_limits().await;
                 self.seen
                     .applied_to_pod
                     .clone_from(&pod::spec(&self.pod).resources);
@@ -67,10 +69,11 @@ impl Worker {
         }
     }
 
-    async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
+    async fn apply(&mut self, containers: &[(String, &Container)]) -> Result<(), ResizeError> {
+        let (host, pod) = (self.host.clone(), self.pod.clone());
         let wanted = |container| {
-            let mut wanted = resources::of_container(&self.pod, container, &self.host.settings.limits);
-            self.host.cgroups.adapt(&self.pod, container, &mut wanted);
+            let mut wanted = resources::of_container(&pod, container, &host.settings.limits);
+            host.cgroups.adapt(&pod, container, &mut wanted);
             wanted
         };
         for (id, container) in containers {
@@ -91,19 +94,44 @@ impl Worker {
                 });
             }
         }
-        // On cgroup v1 a parent's quota can grow only before its children's and shrink only after, so it is set twice.
-        self.update_cgroup().await?;
+        host.cgroups.check_pod(&pod)?;
+        self.widen_cgroup().await?;
         for (id, container) in containers {
             self.host
                 .cri
                 .update_container_resources(id, wanted(container))
                 .await?;
         }
-        Ok(self.update_cgroup().await?)
+        Ok(())
     }
 
-    /// Creates the pod's cgroup or updates its limits.
-    pub(super) async fn update_cgroup(&self) -> std::io::Result<()> {
+    /// Creates the pod's cgroup or raises its limits.
+    pub(super) async fn widen_cgroup(&mut self) -> std::io::Result<()> {
+        self.cgroup_is_outdated |= self.change_cgroup(Cgroups::widen_pod).await?;
+        Ok(())
+    }
+
+    /// Gives the pod's cgroup its final limits once no container has outdated ones. A failure is reported and retried.
+    pub(super) async fn settle_cgroup(&mut self, now: Timestamp) {
+        let is_due = (self.cgroup_is_outdated || self.has_new_limits())
+            && self.seen.runtime.ready_sandbox().is_some()
+            && self.seen.pod_resize_retry_at.is_none_or(|at| at <= now)
+            && !plan::is_resizing(&self.pod, &self.seen);
+        if !is_due {
+            return;
+        }
+        let result = self.change_cgroup(Cgroups::create_pod).await;
+        self.cgroup_is_outdated = result.is_err();
+        match result {
+            Ok(()) => self.announce_limits().await,
+            Err(error) => self.seen.pod_resize_retry_at = Some(self.resize_failed(&error.into())),
+        }
+    }
+
+    async fn change_cgroup<T: Send + 'static>(
+        &self,
+        change: fn(&Cgroups, &Pod) -> std::io::Result<T>,
+    ) -> std::io::Result<T> {
         let (host, pod) = (self.host.clone(), self.pod.clone());
         let operation = if self.sandbox_config.is_some() || self.running_noted {
             "update"
@@ -111,7 +139,7 @@ impl Worker {
             "create"
         };
         self.in_flight
-            .spawn_blocking(move || host.metrics.cgroup(operation, || host.cgroups.create_pod(&pod)))
+            .spawn_blocking(move || host.metrics.cgroup(operation, || change(&host.cgroups, &pod)))
             .await?
     }
 
@@ -121,7 +149,7 @@ impl Worker {
     }
 
     /// Tells the runtime, and through it its plugins, that the pod's cgroup has new limits. Few runtimes implement this.
-    pub(super) async fn announce_limits(&mut self) {
+    async fn announce_limits(&mut self) {
         let limits = resources::of_pod(&self.pod);
         let has_changed = std::mem::replace(&mut self.sandbox_limits, limits) != limits;
         let Some(id) = self
@@ -150,8 +178,13 @@ impl Worker {
             overhead: Some(overhead),
             resources: Some(own),
         };
-        if let Err(status) = self.host.cri.update_pod_sandbox_resources(request).await {
-            tracing::debug!(error = %cri::describe(&status), "failed to tell the runtime of a pod's new limits");
+        // containerd 2.1 says that it lacks the call only in its message.
+        if let Err(status) = self.host.cri.update_pod_sandbox_resources(request).await
+            && status.code() != tonic::Code::Unimplemented
+            && !status.message().contains("not implemented")
+        {
+            let error = cri::describe(&status);
+            tracing::warn!(pod = %pod::full_name(&self.pod), error, "failed to tell the runtime of a pod's new limits");
         }
     }
 
@@ -182,8 +215,14 @@ impl Worker {
         if plan::is_resizing(&self.pod, &self.seen) {
             self.begin_resize();
             self.resize_began.get_or_insert_with(std::time::Instant::now);
-        } else if std::mem::take(&mut self.resize_announced) {
+        } else if !self.cgroup_is_outdated {
             self.known.resize_failed = None;
+            self.end_resize();
+        }
+    }
+
+    fn end_resize(&mut self) {
+        if std::mem::take(&mut self.resize_announced) {
             self.time_resize(true);
             self.resize_began = None;
             self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);

@@ -1,6 +1,7 @@
 //! Starts one container: image, configuration, create, start, postStart hook.
 
 use super::Worker;
+use super::stop::Target;
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::images;
 use crate::resources::volumes::Volumes;
@@ -49,6 +50,10 @@ impl Worker {
         };
         let container = member.container.into_owned();
         self.seen.retry_at.remove(&start.name);
+        let start = &Start {
+            restart_count: self.restart_count(start),
+            ..start.clone()
+        };
         let outcome = self.try_start(start, &container).await;
         self.count_start(start, &container, outcome.as_ref().err());
         match outcome {
@@ -73,6 +78,30 @@ impl Worker {
         }
         self.probes.reconcile(&self.pod, &self.seen);
         self.report();
+    }
+
+    /// Without an earlier instance the logs continue the count, so that no two instances share a file.
+    fn restart_count(&self, start: &Start) -> u32 {
+        if self.seen.runtime.latest(&start.name).is_some() {
+            return start.restart_count;
+        }
+        let logs = sandbox_config::log_directory(&self.host.settings.pod_logs_dir, &self.pod);
+        let files = std::fs::read_dir(format!("{logs}/{}", start.name))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let attempt = |file: std::fs::DirEntry| {
+            file.file_name()
+                .to_str()?
+                .split_once(".log")?
+                .0
+                .parse::<i32>()
+                .ok()
+        };
+        let next = files
+            .filter_map(attempt)
+            .map(|last| last.saturating_add(1).unsigned_abs());
+        next.fold(start.restart_count, u32::max)
     }
 
     fn count_start(&self, start: &Start, container: &Container, failure: Option<&Failure>) {
@@ -103,6 +132,12 @@ impl Worker {
         let handler = self.sandbox_handler().await;
         self.ensure_user_namespace(&handler)
             .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+        if pod::may_have_devices(container) {
+            // Before the pull, so that the status shows their health meanwhile.
+            let assigned = host.devices.assign(&self.pod, container).await;
+            assigned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+            self.report();
+        }
         let volume_images = self.pull_volume_images(start, container).await?;
         let image = self.ensure_image(start, container).await?;
         let configured = self.configure(start, container, &image).await;
@@ -111,10 +146,9 @@ impl Worker {
         self.mount_volume_images(start, container, &volume_images, &mut config)?;
         if start.restart_count > 0 || !self.created_sandbox || self.has_new_limits() {
             // The container may have been resized while it was not running.
-            self.update_cgroup()
+            self.widen_cgroup()
                 .await
                 .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
-            self.announce_limits().await;
         }
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
@@ -179,10 +213,10 @@ impl Worker {
         let on = pod::reference(&pod, subject);
         let record_event =
             |type_, reason: &str, message: String| host.event(on.clone(), type_, reason, message);
-        let result = host
+        let pull = host
             .images
-            .ensure(&pod, container, &secrets, &config, &record_event)
-            .await;
+            .ensure(&pod, container, &secrets, &config, &record_event);
+        let result = self.reporting(pull).await;
         host.metrics.step("image", began.elapsed());
         self.pull_time = self.pull_time.map(|so_far| so_far + began.elapsed());
         result.map_err(|error| {
@@ -339,8 +373,9 @@ impl Worker {
             pod::name(pod),
             pod::namespace(pod)
         ));
-        if std::fs::create_dir_all(dir).is_ok() {
-            let _ = std::os::unix::fs::symlink(log, link);
+        if let Err(error) = std::fs::create_dir_all(dir).and_then(|()| std::os::unix::fs::symlink(log, link))
+        {
+            tracing::warn!(pod = %pod::full_name(pod), container = name, %error, "failed to link a container's log");
         }
     }
 
@@ -372,10 +407,9 @@ impl Worker {
             "FailedPostStartHook",
             "PostStartHook failed".into(),
         );
-        self.stopper(pod::grace_period_s(&self.pod))
-            .stop(id, &start.name, "FailedPostStartHook")
-            .await;
         self.observe_container(id).await;
+        self.stop_containers(Target::Unstarted { id }, pod::grace_period_s(&self.pod))
+            .await;
         Err(Failure::soon(
             "PostStartHookError",
             format!("PostStart handler: {why}"),

@@ -4,10 +4,11 @@
 
 use super::{Mailbox, Worker};
 use crate::resources::cri::{self, Cri};
+use crate::rules::plan::actions::KillReason;
 use crate::rules::pod;
 use crate::rules::runtime::state::{ContainerSeen, ContainerState};
 use crate::worker::handlers;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, SleepAction};
 use keelson_client::EventType;
 use keelson_client::Recorder;
 use std::sync::Arc;
@@ -18,20 +19,38 @@ use tokio_util::task::AbortOnDropHandle;
 /// A container gets at least this long after SIGTERM, however long its hook took.
 const GRACE_MIN_S: i64 = 2;
 
+/// Which containers to stop.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    All,
+    /// An instance that the plan kills, with the message of its event.
+    Killed {
+        id: &'a str,
+        message: &'a str,
+        reason: KillReason,
+    },
+    /// An instance whose postStart hook has failed. It must not be reported as ready.
+    Unstarted {
+        id: &'a str,
+    },
+}
+
 /// One grace period of one pod.
-pub(super) struct Stopper {
+struct Stopper {
     cri: Cri,
     recorder: Recorder,
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
     ip: String,
+    /// Replaces the usual message of the `Killing` events.
+    message: Option<String>,
     grace_s: i64,
     started: Instant,
 }
 
 impl Worker {
     /// Starts a grace period.
-    pub(super) fn stopper(&self, grace_s: i64) -> Stopper {
+    fn stopper(&self, message: Option<&str>, grace_s: i64) -> Stopper {
         // As upstream, a hook is not sent to the address of a sandbox that has died.
         let has_address = pod::host_network(&self.pod) || self.seen.runtime.ready_sandbox().is_some();
         Stopper {
@@ -45,16 +64,38 @@ impl Worker {
                 .filter(|_| has_address)
                 .cloned()
                 .unwrap_or_default(),
+            message: message.map(str::to_owned),
             grace_s,
             started: Instant::now(),
         }
     }
 
-    /// Stops all running containers and keeps the status current meanwhile. Returns whether all have stopped.
-    pub(super) async fn stop_containers(&mut self, grace_s: i64) -> bool {
-        let mut running = self.seen.runtime.containers.clone();
-        running.retain(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown));
-        let mut task = AbortOnDropHandle::new(tokio::spawn(self.stopper(grace_s).stop_all(running)));
+    /// Stops containers, and keeps their readiness and the status current meanwhile. Returns whether all have stopped.
+    pub(super) async fn stop_containers(&mut self, target: Target<'_>, grace_s: i64) -> bool {
+        let (only, message) = match target {
+            Target::All => (None, None),
+            Target::Killed { id, message, .. } => (Some(id), Some(message)),
+            Target::Unstarted { id } => (Some(id), Some("FailedPostStartHook")),
+        };
+        let is_left = |c: &ContainerSeen| {
+            matches!(c.state, ContainerState::Running | ContainerState::Unknown)
+                && only.is_none_or(|id| id == c.id)
+        };
+        let running = Vec::from_iter(
+            self.seen
+                .runtime
+                .containers
+                .iter()
+                .filter(|c| is_left(c))
+                .cloned(),
+        );
+        if running.is_empty() {
+            return true;
+        }
+        for container in &running {
+            self.probes.keep_only_readiness(&container.id);
+        }
+        let mut task = AbortOnDropHandle::new(tokio::spawn(self.stopper(message, grace_s).stop_all(running)));
         loop {
             let result = tokio::select! {
                 biased;
@@ -62,21 +103,23 @@ impl Worker {
                 () = self.mailbox.arrived() => None,
             };
             self.take_mail().await;
-            match result {
-                Some(stopped) => return stopped,
-                None => self.report(),
+            let has_stopped = !self.seen.runtime.containers.iter().any(is_left);
+            if let Target::Killed { id, reason, .. } = target
+                && (has_stopped || result == Some(true))
+            {
+                // Before any report: under `OnFailure` the API server would take a clean exit as final.
+                self.seen.note_kill(&self.pod, id, reason);
+            }
+            match (result, target) {
+                (Some(stopped), _) => return stopped,
+                (None, Target::Unstarted { .. }) => {}
+                (None, _) => self.report(),
             }
         }
     }
 }
 
 impl Stopper {
-    /// Stops one container. Returns whether it has stopped.
-    pub(super) async fn stop(&self, id: &str, name: &str, message: &str) -> bool {
-        self.pre_stop(id, name, message).await;
-        self.signal(id, name).await
-    }
-
     async fn stop_all(self, running: Vec<ContainerSeen>) -> bool {
         let ranks: Vec<usize> = running.iter().map(|c| stop_rank(&self.pod, &c.name)).collect();
         let stopped = watch::Sender::new(0);
@@ -99,14 +142,20 @@ impl Stopper {
         stopped: &watch::Sender<usize>,
     ) -> bool {
         let (id, name) = (&container.id, &container.name);
-        self.pre_stop(id, name, &format!("Stopping container {name}"))
-            .await;
-        let _ = tokio::time::timeout(
-            self.remaining(),
-            stopped.subscribe().wait_for(|count| *count >= earlier),
-        )
-        .await;
-        let ok = self.signal(id, name).await;
+        let mut hook = std::pin::pin!(self.pre_stop(id, name));
+        let is_late = tokio::time::timeout(self.remaining(), &mut hook).await.is_err();
+        let signal = async {
+            let mut stopped = stopped.subscribe();
+            let _ = tokio::time::timeout(self.remaining(), stopped.wait_for(|count| *count >= earlier)).await;
+            self.signal(id, name).await
+        };
+        let mut signal = std::pin::pin!(signal);
+        // A hook that overruns goes on until its container ends. Dropping the call would make the runtime kill it.
+        let ok = tokio::select! {
+            biased;
+            () = &mut hook, if is_late => signal.await,
+            ok = &mut signal => ok,
+        };
         stopped.send_modify(|count| *count += 1);
         self.mailbox.put_dirty(id);
         ok
@@ -116,7 +165,11 @@ impl Stopper {
         Duration::from_secs(self.grace_s.unsigned_abs()).saturating_sub(self.started.elapsed())
     }
 
-    async fn pre_stop(&self, id: &str, name: &str, message: &str) {
+    async fn pre_stop(&self, id: &str, name: &str) {
+        let message = self
+            .message
+            .clone()
+            .unwrap_or_else(|| format!("Stopping container {name}"));
         let Some(member) = pod::find(&self.pod, name) else {
             return;
         };
@@ -131,17 +184,17 @@ impl Stopper {
         let Some(hook) = hook.filter(|_| self.grace_s > 0) else {
             return;
         };
-        let run = handlers::run_hook(&self.cri, id, &member.container, hook, &self.ip);
-        let outcome = tokio::time::timeout(self.remaining(), run).await;
-        if outcome.is_err() && hook.sleep.is_some() {
+        let is_too_long = |sleep: &SleepAction| sleep.seconds > self.grace_s;
+        if hook.sleep.as_ref().is_some_and(is_too_long) {
             crate::resources::activity::ACTIVITY.interrupted_sleeps.inc();
         }
-        if let Ok(Ok(Some(message))) = &outcome {
+        let outcome = handlers::run_hook(&self.cri, id, &member.container, hook, &self.ip).await;
+        if let Ok(Some(message)) = &outcome {
             let pod = pod::reference(&self.pod, None);
             self.recorder
                 .event_on(pod, EventType::Warning, handlers::FALLBACK_REASON, message);
         }
-        if let Ok(Err(error)) = outcome {
+        if let Err(error) = outcome {
             tracing::warn!(pod = %pod::full_name(&self.pod), container = name, %error, "preStop hook failed");
             self.recorder.event_on(
                 reference,

@@ -1,6 +1,7 @@
 //! Takes a pod down: stops containers gracefully, then sandboxes, then volumes and cgroups, then the API object.
 
 use super::Host;
+use super::stop::Target;
 use super::{Next, Worker};
 use crate::resources::release::release;
 use crate::resources::{activity, cri};
@@ -19,8 +20,11 @@ const VOLUME_RETRY: Duration = Duration::from_secs(2);
 impl Worker {
     /// One round of a pod that has to go; a grace period that ends earlier starts the round again.
     pub(super) async fn terminate(&mut self) -> Next {
-        self.probes.stop_all_but_readiness();
         self.report();
+        if self.is_stale {
+            // A container that the worker does not know of would get no grace period.
+            return Next::Wait(None);
+        }
         let mut grace = self.mailbox.grace();
         let grace_s = grace
             .borrow_and_update()
@@ -46,7 +50,10 @@ impl Worker {
             return Next::Again;
         }
         self.probes.remove_all();
-        if self.seen.runtime.any_running() || self.seen.runtime.sandboxes.iter().any(|s| s.ready) {
+        if self.is_stale
+            || self.seen.runtime.any_running()
+            || self.seen.runtime.sandboxes.iter().any(|s| s.ready)
+        {
             self.adopted = false;
             tokio::time::sleep(RETRY).await;
             return Next::Again;
@@ -131,7 +138,7 @@ impl Worker {
     pub(super) async fn kill_all(&mut self, grace_s: i64) -> bool {
         let host = self.host.clone();
         let _permit = host.turns.stop();
-        let mut ok = self.stop_containers(grace_s).await;
+        let mut ok = self.stop_containers(Target::All, grace_s).await;
         for sandbox in self.seen.runtime.sandboxes.clone() {
             if let Err(status) = host.cri.stop_pod_sandbox(&sandbox.id).await {
                 let message = format!(

@@ -260,13 +260,32 @@ impl DevicePlugins {
         pod_dir(&self.root, pod::uid(pod)).join(ASSIGNMENTS_FILE)
     }
 
-    /// Gets the container's devices ready for a start. It keeps the same devices across restarts.
+    /// Gets the container's devices ready for a start.
     pub async fn prepare(
         &self,
         pod: &Pod,
         container: &Container,
     ) -> Result<Vec<ContainerAllocateResponse>, Error> {
         let mut responses = Vec::new();
+        for (held, pre_start) in self.assign(pod, container).await? {
+            if let Some(mut client) = pre_start {
+                let devices_ids = held.ids;
+                client
+                    .pre_start_container(request(pb::PreStartContainerRequest { devices_ids }, TIMEOUT))
+                    .await?;
+            }
+            responses.push(Message::decode(held.response.as_slice()).map_err(io::Error::other)?);
+        }
+        Ok(responses)
+    }
+
+    /// Gives a container its devices, which it keeps across restarts. Adds the plugins that want a call before each start.
+    pub(crate) async fn assign(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<Vec<(Assignment, Option<DevicePluginClient<Channel>>)>, Error> {
+        let mut assigned = Vec::new();
         for (name, amount) in container
             .resources
             .as_ref()
@@ -278,7 +297,7 @@ impl DevicePlugins {
             let Some(resource) = self.resources.borrow().get(&name).filter(|_| is_wanted).cloned() else {
                 continue;
             };
-            let (mut client, options) = resource
+            let (client, options) = resource
                 .plugin
                 .clone()
                 .ok_or_else(|| Error::NotRegistered(name.clone()))?;
@@ -290,19 +309,9 @@ impl DevicePlugins {
                 Some(held) => held,
                 None => self.allocate(pod, container, name, &resource, count).await?,
             };
-            if options.pre_start_required {
-                client
-                    .pre_start_container(request(
-                        pb::PreStartContainerRequest {
-                            devices_ids: held.ids,
-                        },
-                        TIMEOUT,
-                    ))
-                    .await?;
-            }
-            responses.push(Message::decode(held.response.as_slice()).map_err(io::Error::other)?);
+            assigned.push((held, options.pre_start_required.then_some(client)));
         }
-        Ok(responses)
+        Ok(assigned)
     }
 
     /// The devices that a container keeps or must take, and those that its plugin may choose from.

@@ -167,6 +167,21 @@ impl Volumes {
         }
     }
 
+    /// Rewrites the changed or missing files of the volumes that are made from cached objects.
+    pub(crate) async fn repair(&self, pod: &Pod, context: &Context) -> Result<(), Error> {
+        let has_files = |volume: &&Volume| {
+            volume.config_map.is_some()
+                || volume.secret.is_some()
+                || volume.downward_api.is_some()
+                || volume.projected.is_some()
+        };
+        let mut result = Ok(());
+        for volume in Vec::from_iter(pod::used_volumes(pod).filter(has_files)) {
+            result = result.and(self.own(pod, volume, context).await.map(drop));
+        }
+        result
+    }
+
     /// Unmounts and removes everything of a pod.
     pub(crate) async fn tear_down(&self, pod_uid: &str) -> Result<(), Error> {
         let started = Instant::now();

@@ -111,6 +111,12 @@ impl Seen {
         self.superseded.get(id) == Some(&Superseded::Changed) || self.probes.get(id).is_some_and(failed)
     }
 
+    /// Makes every retry due. After the clock was set back their times would lie too far ahead.
+    pub(crate) fn forget_retry_times(&mut self) {
+        self.retry_at.clear();
+        (self.sandbox_retry_at, self.pod_resize_retry_at) = (None, None);
+    }
+
     /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
     pub fn note_update(&mut self, old: &Pod, new: &Pod) {
         let pairs = pod::workload_containers(old).zip(pod::workload_containers(new));

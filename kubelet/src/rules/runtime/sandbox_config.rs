@@ -9,8 +9,25 @@ use keelson_proto::cri::v1::{
 };
 use keelson_rules::resources::{ResourceList, list_from_typed};
 
-/// Longest host name Linux takes.
+/// The longest host name that is derived from a pod's name, and the longest that Linux takes.
 const HOSTNAME_CHARS_MAX: usize = 63;
+const FQDN_BYTES_MAX: usize = 64;
+
+/// The pod has `setHostnameAsFQDN`, and the kernel would refuse that name.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to construct FQDN from pod hostname and cluster domain, FQDN {0} is too long \
+     ({FQDN_BYTES_MAX} characters is the max, {requested} characters requested)",
+    requested = .0.len()
+)]
+pub(crate) struct FqdnTooLong(String);
+
+pub(crate) fn check_hostname(config: &PodSandboxConfig) -> Result<(), FqdnTooLong> {
+    if config.hostname.len() > FQDN_BYTES_MAX {
+        return Err(FqdnTooLong(config.hostname.clone()));
+    }
+    Ok(())
+}
 
 /// What the node adds to a pod's sandbox.
 #[derive(Clone, Debug, Default)]

@@ -113,6 +113,11 @@ impl Probes {
                         results: self.results_of(pod, &member.container.name, type_),
                         ip,
                         type_,
+                        is_urgent: type_ != Type::Liveness
+                            && seen
+                                .probes
+                                .get(&latest.id)
+                                .is_none_or(|known| known.ready != Some(true)),
                         age: latest
                             .started_at
                             .map(|at| jiff::Timestamp::now().duration_since(at)),
@@ -151,6 +156,11 @@ impl Probes {
         self.stop_if(|(id, _)| id == container_id);
     }
 
+    /// Ends the startup and liveness probes of a container that is being stopped.
+    pub(super) fn keep_only_readiness(&mut self, container_id: &str) {
+        self.stop_if(|(id, type_)| id == container_id && *type_ != Type::Readiness);
+    }
+
     /// While a pod terminates only readiness is still of interest.
     pub fn stop_all_but_readiness(&mut self) {
         self.stop_if(|(_, type_)| *type_ != Type::Readiness);
@@ -186,6 +196,8 @@ struct Target {
     results: Arc<ProbeCounters>,
     ip: String,
     type_: Type,
+    /// The container waits for this probe to be started or ready.
+    is_urgent: bool,
     /// How long the container has been running when the task started.
     age: Option<jiff::SignedDuration>,
 }
@@ -201,6 +213,9 @@ fn latest_ip(pod: &Pod, seen: &Seen, inputs: &Inputs) -> String {
 }
 
 /// Probes at the probe's period until aborted.
+///
+/// The probes of older containers begin at random times. After a restart of the kubelet they would all run together, and
+/// could time out for that reason.
 async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
     let Some(probe) = target.type_.of(&target.container).cloned() else {
         return;
@@ -217,6 +232,9 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
         .and_then(|a| Duration::try_from(a).ok())
         .unwrap_or_default();
     tokio::time::sleep(initial.saturating_sub(age)).await;
+    if !target.is_urgent && age > initial + period {
+        tokio::time::sleep(super::resync::spread(period)).await;
+    }
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut counter = Counter::new(&probe);

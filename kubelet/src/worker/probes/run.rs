@@ -6,6 +6,9 @@ use crate::worker::handlers;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use std::time::Duration;
 
+/// A timeout that is noticed this late shows that the kubelet itself did not run.
+const STALL: Duration = Duration::from_secs(1);
+
 /// What one probe found.
 pub(super) enum Outcome {
     Success,
@@ -57,9 +60,12 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
         }
         Outcome::Unknown("missing probe handler".into())
     };
-    tokio::time::timeout(limit, attempt)
-        .await
-        .unwrap_or_else(|_| Outcome::Failure(timed_out(container, ip, probe)))
+    let began = std::time::Instant::now();
+    match tokio::time::timeout(limit, attempt).await {
+        Ok(outcome) => outcome,
+        Err(_) if began.elapsed() > limit + STALL => Outcome::Unknown("the kubelet was stalled".into()),
+        Err(_) => Outcome::Failure(timed_out(container, ip, probe)),
+    }
 }
 
 async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) -> Outcome {
@@ -131,5 +137,52 @@ fn timed_out(container: &Container, ip: &str, probe: &Probe) -> String {
 }
 
 fn failure(error: handlers::Error) -> Outcome {
-    Outcome::Failure(error.to_string())
+    if error.is_local() {
+        Outcome::Unknown(error.to_string())
+    } else {
+        Outcome::Failure(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn timeout_while_the_kubelet_is_stalled_is_no_failure() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let probe = serde_json::json!({"httpGet": {"port": server.local_addr().unwrap().port()}});
+        let probe = serde_json::from_value(probe).unwrap();
+        let stall = tokio::spawn(async move {
+            let connection = server.accept().await;
+            // The test has one thread, so this stops the probe too.
+            std::thread::sleep(Duration::from_millis(2100));
+            connection
+        });
+        let config = crate::settings::RuntimeConfig {
+            socket: "unused".into(),
+            image_socket: None,
+            timeout: Duration::ZERO,
+            cgroup_driver: None,
+        };
+        let cri = Cri::new(
+            &config,
+            crate::resources::metrics::Metrics::new(Default::default()),
+        );
+        let outcome = once(&cri, &Container::default(), "c", "127.0.0.1", &probe).await;
+        assert!(matches!(outcome, Outcome::Unknown(_)));
+        stall.await.unwrap().unwrap();
+    }
+
+    #[test]
+    fn lack_of_descriptors_is_no_failure() {
+        let dial = |code| {
+            failure(handlers::Error::Dial(
+                String::new(),
+                std::io::Error::from_raw_os_error(code),
+            ))
+        };
+        assert!(matches!(dial(libc::EMFILE), Outcome::Unknown(_)));
+        assert!(matches!(dial(libc::ECONNREFUSED), Outcome::Failure(_)));
+    }
 }
