@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Plan, Queue};
@@ -48,7 +48,7 @@ fn reconcile(job: &Job, now: Timestamp) -> Plan {
     let (Some(ttl_s), Some(over), None) = (ttl_s, over, &job.metadata.deletion_timestamp) else {
         return Plan::nothing();
     };
-    let left = over.0 + Duration::from_secs(ttl_s.max(0).unsigned_abs().into()) - now;
+    let left = over.0.duration_since(now) + SignedDuration::from_secs(ttl_s.max(0).into());
     match Duration::try_from(left) {
         Ok(left) if !left.is_zero() => {
             let mut plan = Plan::waiting("the TTL has not expired");
@@ -98,6 +98,11 @@ mod tests {
             (job(Some(5), Some(98)), 0, Some(3)),
             (job(Some(5), Some(95)), 1, None),
             (job(Some(0), Some(100)), 1, None),
+            (
+                job(Some(i32::MAX), Some(253_000_000_000)),
+                0,
+                Some(255_147_483_547),
+            ),
         ];
         for (job, deletions, again_s) in table {
             let plan = reconcile(&job, now);
