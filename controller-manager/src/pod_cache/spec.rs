@@ -110,8 +110,9 @@ fn pinned_node(affinity: &Affinity) -> Option<String> {
     let required = node_affinity
         .required_during_scheduling_ignored_during_execution
         .as_ref()?;
-    let fields = required.node_selector_terms.first()?.match_fields.as_ref()?;
-    let name = fields.iter().find(|field| field.key == "metadata.name")?;
+    let terms = required.node_selector_terms.iter();
+    let mut fields = terms.flat_map(|term| term.match_fields.iter().flatten());
+    let name = fields.find(|field| field.key == "metadata.name" && field.operator == "In")?;
     name.values.as_ref()?.first().cloned()
 }
 
