@@ -4,6 +4,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
+use keelson_controller::{Action, Failure, Plan, Verb};
 
 use crate::clock::Now;
 use crate::pod_cache::CachedPod;
@@ -35,6 +36,58 @@ pub fn both_clocks(second: i64) -> Now {
         wall: at(second),
         monotonic: instant(second),
     }
+}
+
+/// The writes, events and earliest timer of all `plans`.
+pub fn merged(plans: Vec<Plan>) -> Plan {
+    let mut all = Plan::nothing();
+    for plan in plans {
+        all.actions.extend(plan.actions);
+        all.status = plan.status.or(all.status);
+        all.report.notes.extend(plan.report.notes);
+        if let Some(pause) = plan.retry_after {
+            all.again_after(pause);
+        }
+    }
+    all
+}
+
+/// A write that the API server answered with `code`.
+pub fn failure(verb: Verb, kind: &str, code: u16) -> Failure {
+    Failure {
+        verb,
+        kind: kind.to_owned(),
+        code,
+        message: "refused".to_owned(),
+        namespace_terminating: false,
+    }
+}
+
+/// The actions that succeed in a second round of `plans`, if the server refuses the same writes in both rounds.
+pub fn accepted(plans: impl Fn(&[Failure]) -> Vec<Plan>, is_refused: impl Fn(&Action) -> bool) -> Plan {
+    let first_refusal = |plan: &Plan| {
+        let refused = plan
+            .actions
+            .iter()
+            .chain(&plan.status)
+            .find(|action| is_refused(action))?;
+        Some(failure(refused.verb, &refused.target.kind, 403))
+    };
+    let failures: Vec<_> = plans(&[]).iter().filter_map(first_refusal).collect();
+    let mut actions = Vec::new();
+    for plan in plans(&failures) {
+        // The executor tries all of several neighbouring deletions.
+        for batch in plan
+            .actions
+            .chunk_by(|a, b| a.verb == Verb::Delete && b.verb == Verb::Delete)
+        {
+            actions.extend(batch.iter().filter(|action| !is_refused(action)).cloned());
+            if batch.iter().any(&is_refused) {
+                break;
+            }
+        }
+    }
+    Plan::of(actions)
 }
 
 /// A client whose requests `respond` answers, given the method and URL.

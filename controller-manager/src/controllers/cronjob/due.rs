@@ -1,91 +1,84 @@
 //! Finds the most recent scheduled time that has not run.
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};
+use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus};
 
 use super::schedule::Schedule;
 
 /// More missed starts than this cause a warning.
 const MISSED_MAX: i64 = 100;
-/// Steps that the search of an irregular schedule takes at most.
-const STEPS_MAX: usize = 1000;
 
-/// Whether a job is to be started.
-#[derive(Debug, PartialEq)]
-pub(super) enum Due {
-    /// No scheduled time has passed since the last Job.
-    Nothing,
-    /// For this time.
-    At(Timestamp),
-    /// It would have been for this time, but the deadline for starting has passed.
-    TooLate(Timestamp),
+/// The scheduled times of one CronJob.
+pub(super) struct Times<'a> {
+    schedule: &'a Schedule,
+    /// The last scheduled time, or else the CronJob's creation. An `@every` schedule counts from it.
+    origin: Timestamp,
 }
 
-/// The result of the search.
+/// The time for which a Job is to be started.
 #[derive(Debug, PartialEq)]
-pub(super) struct Found {
-    pub due: Due,
-    /// The number of missed starts, if it exceeds `MISSED_MAX`.
+pub(super) struct Due {
+    pub at: Timestamp,
+    /// The approximate number of missed starts, if it exceeds `MISSED_MAX`.
     pub too_many: Option<i64>,
 }
 
-/// The most recent scheduled time, and whether its Job can still start.
-pub(super) fn find(
-    cron: &CronJob,
-    spec: &CronJobSpec,
-    status: &CronJobStatus,
-    schedule: &Schedule,
-    now: Timestamp,
-) -> Found {
-    let last = status.last_schedule_time.as_ref().map(|time| time.0);
-    let created = cron.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-    let mut since = last.or(created).unwrap_or(now);
-    if let Some(earliest) = deadline.and_then(|deadline| now.checked_sub(deadline).ok()) {
-        since = since.max(earliest);
-    }
-    let (latest, missed) = latest(schedule, since, now);
-    let too_late = |at: Timestamp| deadline.is_some_and(|deadline| now.duration_since(at) > deadline);
-    let due = match latest {
-        None => Due::Nothing,
-        Some(at) if Some(at) == last => Due::Nothing,
-        Some(at) if too_late(at) => Due::TooLate(at),
-        Some(at) => Due::At(at),
-    };
-    Found {
-        due,
-        too_many: (missed > MISSED_MAX).then_some(missed),
-    }
-}
-
-/// The last scheduled time in (since, now], and about how many there were.
-fn latest(schedule: &Schedule, since: Timestamp, now: Timestamp) -> (Option<Timestamp>, i64) {
-    let Some(first) = schedule.next(since).filter(|first| *first <= now) else {
-        return (None, 0);
-    };
-    let Some(second) = schedule.next(first).filter(|second| *second <= now) else {
-        return (Some(first), 1);
-    };
-    // A long outage of a schedule by the minute is not walked step by step: two steps before the estimate is early
-    // enough for regular ones, and the walk from there is exact.
-    let pause_s = second.duration_since(first).as_secs().max(1);
-    let missed = now.duration_since(first).as_secs() / pause_s + 1;
-    let leap = SignedDuration::from_secs((missed - 2).max(0) * pause_s);
-    let mut from = first.checked_add(leap).unwrap_or(first);
-    if schedule.next(from).is_none_or(|next| next > now) {
-        from = first;
-    }
-    let mut latest = if from == first { Some(first) } else { None };
-    for _ in 0..STEPS_MAX {
-        match schedule.next(from).filter(|next| *next <= now) {
-            Some(next) => {
-                latest = Some(next);
-                from = next;
-            }
-            None => break,
+impl<'a> Times<'a> {
+    pub(super) fn new(
+        cron: &CronJob,
+        status: Option<&CronJobStatus>,
+        schedule: &'a Schedule,
+        now: Timestamp,
+    ) -> Self {
+        let last = status.and_then(|status| status.last_schedule_time.as_ref());
+        let origin = last.or(cron.metadata.creation_timestamp.as_ref());
+        Self {
+            schedule,
+            origin: origin.map_or(now, |time| time.0),
         }
     }
-    (latest, missed)
+
+    /// The first scheduled time after `time`.
+    pub(super) fn after(&self, time: Timestamp) -> Option<Timestamp> {
+        let Schedule::Every(interval) = self.schedule else {
+            return self.schedule.next(time);
+        };
+        let (origin_s, interval_s) = (self.origin.as_second(), i64::try_from(interval.as_secs()).ok()?);
+        let passed = (time.as_second() - origin_s).max(0) / interval_s;
+        Timestamp::from_second(origin_s + (passed + 1) * interval_s).ok()
+    }
+
+    /// The most recent scheduled time that has not run, unless it is older than the starting deadline.
+    pub(super) fn due(&self, deadline_s: Option<i64>, now: Timestamp) -> Option<Due> {
+        let earliest =
+            deadline_s.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok());
+        let since = earliest.map_or(self.origin, |earliest| earliest.max(self.origin));
+        let (at, missed) = self.latest(since, now)?;
+        Some(Due {
+            at,
+            too_many: (missed > MISSED_MAX).then_some(missed),
+        })
+    }
+
+    /// The last scheduled time in (since, now], and about how many there were.
+    fn latest(&self, since: Timestamp, now: Timestamp) -> Option<(Timestamp, i64)> {
+        let passed_after = |time| self.after(time).filter(|next| *next <= now);
+        let first = passed_after(since)?;
+        let Some(second) = passed_after(first) else {
+            return Some((first, 1));
+        };
+        let missed = now.duration_since(first).as_secs() / second.duration_since(first).as_secs().max(1) + 1;
+        // A bisection, because there can be millions of times. None of them is later than `end`.
+        let (mut latest, mut end) = (second, now);
+        while let Some(later) = passed_after(latest) {
+            let middle = later + end.duration_since(later) / 2;
+            match passed_after(middle) {
+                Some(time) => latest = time,
+                None => (latest, end) = (later, middle),
+            }
+        }
+        Some((latest, missed))
+    }
 }
 
 #[cfg(test)]
@@ -135,8 +128,16 @@ mod tests {
         ];
         for (text, since, now, expected, missed) in table {
             let schedule = parse(text, Some("UTC")).unwrap();
-            let found = latest(&schedule, at(since), at(now));
-            assert_eq!(found, (expected.map(at), missed), "{text} from {since} to {now}");
+            let times = Times {
+                schedule: &schedule,
+                origin: at(since),
+            };
+            let found = times.latest(at(since), at(now));
+            assert_eq!(
+                found,
+                expected.map(|time| (at(time), missed)),
+                "{text} from {since} to {now}"
+            );
         }
     }
 }

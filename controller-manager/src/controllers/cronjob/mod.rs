@@ -5,6 +5,7 @@
 
 mod due;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Failure, Note, Plan, Planner, Queue, Verb};
 use keelson_rules::cron::{self as schedule, CronError};
+use parking_lot::Mutex;
 use serde_json::json;
 
-use self::due::Due;
+use self::due::Times;
+use crate::clock::Now;
 use crate::context::Context;
 use crate::controllers::job::finished;
 use crate::{owner, triggers};
@@ -35,54 +38,78 @@ pub fn start(context: &Context) {
     let jobs = context.informer::<Job>();
     jobs.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
-    let own = queue.clone();
+    let edited: Arc<Mutex<HashSet<Key>>> = Arc::default();
+    let (own, waiting) = (queue.clone(), edited.clone());
     crons.on(move |event| {
         let delay = match event {
-            Event::Modified { old, new } => delay_after_edit(&old.spec, &new.spec, Timestamp::now()),
+            Event::Modified { old, new } => delay_after_edit(&old.spec, new, Timestamp::now()),
             _ => None,
         };
         let key = Key::of(event.object().as_ref());
         match delay {
-            Some(delay) => own.add_after(key, delay),
+            Some(delay) => {
+                waiting.lock().insert(key.clone());
+                own.add_after(key, delay);
+            }
             None => own.add(key),
         }
     });
+    let (all, waiting) = (crons.clone(), edited.clone());
+    queue.add_source(move || {
+        let mut keys = triggers::keys(&all.list());
+        keys.retain(|key| !waiting.lock().contains(key));
+        keys
+    });
     triggers::on_owned(&jobs, &queue, "CronJob");
+    // A Job that the CronJob does not own can still be active, or have the name of the next one.
+    triggers::on_change(&jobs, &queue, |event| {
+        let job = Key::of(event.object().as_ref());
+        let (cron, minute) = job.name.rsplit_once('-')?;
+        minute
+            .parse::<u64>()
+            .is_ok()
+            .then(|| Key::new(&job.namespace, cron))
+    });
     let workers = context.config.concurrent.cron_job_syncs;
-    context.run(Arc::new(CronJobs { crons, jobs }), queue, NAME, workers);
+    context.run_planner(CronJobs { crons, jobs, edited }, queue, NAME, workers);
 }
 
 /// A changed schedule takes effect at its next time, so that the edit itself does not start a Job for a past one.
-fn delay_after_edit(old: &CronJobSpec, new: &CronJobSpec, now: Timestamp) -> Option<Duration> {
+fn delay_after_edit(old: &CronJobSpec, cron: &CronJob, now: Timestamp) -> Option<Duration> {
+    let new = &cron.spec;
     if (&old.schedule, &old.time_zone) == (&new.schedule, &new.time_zone) {
         return None;
     }
-    let next = schedule::parse(&new.schedule, new.time_zone.as_deref())
-        .ok()?
-        .next(now)?;
-    Some(Duration::try_from(next.duration_since(now)).ok()? + AFTER_DUE)
+    let schedule = schedule::parse(&new.schedule, new.time_zone.as_deref()).ok()?;
+    time_to_next(&Times::new(cron, cron.status.as_ref(), &schedule, now), now)
+}
+
+fn time_to_next(times: &Times, now: Timestamp) -> Option<Duration> {
+    Some(times.after(now)?.duration_since(now).unsigned_abs() + AFTER_DUE)
 }
 
 struct CronJobs {
     crons: Informer<CronJob>,
     jobs: Informer<Job>,
+    /// The CronJobs whose schedule has changed since their last plan. The slow pass leaves them out.
+    edited: Arc<Mutex<HashSet<Key>>>,
 }
 
-impl Controller for CronJobs {
+impl Planner for CronJobs {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
+        self.edited.lock().remove(key);
         let Some(cron) = self.crons.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
         let uid = cron.metadata.uid.as_deref().unwrap_or_default();
+        let find = |name: &str| self.jobs.get(&key.namespace, name);
         let mut jobs = self.jobs.by_index(owner::INDEX, uid);
-        jobs.extend(released_active_jobs(&cron, |name| {
-            self.jobs.get(&key.namespace, name)
-        }));
-        reconcile(&cron, &jobs, now)
+        jobs.extend(released_active_jobs(&cron, find));
+        reconcile(&cron, &jobs, &|name| find(name).is_some(), now.wall)
     }
 }
 
@@ -101,25 +128,37 @@ fn released_active_jobs(cron: &CronJob, find: impl Fn(&str) -> Option<Arc<Job>>)
         .collect()
 }
 
-fn reconcile(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
-    let spec = &cron.spec;
-    let mut plan = Plan::of(beyond_history(cron, spec, jobs));
-    let mut status = observed(cron, jobs, &mut plan);
-    if cron.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
-        run_when_due(cron, spec, &status, jobs, &mut plan, now);
+/// `name_taken` tells whether a Job of that name exists, whoever owns it.
+fn reconcile(
+    cron: &CronJob,
+    jobs: &[Arc<Job>],
+    name_taken: &dyn Fn(&str) -> bool,
+    now: Timestamp,
+) -> Vec<Plan> {
+    let mut history = Plan::of(beyond_history(cron, &cron.spec, jobs));
+    let mut status = observed(cron, jobs, &mut history);
+    let mut run = Plan::nothing();
+    if cron.metadata.deletion_timestamp.is_none()
+        && cron.spec.suspend != Some(true)
+        && let Some(at) = due_time(cron, &status, &mut run, now)
+        && !name_taken(&job_name(cron, at))
+    {
+        start_job(cron, &status, jobs, at, &mut run);
     }
-    // A replaced Job must not be reported as missing by the next plan.
-    status.active.take_if(|active| {
-        let deleted = owner::deleted_uids(&plan.actions);
-        active.retain(|job| job.uid.as_deref().is_none_or(|uid| !deleted.contains(uid)));
-        active.is_empty()
-    });
-    if cron.status.as_ref().unwrap_or(&CronJobStatus::default()) != &status {
-        let mut updated = cron.clone();
-        updated.status = Some(status);
-        plan.status = Some(Action::update_status(&updated));
+    let with_status = |status| {
+        Action::update_status(&CronJob {
+            status: Some(status),
+            ..cron.clone()
+        })
+    };
+    if run.actions.iter().any(|action| action.verb == Verb::Delete) {
+        // Replaced Jobs must not be reported as missing, and must stay active if their deletion fails.
+        status.active = None;
+        run.actions.push(with_status(status));
+    } else if cron.status.as_ref().unwrap_or(&CronJobStatus::default()) != &status {
+        run.status = Some(with_status(status));
     }
-    plan
+    vec![run, history]
 }
 
 fn name(job: &Job) -> &str {
@@ -156,7 +195,7 @@ fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus
         }
     });
     for job in jobs {
-        let due = scheduled_at(job).filter(|due| name(job) == job_name(cron, *due));
+        let due = own_scheduled_time(cron, job);
         let listed = active.iter().any(|reference| reference.uid == job.metadata.uid);
         if finished(job).is_none() && !listed {
             if due.is_some() {
@@ -189,8 +228,16 @@ fn reference(job: &Job) -> ObjectReference {
     keelson_client::events::reference(job)
 }
 
-fn scheduled_at(job: &Job) -> Option<Timestamp> {
-    job.metadata.annotations.as_ref()?.get(SCHEDULED_AT)?.parse().ok()
+/// The time that the CronJob started this Job for, if it did.
+fn own_scheduled_time(cron: &CronJob, job: &Job) -> Option<Timestamp> {
+    let time = job
+        .metadata
+        .annotations
+        .as_ref()?
+        .get(SCHEDULED_AT)?
+        .parse()
+        .ok()?;
+    (name(job) == job_name(cron, time)).then_some(time)
 }
 
 fn job_name(cron: &CronJob, due: Timestamp) -> String {
@@ -198,50 +245,45 @@ fn job_name(cron: &CronJob, due: Timestamp) -> String {
     format!("{name}-{}", due.as_second() / 60)
 }
 
-/// Starts the Job that is due, as the concurrency policy allows, and requeues for the next.
-fn run_when_due(
-    cron: &CronJob,
-    spec: &CronJobSpec,
-    status: &CronJobStatus,
-    jobs: &[Arc<Job>],
-    plan: &mut Plan,
-    now: Timestamp,
-) {
+/// The time of the Job that is due. Requeues for the next one.
+fn due_time(cron: &CronJob, status: &CronJobStatus, plan: &mut Plan, now: Timestamp) -> Option<Timestamp> {
+    let spec = &cron.spec;
     let schedule = match schedule::parse(&spec.schedule, spec.time_zone.as_deref()) {
         Ok(schedule) => schedule,
         Err(CronError::TimeZone(zone)) => {
             let message = format!("invalid timeZone: {zone:?}: unknown time zone {zone}");
-            return plan.note(Note::warning(cron, "UnknownTimeZone", message));
+            plan.note(Note::warning(cron, "UnknownTimeZone", message));
+            return None;
         }
         Err(why) => {
             let message = format!("unparseable schedule: {:?} : {why}", spec.schedule);
-            return plan.note(Note::warning(cron, "UnparseableSchedule", message));
+            plan.note(Note::warning(cron, "UnparseableSchedule", message));
+            return None;
         }
     };
-    let found = due::find(cron, spec, status, &schedule, now);
-    let Some(next) = schedule.next(now) else {
+    let times = Times::new(cron, Some(status), &schedule, now);
+    let Some(pause) = time_to_next(&times, now) else {
         let message = format!(
             "invalid schedule: {} : time difference between two schedules is less than 1 second",
             spec.schedule
         );
-        return plan.note(Note::warning(cron, "InvalidSchedule", message));
+        plan.note(Note::warning(cron, "InvalidSchedule", message));
+        return None;
     };
-    plan.again_after(Duration::try_from(next.duration_since(now)).unwrap_or_default() + AFTER_DUE);
-    if let Some(missed) = found.too_many {
+    plan.again_after(pause);
+    let due = times.due(spec.starting_deadline_seconds, now)?;
+    if let Some(missed) = due.too_many {
         let message = format!(
             "too many missed start times: {missed}. Set or decrease .spec.startingDeadlineSeconds or check clock skew"
         );
         plan.note(Note::warning(cron, "TooManyMissedTimes", message));
     }
-    let at = match found.due {
-        Due::Nothing => return,
-        Due::TooLate(at) => {
-            let text = at.to_zoned(TimeZone::UTC).strftime("%a, %d %b %Y %H:%M:%S %z");
-            let message = format!("Missed scheduled time to start a job: {text}");
-            return plan.note(Note::warning(cron, "MissSchedule", message));
-        }
-        Due::At(at) => at,
-    };
+    Some(due.at)
+}
+
+/// Starts the Job for the time `at`, as the concurrency policy allows.
+fn start_job(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp, plan: &mut Plan) {
+    let spec = &cron.spec;
     let active = status.active.as_deref().unwrap_or_default();
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if !active.is_empty() => {
@@ -306,6 +348,13 @@ fn deleted(cron: &CronJob, job: &Job) -> Action {
 
 /// Deletions of finished jobs beyond the limits of each kind, the oldest first.
 fn beyond_history(cron: &CronJob, spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Action> {
+    // Until the status has the latest scheduled time, only its Job keeps that time from running again.
+    let stored = cron
+        .status
+        .as_ref()
+        .and_then(|status| status.last_schedule_time.as_ref());
+    let latest = jobs.iter().filter_map(|job| own_scheduled_time(cron, job)).max();
+    let is_needed = |job: &Job| latest > stored.map(|time| time.0) && own_scheduled_time(cron, job) == latest;
     let mut actions = Vec::new();
     let limits = [
         ("Complete", spec.successful_jobs_history_limit),
@@ -322,7 +371,8 @@ fn beyond_history(cron: &CronJob, spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<
         let began = |job: &Job| job.status.as_ref().and_then(|status| status.start_time.clone());
         over.sort_by_key(|job| (began(job), job.metadata.name.clone()));
         let surplus = over.len().saturating_sub(limit);
-        actions.extend(over.into_iter().take(surplus).map(|job| deleted(cron, job)));
+        let unneeded = over.into_iter().take(surplus).filter(|job| !is_needed(job));
+        actions.extend(unneeded.map(|job| deleted(cron, job)));
     }
     actions
 }
