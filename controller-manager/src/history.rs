@@ -7,16 +7,18 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{ObjectReference, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use keelson_controller::{Action, Verb};
+use keelson_client::Informer;
+use keelson_controller::{Action, Goal, Plan, Verb};
 use keelson_rules::selector::Labels;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::revision::hash_name;
-use crate::template;
+use crate::refusals::Refusals;
+use crate::revision::{hash_name, object_name};
+use crate::{owner, template};
 
 /// Label of revisions and pods that names the revision's hash.
 pub const HASH_LABEL: &str = "controller-revision-hash";
@@ -32,10 +34,50 @@ const EQUIVALENT_TO: &str = "keelson/equivalent-template";
 pub enum Current {
     /// It exists and has the highest number.
     Is(Arc<ControllerRevision>),
-    /// This write creates or renumbers it.
-    Write(Box<Action>),
+    /// It exists, and this write renumbers or annotates it.
+    Amend(Arc<ControllerRevision>, Box<Action>),
+    /// This write creates it.
+    Create(Box<Action>),
     /// Another object has its name: count a collision.
     Collision,
+}
+
+impl Current {
+    /// The plans that provide the revision, or those of `rest` once it exists.
+    pub(crate) fn plans(
+        self,
+        refusals: Refusals,
+        count_collision: impl FnOnce() -> Action,
+        rest: impl FnOnce(&ControllerRevision) -> Vec<Plan>,
+    ) -> Vec<Plan> {
+        let only = |action| vec![Plan::of(vec![action])];
+        match self {
+            Self::Is(revision) => rest(&revision),
+            Self::Amend(revision, action) => refusals.after(only(*action), || rest(&revision)),
+            Self::Create(action) => only(*action),
+            Self::Collision => only(count_collision()),
+        }
+    }
+}
+
+/// The goal of an owner that lacks the revision of its template, as it always does if admission changes revisions.
+pub(crate) fn goal(
+    owner: &ObjectReference,
+    generation: Option<i64>,
+    template: &PodTemplateSpec,
+    revisions: &Informer<ControllerRevision>,
+) -> Option<Goal> {
+    let data = patch_of(template);
+    let digest = digest(&data);
+    let owned = revisions.by_index(owner::INDEX, owner.uid.as_ref()?);
+    let is_missing = !owned.iter().any(|revision| holds(revision, &data, &digest));
+    // The progress must differ from that of the goal for pods, which is the generation.
+    let progress = -1 - generation.unwrap_or(0);
+    is_missing.then(|| Goal::new(owner.clone(), "ControllerRevision", progress, HashSet::new()))
+}
+
+fn digest(data: &Value) -> String {
+    format!("{:x}", Sha256::digest(data.to_string()))
 }
 
 /// The DaemonSet or StatefulSet that owns the revisions.
@@ -70,8 +112,8 @@ fn accept_new_defaults(
     owner: &Owner,
     revisions: &[Arc<ControllerRevision>],
     data: &Value,
-    digest: String,
-) -> Option<Action> {
+    digest: &str,
+) -> Option<Current> {
     let latest = revisions.iter().max_by_key(|revision| revision.revision)?;
     if owner.observed_generation? != owner.meta.generation?
         || !template::is_subset(&latest.data.as_ref()?.0, data)
@@ -79,7 +121,8 @@ fn accept_new_defaults(
         return None;
     }
     let patch = json!({"metadata": {"annotations": {EQUIVALENT_TO: digest}}});
-    Some(Action::patch(Verb::MergePatch, latest.as_ref(), patch))
+    let action = Action::patch(Verb::MergePatch, latest.as_ref(), patch);
+    Some(Current::Amend(latest.clone(), Box::new(action)))
 }
 
 /// Finds or makes the revision of `template` among the owner's `revisions`; `taken` tells whether a name is used.
@@ -90,7 +133,7 @@ pub fn current(
     taken: impl Fn(&str) -> bool,
 ) -> Current {
     let data = patch_of(template);
-    let digest = format!("{:x}", Sha256::digest(data.to_string()));
+    let digest = digest(&data);
     let highest = revisions.iter().map(|r| r.revision).max().unwrap_or(0);
     let equal = revisions.iter().filter(|r| holds(r, &data, &digest));
     if let Some(found) = equal.max_by_key(|r| r.revision) {
@@ -98,14 +141,14 @@ pub fn current(
             return Current::Is(found.clone());
         }
         let mut raised = found.as_ref().clone();
-        raised.revision = highest + 1;
-        return Current::Write(Box::new(Action::update(&raised)));
+        raised.revision = highest.saturating_add(1);
+        return Current::Amend(found.clone(), Box::new(Action::update(&raised)));
     }
-    if let Some(action) = accept_new_defaults(owner, revisions, &data, digest) {
-        return Current::Write(Box::new(action));
+    if let Some(accepted) = accept_new_defaults(owner, revisions, &data, &digest) {
+        return accepted;
     }
     let hash = hash_name(data.to_string().as_bytes(), owner.collisions);
-    let name = format!("{}-{hash}", owner.meta.name.as_deref().unwrap_or_default());
+    let name = object_name(owner.meta, &hash);
     if taken(&name) {
         return Current::Collision;
     }
@@ -119,19 +162,27 @@ pub fn current(
         _ => HASH_LABEL,
     };
     labels.insert(hash_label.to_owned(), hash);
+    let (mut stored, mut annotations) = (data.clone(), owner.meta.annotations.clone());
+    template::spell_like_upstream(&mut stored, "");
+    if stored != data {
+        // Without this, releases up to 0.5.0 would take the revision for another template.
+        annotations
+            .get_or_insert_default()
+            .insert(EQUIVALENT_TO.to_owned(), digest);
+    }
     let revision = ControllerRevision {
         metadata: ObjectMeta {
             name: Some(name),
             namespace: owner.meta.namespace.clone(),
             labels: Some(labels),
-            annotations: owner.meta.annotations.clone(),
+            annotations,
             owner_references: Some(vec![owner.reference.clone()]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data)),
-        revision: highest + 1,
+        data: Some(RawExtension(stored)),
+        revision: highest.saturating_add(1),
     };
-    Current::Write(Box::new(Action::create(&revision)))
+    Current::Create(Box::new(Action::create(&revision)))
 }
 
 fn patch_of(template: &PodTemplateSpec) -> Value {
@@ -149,14 +200,14 @@ pub fn hash(revision: &ControllerRevision) -> &str {
         .map_or("", String::as_str)
 }
 
-/// Deletes the oldest revisions beyond the limit that no pod uses.
+/// Deletes the oldest revisions beyond the limit that no pod uses. A negative limit keeps all.
 pub fn cleanup(
     revisions: &[Arc<ControllerRevision>],
     live_hashes: &HashSet<String>,
     keep: &[&str],
     limit: Option<i32>,
 ) -> Vec<Action> {
-    let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(0);
+    let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let mut old: Vec<_> = revisions
         .iter()
         .filter(|r| {
@@ -167,6 +218,7 @@ pub fn cleanup(
     let surplus = old.len().saturating_sub(limit);
     old.iter()
         .take(surplus)
+        .filter(|r| r.metadata.deletion_timestamp.is_none())
         .map(|r| Action::delete(r.as_ref()))
         .collect()
 }
@@ -174,6 +226,7 @@ pub fn cleanup(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::object;
 
     fn template(label: &str) -> PodTemplateSpec {
         PodTemplateSpec {
@@ -213,14 +266,14 @@ mod tests {
         assert!(
             matches!(current(&owner, &template("b"), &all, |_| false), Current::Is(r) if r.revision == 2)
         );
-        let Current::Write(raise) = current(&owner, &template("a"), &all, |_| false) else {
+        let Current::Amend(_, raise) = current(&owner, &template("a"), &all, |_| false) else {
             panic!("a rollback raises the number");
         };
         assert_eq!(
             (raise.verb, raise.body["revision"].as_i64()),
             (Verb::Update, Some(3))
         );
-        let Current::Write(create) = current(&owner, &template("c"), &all, |_| false) else {
+        let Current::Create(create) = current(&owner, &template("c"), &all, |_| false) else {
             panic!("a new template is a new revision");
         };
         assert_eq!(
@@ -264,12 +317,62 @@ mod tests {
             current(&owner, &defaulted, std::slice::from_ref(revision), |_| false)
         };
         let mut stored = revision(1, "a");
-        assert!(matches!(find(2, &stored), Current::Write(edit) if edit.verb == Verb::Create));
-        let Current::Write(mut patch) = find(1, &stored) else {
+        assert!(matches!(find(2, &stored), Current::Create(_)));
+        let Current::Amend(_, mut patch) = find(1, &stored) else {
             panic!("the equivalence must be recorded");
         };
         Arc::make_mut(&mut stored).metadata.annotations =
-            crate::testing::object(patch.body["metadata"]["annotations"].take());
+            object(patch.body["metadata"]["annotations"].take());
         assert!(matches!(find(2, &stored), Current::Is(_)), "after scaling");
+    }
+
+    #[test]
+    fn negative_limit_or_a_finalizer_causes_no_deletion() {
+        let mut all = [revision(1, "a")];
+        assert_eq!(cleanup(&all, &HashSet::new(), &[], Some(-1)), []);
+        Arc::make_mut(&mut all[0]).metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
+        assert_eq!(cleanup(&all, &HashSet::new(), &[], Some(0)), []);
+    }
+
+    /// What `current` makes of an owner with this name whose generation has not been observed.
+    fn find(name: &str, template: &Value, revisions: &[Arc<ControllerRevision>]) -> Current {
+        let owner = Owner {
+            meta: &object(json!({"name": name})),
+            reference: OwnerReference::default(),
+            collisions: None,
+            observed_generation: None,
+        };
+        current(&owner, &object(template.clone()), revisions, |_| false)
+    }
+
+    fn created(name: &str, template: &Value) -> ControllerRevision {
+        match find(name, template, &[]) {
+            Current::Create(create) => object(create.body),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn reads_and_writes_empty_fields_as_upstream_does() {
+        let template = json!({"$patch": "replace", "spec": {
+            "imagePullSecrets": [{}],
+            "containers": [{"name": "c", "envFrom": [{"secretRef": {"optional": true}}]}],
+            "volumes": [
+                {"name": "a", "projected": {"sources": null}},
+                {"name": "b", "ephemeral": {"volumeClaimTemplate": {"spec": {
+                    "storageClassName": "", "dataSource": {"apiGroup": null, "kind": "k", "name": "n"},
+                }}}},
+            ],
+        }});
+        let data = json!({"spec": {"template": template}});
+        let upstreams = Arc::new(object(json!({"revision": 1, "data": data})));
+        assert!(matches!(find("set", &template, &[upstreams]), Current::Is(_)));
+        assert_eq!(created("set", &template).data.unwrap().0, data);
+    }
+
+    #[test]
+    fn long_name_is_cut() {
+        let name = created(&"a".repeat(253), &json!({})).metadata.name.unwrap();
+        assert_eq!(name.len(), 253);
     }
 }

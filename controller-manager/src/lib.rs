@@ -37,6 +37,7 @@ mod template;
 mod triggers;
 
 mod owner;
+mod refusals;
 
 // Clients and caches.
 pub mod context;

@@ -1,7 +1,8 @@
 //! Controller references, adoption and release.
 //!
 //! A matching orphan is adopted, and an owned object that no longer matches is released. Before an adoption the owner
-//! is read live, so that an owner being deleted adopts nothing.
+//! is read live, so that an owner being deleted adopts nothing. While an adoption is refused, the orphan counts as owned,
+//! so that it gets no replacement, but its future owner neither changes nor deletes it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,11 +15,12 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_client::{Informer, Object};
 use keelson_controller::action::Kind;
-use keelson_controller::{Action, Verb};
+use keelson_controller::{Action, Plan, Verb};
 use keelson_rules::selector::Labels;
 use serde_json::json;
 
 use crate::pod_cache::CachedPod;
+use crate::refusals::{self, Refusals};
 
 /// An object that a controller can own. A cached pod keeps these values outside its `ObjectMeta`.
 pub trait Dependent: Kind {
@@ -38,12 +40,6 @@ impl Dependent for Job {}
 impl Dependent for PersistentVolumeClaim {}
 impl Dependent for ReplicaSet {}
 impl Dependent for ResourceClaim {}
-
-/// The dependents that these actions delete. Their owner's status need not wait for the watch to report that.
-pub(crate) fn deleted_uids(actions: &[Action]) -> HashSet<&str> {
-    let deletions = actions.iter().filter(|action| action.verb == Verb::Delete);
-    deletions.map(|action| action.uid.as_str()).collect()
-}
 
 impl Dependent for CachedPod {
     fn labels(&self) -> Option<&Labels> {
@@ -105,13 +101,30 @@ pub fn reference_as(owner: &ObjectMeta, api_version: &str, kind: &str) -> OwnerR
     }
 }
 
-/// The candidates that the owner controls, and the patches that adopt and release others.
+/// The candidates that belong to the owner, and the patches that adopt and release candidates.
 #[derive(Debug)]
 pub struct Claimed<K> {
-    /// Owned now.
+    /// Those that it owns or adopts.
     pub owned: Vec<Arc<K>>,
     /// Adoptions and releases.
-    pub actions: Vec<Action>,
+    pub plan: Plan,
+}
+
+/// The plans of an owner: its adoptions and releases in `claims`, and then those of `rest`.
+pub(crate) fn after_claims(
+    claims: Vec<Plan>,
+    refusals: Refusals,
+    rest: impl FnOnce() -> Vec<Plan>,
+) -> Vec<Plan> {
+    let actions = claims.iter().flat_map(|plan| &plan.actions);
+    let not_owned: HashSet<String> = actions.map(|action| action.uid.clone()).collect();
+    refusals.after(claims, || {
+        let mut plans = rest();
+        for plan in &mut plans {
+            plan.actions.retain(|action| !not_owned.contains(&action.uid));
+        }
+        plans
+    })
 }
 
 /// Sorts candidates: owned ones stay or are released, orphans that match are adopted.
@@ -122,10 +135,7 @@ pub fn claim<O: Kind, K: Dependent>(
 ) -> Claimed<K> {
     let owner_meta = owner.metadata();
     let owner_leaves = owner_meta.deletion_timestamp.is_some();
-    let mut claimed = Claimed {
-        owned: Vec::new(),
-        actions: Vec::new(),
-    };
+    let (mut owned, mut patches) = (Vec::new(), Vec::new());
     for object in candidates {
         let meta = object.metadata();
         if meta.namespace != owner_meta.namespace {
@@ -133,19 +143,21 @@ pub fn claim<O: Kind, K: Dependent>(
         }
         match object.controller() {
             Some(owner) if Some(&owner.uid) != owner_meta.uid.as_ref() => {}
-            Some(_) if selects(&object) => claimed.owned.push(object),
+            Some(_) if selects(&object) => owned.push(object),
             Some(_) if owner_leaves => {}
-            Some(_) => claimed.actions.push(release(owner_meta, object.as_ref())),
+            Some(_) => patches.push(release(owner_meta, object.as_ref())),
             None if owner_leaves || meta.deletion_timestamp.is_some() => {}
             None if selects(&object) => {
-                claimed
-                    .actions
-                    .push(adopt(owner, object.as_ref()).guarded_by(owner));
+                patches.push(adopt(owner, object.as_ref()).guarded_by(owner));
+                owned.push(object);
             }
             None => {}
         }
     }
-    claimed
+    Claimed {
+        owned,
+        plan: refusals::all_patches(patches),
+    }
 }
 
 fn adopt<O: Kind, K: Kind>(owner: &O, object: &K) -> Action {
@@ -157,8 +169,8 @@ fn release<K: Kind>(owner: &ObjectMeta, object: &K) -> Action {
     let patch = json!({
         "metadata": { "ownerReferences": [{ "$patch": "delete", "uid": owner.uid }] },
     });
-    // A deleted or replaced object needs no release.
-    Action::patch(Verb::StrategicPatch, object, patch).tolerating(&[404, 409, 422])
+    // A deleted or replaced object needs no release. 422 is not tolerated, because admission policies refuse with it.
+    Action::patch(Verb::StrategicPatch, object, patch).tolerating(&[404, 409])
 }
 
 #[cfg(test)]
@@ -169,6 +181,7 @@ mod tests {
     fn pod(name: &str, owner: Option<&str>) -> Arc<CachedPod> {
         let mut pod = Pod::default();
         pod.metadata.name = Some(name.into());
+        pod.metadata.uid = Some(name.into());
         pod.metadata.namespace = Some("ns".into());
         pod.metadata.owner_references = owner.map(|uid| {
             vec![OwnerReference {
@@ -201,16 +214,25 @@ mod tests {
             .iter()
             .map(|p| p.identity.name.clone().unwrap())
             .collect();
-        assert_eq!(owned, ["match-mine"]);
+        assert_eq!(owned, ["match-mine", "match-orphan"]);
         let patched: Vec<_> = claimed
+            .plan
             .actions
             .iter()
             .map(|a| (a.target.name.as_str(), a.guard.is_some()))
             .collect();
-        assert_eq!(patched, [("stray-mine", false), ("match-orphan", true)]);
+        assert_eq!(patched, [("match-orphan", true), ("stray-mine", false)]);
+        let failures = [crate::testing::failure(Verb::StrategicPatch, "Pod", 422)];
+        let refusals = Refusals::new(&failures, crate::testing::at(0));
+        let deletions = claimed.owned.iter().map(|pod| Action::delete(pod.as_ref()));
+        let plans = after_claims(vec![claimed.plan], refusals, || {
+            vec![Plan::of(deletions.collect())]
+        });
+        let deleted: Vec<_> = plans[1].actions.iter().map(|a| &a.target.name).collect();
+        assert_eq!(deleted, ["match-mine"]);
         set.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
             jiff::Timestamp::UNIX_EPOCH,
         ));
-        assert!(claim(&set, candidates(), selects).actions.is_empty());
+        assert!(claim(&set, candidates(), selects).plan.actions.is_empty());
     }
 }

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use keelson_controller::{Action, Verb};
+use keelson_client::Informer;
+use keelson_controller::{Action, Goal, Verb};
 
+use crate::owner;
 use crate::pod_cache::{CachedPod, Condition, ContainerSummary};
 
 /// The annotation that ranks pods for scale-down: a lower cost is deleted first.
@@ -130,6 +132,22 @@ pub fn sort_for_deletion(pods: &mut [Arc<CachedPod>], on_same_node: &HashMap<Str
     });
 }
 
+/// Orders a Job's pods so that those that have done the least work come first.
+pub(crate) fn sort_by_progress(pods: &mut [Arc<CachedPod>]) {
+    let age = |since: Option<Timestamp>| since.map(Reverse);
+    pods.sort_by_cached_key(|pod| {
+        (
+            !node_name(pod).is_empty(),
+            phase_order(pod),
+            is_ready(pod),
+            age(ready_since(pod)),
+            Reverse(restarts(pod)),
+            age(created(pod)),
+            pod.identity.uid.clone(),
+        )
+    });
+}
+
 fn created(pod: &CachedPod) -> Option<Timestamp> {
     pod.identity.creation_timestamp.as_ref().map(|t| t.0)
 }
@@ -164,6 +182,19 @@ pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerRe
         spec: template.spec.clone(),
         status: None,
     }
+}
+
+/// The goal of an owner of pods, which those that `is_useful` accepts serve.
+pub(crate) fn goal(
+    owner: ObjectReference,
+    progress: Option<i64>,
+    pods: &Informer<CachedPod>,
+    is_useful: impl Fn(&CachedPod) -> bool,
+) -> Option<Goal> {
+    let owned = pods.by_index(owner::INDEX, owner.uid.as_ref()?);
+    let useful = owned.iter().filter(|pod| is_useful(pod));
+    let uids = useful.filter_map(|pod| pod.identity.uid.clone()).collect();
+    Some(Goal::new(owner, "Pod", progress.unwrap_or(0), uids))
 }
 
 /// A copy of a pod's conditions.

@@ -1,5 +1,8 @@
 //! Names derived from hashes.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+const NAME_BYTES_MAX: usize = 253;
 /// Letters upstream uses for generated names: no vowels, nothing that looks like another.
 const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
@@ -15,6 +18,14 @@ pub fn hash_name(data: &[u8], collisions: Option<i32>) -> String {
         .bytes()
         .map(|byte| char::from(SAFE[usize::from(byte) % SAFE.len()]))
         .collect()
+}
+
+/// The name of an owner's ReplicaSet or ControllerRevision. The owner's name is cut, so that the hash fits.
+pub(crate) fn object_name(owner: &ObjectMeta, hash: &str) -> String {
+    let name = owner.name.as_deref().unwrap_or_default();
+    let prefix = name.get(..NAME_BYTES_MAX - 1 - hash.len()).unwrap_or(name);
+    // A dash must not follow a dot.
+    format!("{}-{hash}", prefix.trim_end_matches('.'))
 }
 
 fn fnv(start: u32, data: &[u8]) -> u32 {

@@ -11,14 +11,18 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
+use keelson_client::events::reference;
 use keelson_client::{EventType, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb};
 use keelson_rules::selector;
 
+use crate::clock::Now;
 #[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::reconcile;
 use crate::context::Context;
+use crate::owner::Dependent;
 use crate::pod_cache::CachedPod;
+use crate::refusals::Refusals;
 use crate::{owner, pods, triggers};
 
 /// The most pods created or deleted per plan.
@@ -44,7 +48,7 @@ pub fn start(context: &Context) {
             .collect()
     });
     let workers = context.config.concurrent.replicaset_syncs;
-    context.run(Arc::new(Sets { sets, pods }), queue, NAME, workers);
+    context.run_planner(Sets { sets, pods }, queue, NAME, workers);
 }
 
 struct Sets {
@@ -52,24 +56,51 @@ struct Sets {
     pods: Informer<CachedPod>,
 }
 
-impl Controller for Sets {
+impl Planner for Sets {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, last_failure: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
         let Some(set) = self.sets.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
-        let Some(uid) = &set.metadata.uid else {
-            return Plan::nothing();
-        };
+        let uid = set.metadata.uid.as_deref().unwrap_or_default();
         let mut candidates = owner::candidates(&self.pods, &key.namespace, uid);
         candidates.retain(|pod| !pods::is_finished(pod));
         let claimed = owner::claim(set.as_ref(), candidates, |pod| selects(&set, pod));
-        if !claimed.actions.is_empty() {
-            return Plan::of(claimed.actions);
-        }
+        owner::after_claims(vec![claimed.plan], Refusals::new(failures, now.wall), || {
+            vec![self.plan(&set, &claimed.owned, replica_failure(failures), now.wall)]
+        })
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let set = self.sets.get_key(key)?;
+        let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&set, pod);
+        pods::goal(
+            reference(set.as_ref()),
+            set.metadata.generation,
+            &self.pods,
+            is_useful,
+        )
+    }
+}
+
+/// The failure that the `ReplicaFailure` condition reports.
+pub(super) fn replica_failure(failures: &[Failure]) -> Option<&Failure> {
+    failures
+        .iter()
+        .find(|failure| matches!(failure.verb, Verb::Create | Verb::Delete))
+}
+
+impl Sets {
+    fn plan(
+        &self,
+        set: &ReplicaSet,
+        owned: &[Arc<CachedPod>],
+        last_failure: Option<&Failure>,
+        now: Timestamp,
+    ) -> Plan {
         let siblings: Vec<Arc<CachedPod>> = owner::controller_of(&set.metadata)
             .map(|parent| self.sets.by_index(owner::INDEX, &parent.uid))
             .unwrap_or_default()
@@ -79,17 +110,17 @@ impl Controller for Sets {
             .collect();
         let plan = plan_set(
             &Observed {
-                set: &set,
-                owner: owner::reference(set.as_ref()),
-                about: keelson_client::events::reference(set.as_ref()),
-                pods: &claimed.owned,
+                set,
+                owner: owner::reference(set),
+                about: reference(set),
+                pods: owned,
                 related: &siblings,
                 last_failure,
             },
             now,
         );
         let status = plan.status.map(|status| {
-            let mut updated = set.as_ref().clone();
+            let mut updated = set.clone();
             updated.status = Some(status);
             Action::update_status(&updated)
         });
@@ -148,7 +179,8 @@ pub(crate) fn plan_set(seen: &Observed<CachedPod>, now: Timestamp) -> SetPlan {
     if seen.set.metadata.deletion_timestamp.is_none() {
         plan.actions = replicas_actions(seen, spec, &active, now);
     }
-    let status = next_status(seen, spec, &active, now);
+    let is_needed = |failure: &&Failure| plan.actions.iter().any(|action| action.verb == failure.verb);
+    let status = next_status(seen, spec, &active, seen.last_failure.filter(is_needed), now);
     plan.retry_after = availability_due(spec, &status, &active, now);
     if seen.set.status.as_ref() != Some(&status) {
         plan.status = Some(status);
@@ -186,12 +218,14 @@ fn replicas_actions(
     }
     let mut ranked = active.to_vec();
     let surplus = (active.len() - wanted).min(BURST);
-    if surplus < active.len() {
+    if surplus > 0 && surplus < active.len() {
         let mut on_node: HashMap<String, usize> = HashMap::new();
         for pod in seen.related.iter().filter(|pod| pods::is_active(pod)) {
             *on_node.entry(pods::node_name(pod).to_owned()).or_default() += 1;
         }
         pods::sort_for_deletion(&mut ranked, &on_node, now);
+        // An orphan whose adoption was refused must not displace an owned pod.
+        ranked.sort_by_key(|pod| pod.controller().is_some());
     }
     ranked
         .iter()
@@ -227,6 +261,7 @@ fn next_status(
     seen: &Observed<CachedPod>,
     spec: &ReplicaSetSpec,
     active: &[Arc<CachedPod>],
+    failure: Option<&Failure>,
     now: Timestamp,
 ) -> ReplicaSetStatus {
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
@@ -247,7 +282,7 @@ fn next_status(
         available_replicas: positive(count(&|pod| pods::is_available(pod, min_ready_s, now))),
         terminating_replicas: Some(seen.pods.iter().filter(terminating).count() as i32),
         observed_generation: seen.set.metadata.generation,
-        conditions: failure_condition(before.conditions, seen.last_failure, now),
+        conditions: failure_condition(before.conditions, failure, now),
     }
 }
 
@@ -423,5 +458,21 @@ mod tests {
                 .conditions
                 .is_none()
         );
+    }
+
+    #[test]
+    fn failure_condition_ends_with_the_need_for_the_write() {
+        let refused = crate::testing::failure(Verb::Create, "Pod", 403);
+        let status = decide(&set(0, 0), &[], Some(&refused), 10).status.unwrap();
+        assert_eq!(status.conditions, None);
+    }
+
+    #[test]
+    fn orphan_that_awaits_adoption_is_the_surplus_pod() {
+        let set = set(1, 0);
+        let mut owned = pod("owned", "Pending", false);
+        Arc::make_mut(&mut owned).metadata.owner_references = Some(vec![owner::reference(&set)]);
+        let plan = decide(&set, &[owned, pod("orphan", "Running", true)], None, 10);
+        assert_eq!(plan.actions[0].target.name, "orphan");
     }
 }

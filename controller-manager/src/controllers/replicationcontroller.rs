@@ -8,13 +8,16 @@ use k8s_openapi::api::core::v1::{
     ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue};
 use keelson_rules::selector;
 
+use crate::clock::Now;
 use crate::context::Context;
 use crate::controllers::replicaset::{self, Observed};
 use crate::pod_cache::CachedPod;
+use crate::refusals::Refusals;
 use crate::{owner, pods, triggers};
 
 /// Upstream's event source; its controller name differs.
@@ -38,12 +41,7 @@ pub fn start(context: &Context) {
             .collect()
     });
     let workers = context.config.concurrent.rc_syncs;
-    context.run(
-        Arc::new(Controllers { controllers, pods }),
-        queue,
-        SOURCE,
-        workers,
-    );
+    context.run_planner(Controllers { controllers, pods }, queue, SOURCE, workers);
 }
 
 struct Controllers {
@@ -51,48 +49,65 @@ struct Controllers {
     pods: Informer<CachedPod>,
 }
 
-impl Controller for Controllers {
+impl Planner for Controllers {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, last_failure: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
         let Some(controller) = self.controllers.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
-        let Some(uid) = &controller.metadata.uid else {
-            return Plan::nothing();
-        };
+        let uid = controller.metadata.uid.as_deref().unwrap_or_default();
         let mut candidates = owner::candidates(&self.pods, &key.namespace, uid);
         candidates.retain(|pod| !pods::is_finished(pod));
         let claimed = owner::claim(controller.as_ref(), candidates, |pod| selects(&controller, pod));
-        if !claimed.actions.is_empty() {
-            return Plan::of(claimed.actions);
-        }
-        let set = as_replica_set(&controller);
-        let seen = Observed {
-            set: &set,
-            owner: owner::reference(controller.as_ref()),
-            about: keelson_client::events::reference(controller.as_ref()),
-            pods: &claimed.owned,
-            related: &claimed.owned,
-            last_failure,
-        };
-        let decided = replicaset::plan_set(&seen, now);
-        let wanted = decided.status.map(own_status);
-        let status = wanted
-            .filter(|s| controller.status.as_ref() != Some(s))
-            .map(|status| {
-                let mut updated = controller.as_ref().clone();
-                updated.status = Some(status);
-                Action::update_status(&updated)
-            });
-        Plan {
-            actions: decided.actions,
-            status,
-            retry_after: decided.retry_after,
-            ..Plan::default()
-        }
+        owner::after_claims(vec![claimed.plan], Refusals::new(failures, now.wall), || {
+            vec![reconcile(&controller, &claimed.owned, failures, now.wall)]
+        })
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let controller = self.controllers.get_key(key)?;
+        let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&controller, pod);
+        pods::goal(
+            reference(controller.as_ref()),
+            controller.metadata.generation,
+            &self.pods,
+            is_useful,
+        )
+    }
+}
+
+fn reconcile(
+    controller: &ReplicationController,
+    owned: &[Arc<CachedPod>],
+    failures: &[Failure],
+    now: Timestamp,
+) -> Plan {
+    let set = as_replica_set(controller);
+    let seen = Observed {
+        set: &set,
+        owner: owner::reference(controller),
+        about: reference(controller),
+        pods: owned,
+        related: owned,
+        last_failure: replicaset::replica_failure(failures),
+    };
+    let decided = replicaset::plan_set(&seen, now);
+    let wanted = decided.status.map(own_status);
+    let status = wanted
+        .filter(|s| controller.status.as_ref() != Some(s))
+        .map(|status| {
+            let mut updated = controller.clone();
+            updated.status = Some(status);
+            Action::update_status(&updated)
+        });
+    Plan {
+        actions: decided.actions,
+        status,
+        retry_after: decided.retry_after,
+        ..Plan::default()
     }
 }
 

@@ -1,11 +1,12 @@
 //! DaemonSet controller: one pod on each node that fits.
 //!
 //! `placement` decides which nodes fit and how a pod is bound to its node (by node affinity, so that the scheduler
-//! still places it); `rollout` decides which pods are replaced. One plan: the revision, then missing and superfluous
-//! pods, then a step of the rolling update, then history and status.
+//! still places it); `revisions` tells which pods are up to date, and `rollout` which are replaced next. Deletions,
+//! creations, history and status fail independently.
 
 mod backoff;
 mod placement;
+mod revisions;
 mod rollout;
 
 use std::collections::{BTreeMap, HashSet};
@@ -15,18 +16,20 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Node;
+use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Failure, Note, Plan, Planner, Queue, Verb};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue};
 use keelson_rules::selector;
 use parking_lot::Mutex;
-use serde_json::json;
 
 use self::backoff::Backoff;
+use self::revisions::Latest;
 use crate::clock::Now;
 use crate::context::Context;
-use crate::history::{self, Current, HASH_LABEL};
+use crate::owner::Dependent;
 use crate::pod_cache::CachedPod;
-use crate::{owner, pods, template, triggers};
+use crate::refusals::Refusals;
+use crate::{history, owner, pods, triggers};
 
 const NAME: &str = "daemonset-controller";
 /// Pods created or deleted per plan, at most.
@@ -45,13 +48,9 @@ pub fn start(context: &Context) {
     triggers::on_owned(&pods, &queue, "DaemonSet");
     triggers::on_owned(&revisions, &queue, "DaemonSet");
     let all = sets.clone();
-    triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
-            .into_iter()
-            .filter(|set| selects(set, pod.labels()))
-            .map(|set| Key::of(set.as_ref()))
-            .collect()
-    });
+    triggers::on_orphans(&pods, &queue, move |pod| adopters(&all, pod));
+    let all = sets.clone();
+    triggers::on_orphans(&revisions, &queue, move |revision| adopters(&all, revision));
     let (all, changed) = (sets.clone(), queue.clone());
     nodes.on(move |event| {
         if !matches!(event, Event::Modified { old, new } if placement::same(old, new)) {
@@ -69,6 +68,12 @@ pub fn start(context: &Context) {
         backoff: Mutex::default(),
     };
     context.run_planner(controller, queue, NAME, workers);
+}
+
+fn adopters(sets: &Informer<DaemonSet>, orphan: &impl Dependent) -> Vec<Key> {
+    let mut sets = sets.list_namespace(orphan.metadata().namespace.as_deref().unwrap_or_default());
+    sets.retain(|set| selects(set, orphan.labels()));
+    triggers::keys(&sets)
 }
 
 fn selects(set: &DaemonSet, labels: Option<&selector::Labels>) -> bool {
@@ -89,40 +94,37 @@ impl Planner for Sets {
         NAME
     }
 
-    fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
-        vec![self.plan(key, now)]
-    }
-}
-
-impl Sets {
-    fn plan(&self, key: &Key, now: Now) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
         let Some(set) = self.sets.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
-        let Some(uid) = &set.metadata.uid else {
-            return Plan::nothing();
-        };
+        let uid = set.metadata.uid.as_deref().unwrap_or_default();
         let candidates = owner::candidates(&self.pods, &key.namespace, uid);
         let pods = owner::claim(set.as_ref(), candidates, |pod| selects(&set, pod.labels()));
         let candidates = owner::candidates(&self.revisions, &key.namespace, uid);
         let revisions = owner::claim(set.as_ref(), candidates, |r| {
             selects(&set, r.metadata.labels.as_ref())
         });
-        let claims: Vec<Action> = pods.actions.into_iter().chain(revisions.actions).collect();
-        if !claims.is_empty() {
-            return Plan::of(claims);
-        }
-        reconcile(
-            &Observed {
-                set: &set,
-                pods: &pods.owned,
-                nodes: &self.nodes.list(),
-                revisions: &revisions.owned,
-                name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
-                backoff: &self.backoff,
-            },
-            now,
-        )
+        let seen = Observed {
+            set: &set,
+            pods: &pods.owned,
+            nodes: &self.nodes.list(),
+            revisions: &revisions.owned,
+            name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
+            backoff: &self.backoff,
+            refusals: Refusals::new(failures, now.wall),
+        };
+        owner::after_claims(vec![pods.plan, revisions.plan], seen.refusals, || {
+            reconcile(&seen, now)
+        })
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let set = self.sets.get_key(key)?;
+        let (owner, generation) = (reference(set.as_ref()), set.metadata.generation);
+        let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&set, pod.labels());
+        history::goal(&owner, generation, &set.spec.as_ref()?.template, &self.revisions)
+            .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
     }
 }
 
@@ -134,6 +136,7 @@ struct Observed<'a> {
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
     backoff: &'a Mutex<Backoff>,
+    refusals: Refusals<'a>,
 }
 
 /// A node, whether the DaemonSet should run there, and its pods there.
@@ -145,19 +148,19 @@ struct NodeState {
     pods: Vec<Arc<CachedPod>>,
 }
 
-fn reconcile(seen: &Observed, now: Now) -> Plan {
+fn reconcile(seen: &Observed, now: Now) -> Vec<Plan> {
     let set = seen.set;
     let Some(spec) = &set.spec else {
-        return Plan::nothing();
+        return Vec::new();
     };
     if selector::is_empty(&spec.selector) {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.";
         let mut plan = Plan::nothing();
         plan.note(Note::warning(set, "SelectingAll", message));
-        return plan;
+        return vec![plan];
     }
     if set.metadata.deletion_timestamp.is_some() {
-        return Plan::nothing();
+        return Vec::new();
     }
     let owner = history::Owner {
         meta: &set.metadata,
@@ -165,95 +168,64 @@ fn reconcile(seen: &Observed, now: Now) -> Plan {
         collisions: set.status.as_ref().and_then(|s| s.collision_count),
         observed_generation: set.status.as_ref().and_then(|s| s.observed_generation),
     };
-    let current = match history::current(&owner, &spec.template, seen.revisions, seen.name_taken) {
-        Current::Is(revision) => revision,
-        Current::Write(action) => return Plan::of(vec![*action]),
-        Current::Collision => {
-            let mut updated = set.clone();
-            let count = &mut updated.status.get_or_insert_default().collision_count;
-            *count = Some(count.unwrap_or(0) + 1);
-            return Plan::of(vec![Action::update_status(&updated)]);
-        }
+    let count_collision = || {
+        let mut updated = set.clone();
+        updated.status.get_or_insert_default().collision_count =
+            Some(owner.collisions.unwrap_or(0).saturating_add(1));
+        Action::update_status(&updated)
     };
-    let merges = merge_duplicates(seen, &current);
-    if !merges.is_empty() {
-        return Plan::of(merges);
-    }
-    let hash = history::hash(&current);
-    let node_states = node_states(seen, spec);
-    let mut plan = Plan::nothing();
-    let (mut create, mut delete) = manage(seen, &node_states, hash, &mut plan, now.monotonic);
-    if create.is_empty() && delete.is_empty() {
-        (create, delete) = rollout::step(spec, &node_states, hash, now.wall);
+    let current = history::current(&owner, &spec.template, seen.revisions, seen.name_taken);
+    current.plans(seen.refusals, count_collision, |revision| {
+        let latest = Latest::new(seen, revision);
+        let node_states = node_states(seen, spec);
+        let mut plans = plan_pods(seen, spec, &node_states, &latest, now);
+        plans.extend([
+            latest.merge_duplicates(seen.pods),
+            latest.limit_history(seen, spec),
+            plan_status(seen, spec, &node_states, &latest, now.wall),
+        ]);
+        plans
+    })
+}
+
+/// Deletes and creates pods, so that each node has the right ones, and takes a step of the rolling update.
+fn plan_pods(
+    seen: &Observed,
+    spec: &DaemonSetSpec,
+    node_states: &[NodeState],
+    latest: &Latest,
+    now: Now,
+) -> Vec<Plan> {
+    let (set, refusals) = (seen.set, seen.refusals);
+    let mut deletions = Plan::nothing();
+    let (mut create, mut delete) = manage(seen, node_states, latest, &mut deletions, now.monotonic);
+    // While a pod cannot be created, only a surge goes on: any other update could delete pods that get no replacement.
+    let goes_on = refusals.any() && (create.is_empty() || rollout::surges(spec));
+    if goes_on || (create.is_empty() && delete.is_empty()) {
+        let (surge, outdated) = rollout::step(spec, node_states, latest, refusals, now.wall);
+        create.extend(surge);
+        delete.extend(outdated);
     }
     delete.extend(unscheduled_without_node(seen));
-    let failed = |verb: &str| format!("Error {verb}: {{error}}");
-    plan.actions.extend(delete.iter().take(BURST).map(|pod| {
+    let (mut pods, mut nodes) = (HashSet::new(), HashSet::new());
+    delete.retain(|pod| pods.insert(pod.identity.name.clone()));
+    create.retain(|node| nodes.insert(node.clone()));
+    refusals.rotate(&mut delete);
+    refusals.rotate(&mut create);
+    deletions.actions.extend(delete.iter().take(BURST).map(|pod| {
         Action::delete(pod.as_ref())
             .on_success(Note::normal(set, "SuccessfulDelete", "Deleted pod: {name}"))
-            .on_failure(Note::warning(set, "FailedDelete", failed("deleting")))
+            .on_failure(Note::warning(set, "FailedDelete", "Error deleting: {error}"))
     }));
-    plan.actions.extend(create.iter().take(BURST).map(|node| {
-        let pod = placement::pod_for(set, spec, node, hash);
-        Action::create(&pod)
+    let creations = create.iter().take(BURST).map(|node| {
+        let action = Action::create(&placement::pod_for(set, spec, node, latest.hash()))
             .on_success(Note::normal(set, "SuccessfulCreate", "Created pod: {name}"))
-            .on_failure(Note::warning(set, "FailedCreate", failed("creating")))
-    }));
-    plan.actions.extend(surplus_revisions(seen, spec, &current));
-    status(seen, spec, &node_states, hash, &mut plan, now.wall);
-    plan
-}
-
-/// Moves the pods of other revisions with the current template to `current`, so that they are not replaced. Once none
-/// is left, deletes those revisions.
-fn merge_duplicates(seen: &Observed, current: &ControllerRevision) -> Vec<Action> {
-    let is_duplicate = |revision: &&Arc<ControllerRevision>| {
-        let data = revision.data.as_ref().zip(current.data.as_ref());
-        revision.metadata.name != current.metadata.name
-            && data.is_some_and(|(a, b)| template::same(&a.0, &b.0))
-    };
-    let duplicates: Vec<_> = seen.revisions.iter().filter(is_duplicate).collect();
-    let hash = history::hash(current);
-    let is_outdated = |pod: &&Arc<CachedPod>| {
-        hash_of(pod).is_some_and(|own| own != hash && duplicates.iter().any(|r| history::hash(r) == own))
-    };
-    let relabel = |pod: &Arc<CachedPod>| {
-        let patch = json!({"metadata": {"labels": {HASH_LABEL: hash}}});
-        Action::patch(Verb::MergePatch, pod.as_ref(), patch).tolerating(&[404])
-    };
-    let patches: Vec<Action> = seen
-        .pods
-        .iter()
-        .filter(is_outdated)
-        .take(BURST)
-        .map(relabel)
-        .collect();
-    if !patches.is_empty() {
-        return patches;
-    }
-    duplicates
-        .into_iter()
-        .map(|revision| Action::delete(revision.as_ref()))
-        .collect()
-}
-
-/// Deletes the oldest unused revisions beyond the limit. Unlike a StatefulSet's, those in use count towards it.
-fn surplus_revisions(seen: &Observed, spec: &DaemonSetSpec, current: &ControllerRevision) -> Vec<Action> {
-    let live: HashSet<String> = seen
-        .pods
-        .iter()
-        .filter_map(|pod| hash_of(pod).map(str::to_owned))
-        .collect();
-    let old = seen
-        .revisions
-        .iter()
-        .filter(|revision| revision.metadata.name != current.metadata.name);
-    let in_use = old
-        .filter(|revision| live.contains(history::hash(revision)))
-        .count() as i32;
-    let limit = spec.revision_history_limit.unwrap_or(10) - in_use;
-    let name = current.metadata.name.as_deref().unwrap_or_default();
-    history::cleanup(seen.revisions, &live, &[name], Some(limit.max(0)))
+            .on_failure(Note::warning(set, "FailedCreate", "Error creating: {error}"));
+        vec![action]
+    });
+    let mut plans = vec![deletions];
+    plans.extend(refusals.separate(creations.collect()));
+    plans
 }
 
 /// The pods that wait for a node that is gone. The pod garbage collector deletes only scheduled ones.
@@ -275,11 +247,6 @@ fn unscheduled_without_node(seen: &Observed) -> Vec<Arc<CachedPod>> {
     seen.pods.iter().filter(is_stranded).cloned().collect()
 }
 
-/// A pod's revision hash.
-fn hash_of(pod: &CachedPod) -> Option<&str> {
-    pod.labels()?.get(HASH_LABEL).map(String::as_str)
-}
-
 fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
     let mut by_node: BTreeMap<String, Vec<Arc<CachedPod>>> = BTreeMap::new();
     let is_gone = |pod: &CachedPod| pods::is_finished(pod) && pod.identity.deletion_timestamp.is_some();
@@ -292,6 +259,8 @@ fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
     let order = |pod: &Arc<CachedPod>| {
         let meta = &pod.identity;
         (
+            // An orphan whose adoption was refused must not displace an owned pod.
+            pod.controller().is_none(),
             pods::node_name(pod).is_empty(),
             meta.creation_timestamp.as_ref().map(|t| t.0),
             meta.name.clone(),
@@ -319,16 +288,12 @@ fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
 fn manage(
     seen: &Observed,
     node_states: &[NodeState],
-    hash: &str,
+    latest: &Latest,
     plan: &mut Plan,
     now: Instant,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut create, mut delete) = (Vec::new(), Vec::new());
-    let surges = seen
-        .set
-        .spec
-        .as_ref()
-        .is_some_and(|spec| rollout::max_surge(spec, node_states) > 0);
+    let surges = seen.set.spec.as_ref().is_some_and(rollout::surges);
     for state in node_states {
         if state.should_run && state.pods.is_empty() {
             create.push(state.node.clone());
@@ -355,8 +320,9 @@ fn manage(
                 create.push(state.node.clone());
             }
             // During a surge, the oldest pod of each revision stays, unless the old one is not ready.
-            let is_new = |pod: &Arc<CachedPod>| hash_of(pod) == Some(hash);
-            let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| surges && is_new(pod));
+            let (new, old): (Vec<_>, Vec<_>) = running
+                .into_iter()
+                .partition(|pod| surges && latest.includes(pod));
             let is_replaced = !new.is_empty() && old.first().is_some_and(|pod| !pods::is_ready(pod));
             delete.extend(old.into_iter().skip(usize::from(!is_replaced)));
             delete.extend(new.into_iter().skip(1));
@@ -396,15 +362,23 @@ fn replace_finished(
     delete.push(pod.clone());
 }
 
-fn status(
+fn plan_status(
     seen: &Observed,
     spec: &DaemonSetSpec,
     node_states: &[NodeState],
-    hash: &str,
-    plan: &mut Plan,
+    latest: &Latest,
     now: Timestamp,
-) {
+) -> Plan {
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
+    let mut plan = Plan::nothing();
+    // The rolling update also waits for pods that the status does not count, such as those of a surge.
+    let waits_s = seen
+        .pods
+        .iter()
+        .filter_map(|pod| pods::available_in_s(pod, min_ready_s, now));
+    if let Some(left_s) = waits_s.filter(|left_s| *left_s > 0).min() {
+        plan.again_after(Duration::from_secs(left_s.unsigned_abs()));
+    }
     let mut status = DaemonSetStatus {
         observed_generation: seen.set.metadata.generation,
         ..seen.set.status.clone().unwrap_or_default()
@@ -418,15 +392,9 @@ fn status(
             continue;
         };
         current += 1;
-        updated += i32::from(hash_of(first) == Some(hash));
-        if pods::is_ready(first) {
-            ready += 1;
-            match pods::available_in_s(first, min_ready_s, now) {
-                Some(0) => available += 1,
-                Some(left) => plan.again_after(Duration::from_secs(left.unsigned_abs())),
-                None => {}
-            }
-        }
+        updated += i32::from(latest.includes(first));
+        ready += i32::from(pods::is_ready(first));
+        available += i32::from(pods::is_available(first, min_ready_s, now));
     }
     let some = |number: i32| (number != 0).then_some(number);
     status.desired_number_scheduled = desired;
@@ -441,6 +409,7 @@ fn status(
         changed.status = Some(status);
         plan.status = Some(Action::update_status(&changed));
     }
+    plan
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
 use keelson_rules::node_affinity;
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 
+use super::revisions::{GENERATION_LABEL, template_generation};
 use crate::history::HASH_LABEL;
 use crate::pod_cache::CachedPod;
 use crate::{owner, pods};
@@ -60,6 +61,14 @@ pub(super) fn spec_with_tolerations(spec: &DaemonSetSpec) -> PodSpec {
             value: None,
             toleration_seconds: None,
         };
+        // The template's own toleration of this taint loses its time limit.
+        for own in tolerations.iter_mut() {
+            if (&own.key, &own.operator, &own.effect)
+                == (&toleration.key, &toleration.operator, &toleration.effect)
+            {
+                own.clone_from(&toleration);
+            }
+        }
         if !tolerations.contains(&toleration) {
             tolerations.push(toleration);
         }
@@ -73,13 +82,8 @@ pub(super) fn pod_for(set: &DaemonSet, spec: &DaemonSetSpec, node: &str, hash: &
     let mut pod = pods::from_template(&spec.template, namespace, owner::reference(set));
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(HASH_LABEL.to_owned(), hash.to_owned());
-    let generation = set
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|a| a.get("deprecated.daemonset.template.generation"));
-    if let Some(generation) = generation {
-        labels.insert("pod-template-generation".to_owned(), generation.clone());
+    if let Some(generation) = template_generation(set) {
+        labels.insert(GENERATION_LABEL.to_owned(), generation.clone());
     }
     let mut pod_spec = spec_with_tolerations(spec);
     pin_to_node(&mut pod_spec, node);

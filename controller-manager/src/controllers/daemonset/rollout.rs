@@ -6,15 +6,20 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSetSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::{NodeState, hash_of};
+use super::NodeState;
+use super::revisions::Latest;
 use crate::pod_cache::CachedPod;
 use crate::pods;
+use crate::refusals::Refusals;
 use crate::scaled::absolute;
 
-/// `maxSurge` as a number.
-pub(super) fn max_surge(spec: &DaemonSetSpec, node_states: &[NodeState]) -> i32 {
-    let rolling = rolling(spec);
-    absolute(rolling.0, desired(node_states), true)
+/// Whether a node may have a new pod beside its old one.
+pub(super) fn surges(spec: &DaemonSetSpec) -> bool {
+    !is_on_delete(spec) && absolute(rolling(spec).0, 1, true) > 0
+}
+
+fn is_on_delete(spec: &DaemonSetSpec) -> bool {
+    spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("OnDelete")
 }
 
 fn rolling(spec: &DaemonSetSpec) -> (Option<&IntOrString>, Option<&IntOrString>) {
@@ -36,46 +41,49 @@ fn desired(node_states: &[NodeState]) -> i32 {
 pub(super) fn step(
     spec: &DaemonSetSpec,
     node_states: &[NodeState],
-    hash: &str,
+    latest: &Latest,
+    refusals: Refusals,
     now: Timestamp,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
-    let type_ = spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref());
-    if type_ == Some("OnDelete") {
+    if is_on_delete(spec) {
         return (Vec::new(), Vec::new());
     }
-    let surge = max_surge(spec, node_states);
+    let desired = desired(node_states);
+    let surge = absolute(rolling(spec).0, desired, true);
     let default = IntOrString::Int(1);
-    let unavailable = absolute(
-        Some(rolling(spec).1.unwrap_or(&default)),
-        desired(node_states),
-        true,
-    );
+    let unavailable = absolute(Some(rolling(spec).1.unwrap_or(&default)), desired, true);
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
     let available = |pod: &CachedPod| pods::is_available(pod, min_ready_s, now);
     if surge == 0 {
+        let limit = unavailable.max(desired.min(1));
         (
             Vec::new(),
-            pods_to_replace(node_states, hash, unavailable.max(1), &available),
+            pods_to_replace(node_states, latest, limit, refusals, &available),
         )
     } else {
-        plan_surge(node_states, hash, surge, &available)
+        plan_surge(node_states, latest, surge, refusals, &available)
     }
 }
 
 /// The node's pod of the current revision, and its pod of an older one.
 fn new_and_old_pod<'a>(
     state: &'a NodeState,
-    hash: &str,
+    latest: &Latest,
 ) -> (Option<&'a Arc<CachedPod>>, Option<&'a Arc<CachedPod>>) {
-    let mut live = state.pods.iter().filter(|pod| pods::is_active(pod));
-    let new = live.clone().find(|pod| hash_of(pod) == Some(hash));
-    (new, live.find(|pod| hash_of(pod) != Some(hash)))
+    // A failed pod keeps its place until its backoff allows a replacement.
+    let mut live = state
+        .pods
+        .iter()
+        .filter(|pod| pod.identity.deletion_timestamp.is_none());
+    let new = live.clone().find(|pod| latest.includes(pod));
+    (new, live.find(|pod| !latest.includes(pod)))
 }
 
 fn pods_to_replace(
     node_states: &[NodeState],
-    hash: &str,
+    latest: &Latest,
     limit: i32,
+    refusals: Refusals,
     available: &dyn Fn(&CachedPod) -> bool,
 ) -> Vec<Arc<CachedPod>> {
     let (mut unavailable, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
@@ -83,7 +91,9 @@ fn pods_to_replace(
         .iter()
         .filter(|state| state.should_run || !state.pods.is_empty())
     {
-        match new_and_old_pod(state, hash) {
+        match new_and_old_pod(state, latest) {
+            // Such a pod is deleted in any case, and gets no replacement to wait for.
+            (Some(_), _) | (_, Some(_)) if !state.should_continue => {}
             (Some(new), None) => unavailable += i32::from(!available(new)),
             (None, Some(old)) if available(old) => candidates.push(old.clone()),
             (None, Some(old)) => {
@@ -95,20 +105,22 @@ fn pods_to_replace(
         }
     }
     let more = usize::try_from(limit - unavailable).unwrap_or(0);
+    refusals.rotate(&mut candidates);
     broken.extend(candidates.into_iter().take(more));
     broken
 }
 
 fn plan_surge(
     node_states: &[NodeState],
-    hash: &str,
+    latest: &Latest,
     limit: i32,
+    refusals: Refusals,
     available: &dyn Fn(&CachedPod) -> bool,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut surging, mut create, mut candidates, mut delete) = (0, Vec::new(), Vec::new(), Vec::new());
     let (mut available_pods, mut misscheduled) = (0_usize, Vec::new());
     for state in node_states {
-        let (new, old) = new_and_old_pod(state, hash);
+        let (new, old) = new_and_old_pod(state, latest);
         // A node counts once, because its old pod goes when the new one is available.
         available_pods += usize::from(old.or(new).is_some_and(|pod| available(pod)));
         match (new, old) {
@@ -127,6 +139,7 @@ fn plan_surge(
     let surplus = available_pods.saturating_sub(usize::try_from(desired(node_states)).unwrap_or(0));
     delete.extend(misscheduled.into_iter().take(surplus));
     let more = usize::try_from(limit - surging).unwrap_or(0);
+    refusals.rotate(&mut candidates);
     create.extend(candidates.into_iter().take(more));
     (create, delete)
 }

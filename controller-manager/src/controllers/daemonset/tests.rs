@@ -1,12 +1,15 @@
 //! Table tests of the DaemonSet's decisions.
 
 use super::*;
-use crate::testing::cached;
+use crate::history::HASH_LABEL;
+use crate::testing::{accepted, cached, merged, object};
 use k8s_openapi::api::apps::v1::{DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::{NodeSpec, Pod, PodCondition, PodSpec, PodStatus, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use keelson_controller::Verb;
 use keelson_rules::taints::{NO_EXECUTE, NO_SCHEDULE, taint};
+use serde_json::json;
 
 fn set(surge: i32) -> DaemonSet {
     let labels = Some([("app".to_owned(), "d".to_owned())].into());
@@ -92,15 +95,29 @@ fn decide(
     pods: &[Arc<CachedPod>],
     revisions: &[Arc<ControllerRevision>],
 ) -> Plan {
-    let seen = Observed {
+    plan_for(&observed(set, nodes, pods, revisions, &Mutex::default()))
+}
+
+fn observed<'a>(
+    set: &'a DaemonSet,
+    nodes: &'a [Arc<Node>],
+    pods: &'a [Arc<CachedPod>],
+    revisions: &'a [Arc<ControllerRevision>],
+    backoff: &'a Mutex<Backoff>,
+) -> Observed<'a> {
+    Observed {
         set,
         pods,
         nodes,
         revisions,
         name_taken: &|_| false,
-        backoff: &Mutex::default(),
-    };
-    reconcile(&seen, crate::testing::both_clocks(1000))
+        backoff,
+        refusals: Refusals::default(),
+    }
+}
+
+fn plan_for(seen: &Observed) -> Plan {
+    merged(reconcile(seen, crate::testing::both_clocks(1000)))
 }
 
 fn writes(plan: &Plan) -> Vec<String> {
@@ -286,7 +303,7 @@ fn duplicate_revision_replaces_no_pod() {
     let revisions = [first.clone(), Arc::new(second)];
     let first_name = first.metadata.name.as_deref().unwrap();
     for (hash, verb, target) in [
-        (history::hash(&first), Verb::MergePatch, "a"),
+        (history::hash(&first), Verb::StrategicPatch, "a"),
         ("second", Verb::Delete, first_name),
     ] {
         let pods = [pod("a", "n1", hash, "Running", true)];
@@ -329,4 +346,173 @@ fn surge_pod_does_not_make_up_for_an_unavailable_node() {
         pod("d", "n3", "old", "Running", true),
     ];
     assert_eq!(writes(&decide(&set, &nodes, &pods, &revisions)), ["-a"]);
+}
+
+fn edited(pod: &CachedPod, edit: impl FnOnce(&mut Pod)) -> Arc<CachedPod> {
+    let mut pod = pod.to_pod();
+    edit(&mut pod);
+    cached(pod)
+}
+
+#[test]
+fn keeps_a_pod_of_the_current_template_generation() {
+    let mut set = set(0);
+    set.metadata.annotations = object(json!({"deprecated.daemonset.template.generation": "2"}));
+    for (generation, expected, updated) in [("2", &[][..], json!(1)), ("1", &["-a"], json!(null))] {
+        let pod = edited(&pod("a", "n1", "old", "Running", true), |pod| {
+            let labels = pod.metadata.labels.get_or_insert_default();
+            labels.insert("pod-template-generation".into(), generation.into());
+        });
+        let plan = decide(&set, &[node("n1", &[])], &[pod], &[revision(&set)]);
+        assert_eq!(writes(&plan), expected);
+        assert_eq!(
+            plan.status.unwrap().body["status"]["updatedNumberScheduled"],
+            updated
+        );
+    }
+}
+
+#[test]
+fn limited_toleration_of_node_failures_becomes_unlimited() {
+    let mut spec = set(0).spec.unwrap();
+    let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
+        "tolerationSeconds": 5});
+    spec.template.spec = object(json!({"tolerations": [limited]}));
+    let tolerations = placement::spec_with_tolerations(&spec).tolerations.unwrap();
+    let limits: Vec<_> = tolerations.iter().map(|t| t.toleration_seconds).collect();
+    assert_eq!(limits, [None; 6]);
+}
+
+#[test]
+fn plans_again_when_a_surge_pod_becomes_available() {
+    let mut set = set(1);
+    set.spec.as_mut().unwrap().min_ready_seconds = Some(30);
+    let revisions = [revision(&set)];
+    let pods = [("a", "old", 0), ("b", history::hash(&revisions[0]), 990)].map(|(name, hash, since_s)| {
+        edited(&pod(name, "n1", hash, "Running", true), |pod| {
+            let ready = &mut pod.status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
+            ready.last_transition_time = object(json!(crate::testing::at(since_s)));
+        })
+    });
+    let plan = decide(&set, &[node("n1", &[])], &pods, &revisions);
+    assert_eq!(plan.retry_after, Some(Duration::from_secs(20)));
+}
+
+#[test]
+fn failed_surge_pod_is_not_replaced_during_its_backoff() {
+    let set = set(1);
+    let revisions = [revision(&set)];
+    let pods = [
+        pod("a", "n1", "old", "Running", true),
+        pod("b", "n1", history::hash(&revisions[0]), "Failed", false),
+    ];
+    let (nodes, backoff) = ([node("n1", &[])], Mutex::default());
+    let seen = observed(&set, &nodes, &pods, &revisions, &backoff);
+    assert_eq!(writes(&plan_for(&seen)), ["-b"]);
+    assert_eq!(writes(&plan_for(&seen)), [""; 0]);
+}
+
+#[test]
+fn on_delete_strategy_never_surges() {
+    let mut set = set(1);
+    let strategy = set.spec.as_mut().unwrap().update_strategy.as_mut().unwrap();
+    strategy.type_ = Some("OnDelete".into());
+    let terminating = edited(&pod("a", "n1", "old", "Running", true), |pod| {
+        pod.metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
+    });
+    let plan = decide(&set, &[node("n1", &[])], &[terminating], &[revision(&set)]);
+    assert_eq!(writes(&plan), [""; 0]);
+}
+
+#[test]
+fn percentage_of_no_eligible_nodes_replaces_no_pod() {
+    for rolling in [
+        json!({"maxUnavailable": "10%"}),
+        json!({"maxUnavailable": 0, "maxSurge": "10%"}),
+    ] {
+        let mut set = set(0);
+        set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": rolling}));
+        let (nodes, pods) = (
+            [node("n1", &[("own", NO_SCHEDULE)])],
+            [pod("a", "n1", "old", "Running", true)],
+        );
+        assert_eq!(writes(&decide(&set, &nodes, &pods, &[revision(&set)])), [""; 0]);
+    }
+}
+
+#[test]
+fn duplicate_revision_with_a_finalizer_holds_back_nothing() {
+    let set = set(0);
+    let current = revision(&set);
+    let mut held = current.as_ref().clone();
+    (held.metadata.name, held.revision) = (Some("held".into()), 0);
+    held.metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
+    let plan = decide(&set, &[node("n1", &[])], &[], &[Arc::new(held), current]);
+    assert_eq!(writes(&plan), ["+n1"]);
+}
+
+#[test]
+fn pod_that_avoids_a_missing_node_is_not_pinned_to_it() {
+    let set = set(0);
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["gone"]}]});
+    let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+    let pod = object(json!({"metadata": {"name": "a"}, "spec": {"affinity": {"nodeAffinity": required}}}));
+    assert_eq!(
+        writes(&decide(&set, &[], &[cached(pod)], &[revision(&set)])),
+        [""; 0]
+    );
+}
+
+/// The writes that succeed in the round `turn`, while those in `refused` do not.
+fn despite(
+    set: &DaemonSet,
+    nodes: &[Arc<Node>],
+    pods: &[Arc<CachedPod>],
+    refused: &[&str],
+    turn: i64,
+) -> Vec<String> {
+    let (revisions, backoff) = ([revision(set)], Mutex::default());
+    let plans = |failures: &[Failure]| {
+        let seen = Observed {
+            refusals: Refusals::new(failures, Timestamp::from_microsecond(turn).unwrap()),
+            ..observed(set, nodes, pods, &revisions, &backoff)
+        };
+        reconcile(&seen, crate::testing::both_clocks(1000))
+    };
+    writes(&accepted(plans, |action| {
+        refused.contains(&&*writes(&Plan::of(vec![action.clone()]))[0])
+    }))
+}
+
+#[test]
+fn new_node_gets_a_pod_although_other_nodes_are_refused() {
+    let nodes = [
+        node("n1", &[("own", NO_EXECUTE)]),
+        node("n2", &[]),
+        node("n3", &[]),
+    ];
+    let pods = [pod("a", "n1", "old", "Running", true)];
+    assert_eq!(despite(&set(0), &nodes, &pods, &["-a", "+n2"], 0), ["+n3"]);
+}
+
+#[test]
+fn update_passes_pods_that_cannot_be_deleted() {
+    let nodes = [
+        node("n1", &[("own", NO_EXECUTE)]),
+        node("n2", &[]),
+        node("n3", &[]),
+    ];
+    let pods = [("a", "n1", false), ("b", "n2", true), ("c", "n3", true)]
+        .map(|(name, node, is_ready)| pod(name, node, "old", "Running", is_ready));
+    assert_eq!(despite(&set(0), &nodes, &pods, &["-a", "-b"], 1), ["-c"]);
+}
+
+#[test]
+fn only_a_surge_goes_on_while_a_pod_cannot_be_created() {
+    let nodes = [node("n1", &[]), node("n2", &[])];
+    let pods = [pod("b", "n2", "old", "Running", true)];
+    assert_eq!(despite(&set(1), &nodes, &pods, &["+n1"], 0), ["+n2"]);
+    let mut set = set(0);
+    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    assert_eq!(despite(&set, &nodes, &pods, &["+n1"], 0), [""; 0]);
 }

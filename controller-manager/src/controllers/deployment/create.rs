@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use keelson_controller::{Action, Note, Plan};
+use keelson_controller::{Action, Note, Plan, Verb};
 
 use super::find::{self, HASH_LABEL, REVISION};
 use super::status::{self, condition};
-use super::{Observed, Sets, size, spec_of, strategy};
+use super::{Observed, Sets, spec_of, strategy};
 use crate::owner;
 
 /// Updates the revision, annotations and condition for an existing new ReplicaSet; `None` if they are current.
@@ -74,8 +74,9 @@ pub(super) fn created(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
 /// The condition that reports a failure of the previous attempt.
 fn creation_failure_status(seen: &Observed, name: &str, now: Timestamp) -> Option<Action> {
     let failure = seen
-        .last_failure
-        .filter(|f| f.kind == "ReplicaSet" && f.code != 409)?;
+        .failures
+        .iter()
+        .find(|f| f.verb == Verb::Create && f.code != 409)?;
     status::deadline_s(seen.deployment)?;
     let message = format!("Failed to create new replica set \"{name}\": {}", failure.message);
     let failed = condition(
@@ -91,7 +92,8 @@ fn creation_failure_status(seen: &Observed, name: &str, now: Timestamp) -> Optio
 }
 
 fn next_revision(sets: &Sets) -> i64 {
-    sets.old.iter().map(|set| find::revision(set)).max().unwrap_or(0) + 1
+    let highest = sets.old.iter().map(|set| find::revision(set)).max();
+    highest.unwrap_or(0).saturating_add(1)
 }
 
 fn set_revision(deployment: &mut Deployment, revision: Option<&String>) -> bool {
@@ -129,9 +131,4 @@ fn new_set(deployment: &Deployment, hash: &str, revision: i64) -> ReplicaSet {
         }),
         status: None,
     }
-}
-
-/// Whether a ReplicaSet has pods or a non-zero `spec.replicas`.
-pub(super) fn is_used(set: &ReplicaSet) -> bool {
-    size(set) != 0 || set.status.as_ref().is_some_and(|status| status.replicas != 0)
 }

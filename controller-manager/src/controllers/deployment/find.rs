@@ -80,10 +80,7 @@ pub(super) fn template_hash(deployment: &Deployment) -> String {
 }
 
 pub(super) fn new_set_name(deployment: &Deployment, hash: &str) -> String {
-    format!(
-        "{}-{hash}",
-        deployment.metadata.name.as_deref().unwrap_or_default()
-    )
+    crate::revision::object_name(&deployment.metadata, hash)
 }
 
 /// The revision recorded on a ReplicaSet; 0 when none is.

@@ -13,16 +13,20 @@ mod scale;
 mod status;
 mod strategy;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
+use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue};
 use keelson_rules::selector;
 
+use crate::clock::Now;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
+use crate::refusals::Refusals;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "deployment-controller";
@@ -52,7 +56,7 @@ pub fn start(context: &Context) {
         sets,
         pods,
     };
-    context.run(Arc::new(controller), queue, NAME, workers);
+    context.run_planner(controller, queue, NAME, workers);
 }
 
 /// Resumes a Recreate rollout when an old pod has finished or is deleted.
@@ -89,23 +93,18 @@ struct Deployments {
     pods: Informer<CachedPod>,
 }
 
-impl Controller for Deployments {
+impl Planner for Deployments {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, last_failure: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
         let Some(deployment) = self.deployments.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
-        let Some(uid) = &deployment.metadata.uid else {
-            return Plan::nothing();
-        };
+        let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
         let candidates = owner::candidates(&self.sets, &key.namespace, uid);
         let claimed = owner::claim(deployment.as_ref(), candidates, |set| selects(&deployment, set));
-        if !claimed.actions.is_empty() {
-            return Plan::of(claimed.actions);
-        }
         let hash = find::template_hash(&deployment);
         let name = find::new_set_name(&deployment, &hash);
         let seen = Observed {
@@ -120,9 +119,17 @@ impl Controller for Deployments {
                     .iter()
                     .any(|pod| !pods::is_finished(pod))
             },
-            last_failure,
+            failures,
         };
-        reconcile(&seen, now)
+        let refusals = Refusals::new(failures, now.wall);
+        owner::after_claims(vec![claimed.plan], refusals, || reconcile(&seen, now.wall))
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let deployment = self.deployments.get_key(key)?;
+        // A ReplicaSet is created only if none has the template, so none of the earlier ones is useful.
+        let (owner, generation) = (reference(deployment.as_ref()), deployment.metadata.generation?);
+        Some(Goal::new(owner, "ReplicaSet", generation, HashSet::new()))
     }
 }
 
@@ -142,7 +149,7 @@ struct Observed<'a> {
     name_taken: bool,
     /// Whether a ReplicaSet still has pods that run or may run.
     old_pods: &'a dyn Fn(&ReplicaSet) -> bool,
-    last_failure: Option<&'a Failure>,
+    failures: &'a [Failure],
 }
 
 /// A Deployment's new and old ReplicaSets.
@@ -158,43 +165,40 @@ impl Sets {
     }
 }
 
-fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
+fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
     let deployment = seen.deployment;
     let Some(spec) = &deployment.spec else {
-        return Plan::nothing();
+        return Vec::new();
     };
     if selector::is_empty(&spec.selector) {
-        return selects_all(deployment);
+        return vec![selects_all(deployment)];
     }
     let sets = find::split_new_and_old(deployment, seen.sets);
     if deployment.metadata.deletion_timestamp.is_some() {
-        return status::plan_status(deployment, &sets, now);
+        return vec![status::plan_status(deployment, &sets, now)];
     }
-    if let Some(update) = status::paused_condition(deployment, now) {
-        return Plan::of(vec![Action::update_status(&update)]);
-    }
-    let paused = spec.paused == Some(true);
-    if paused || scale::is_scaling_event(deployment, seen.sets) {
-        return sync(deployment, &sets, paused, now);
-    }
-    if strategy::is_recreate(deployment) {
-        strategy::recreate(seen, &sets, now)
-    } else {
-        strategy::rolling_update(seen, &sets, now)
-    }
+    let bookkeeping = match status::paused_condition(deployment, now) {
+        Some(update) => Some(Plan::of(vec![Action::update_status(&update)])),
+        None => create::plan_revision_update(deployment, &sets, now),
+    };
+    Refusals::new(seen.failures, now).after(Vec::from_iter(bookkeeping), || {
+        let paused = spec.paused == Some(true);
+        if paused || scale::is_scaling_event(deployment, seen.sets) {
+            vec![sync(deployment, &sets, paused, now)]
+        } else if strategy::is_recreate(deployment) {
+            strategy::recreate(seen, &sets, now)
+        } else {
+            strategy::rolling_update(seen, &sets, now)
+        }
+    })
 }
 
 /// Handles a scaled or paused Deployment: existing ReplicaSets are scaled proportionally, and none is created.
 fn sync(deployment: &Deployment, sets: &Sets, paused: bool, now: Timestamp) -> Plan {
-    if let Some(plan) = create::plan_revision_update(deployment, sets, now) {
-        return plan;
-    }
-    let actions = scale::proportionally(deployment, sets);
-    if !actions.is_empty() {
-        return Plan::of(actions);
-    }
     let mut plan = status::plan_status(deployment, sets, now);
-    if paused {
+    // These share a plan, because each share assumes that the others are applied.
+    plan.actions = scale::proportionally(deployment, sets);
+    if paused && plan.actions.is_empty() {
         plan.actions = strategy::cleanup(deployment, &sets.old);
     }
     plan

@@ -47,7 +47,8 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
 pub(super) fn proportionally(deployment: &Deployment, sets: &Sets) -> Vec<Action> {
     let wanted = wanted(deployment);
     if let Some(only) = active_or_latest(sets) {
-        if size(&only) == wanted {
+        // An outdated annotation would keep the Deployment from ever rolling out again.
+        if size(&only) == wanted && !is_scaling_event(deployment, std::slice::from_ref(&only)) {
             return Vec::new();
         }
         return scaled(deployment, &only, wanted).into_iter().collect();

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use keelson_controller::{Action, Plan};
 
-use super::create::{created, is_used, plan_revision_update};
+use super::create::created;
 use super::scale::scaled;
 use super::{Observed, Sets, available, find, name_of, size, spec_of, status, total_size, wanted};
 use crate::scaled::absolute;
@@ -65,14 +65,11 @@ pub(super) fn new_size(deployment: &Deployment, others: &[Arc<ReplicaSet>], new:
 }
 
 /// One step of a rolling update: make or grow the new set, else shrink old ones, else finish.
-pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
+pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Vec<Plan> {
     let deployment = seen.deployment;
     let Some(new) = &sets.new else {
-        return created(seen, sets, now);
+        return vec![created(seen, sets, now)];
     };
-    if let Some(plan) = plan_revision_update(deployment, sets, now) {
-        return plan;
-    }
     let mut plan = status::plan_rollout_status(deployment, sets, now);
     let target = match size(new) {
         current if current > wanted(deployment) => wanted(deployment),
@@ -80,15 +77,31 @@ pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Pl
     };
     if target != size(new) {
         plan.actions.extend(scaled(deployment, new, target));
-        return plan;
+        return vec![plan];
     }
     let shrunk = shrink_old(deployment, new, &sets.old);
     if !shrunk.is_empty() {
-        plan.actions = shrunk;
-    } else if status::is_complete(deployment, deployment.status.as_ref()) {
+        return separately(shrunk, plan);
+    }
+    if status::is_complete(deployment, deployment.status.as_ref()) {
         plan.actions = cleanup(deployment, &sets.old);
     }
-    plan
+    vec![plan]
+}
+
+/// Each old ReplicaSet is scaled down even if another cannot be.
+fn separately(updates: Vec<Action>, status: Plan) -> Vec<Plan> {
+    let plans = updates.into_iter().map(|update| Plan::of(vec![update]));
+    plans.chain([status]).collect()
+}
+
+/// Whether a ReplicaSet neither has pods nor may be creating some.
+fn is_empty(set: &ReplicaSet) -> bool {
+    let (pods, observed) = set
+        .status
+        .as_ref()
+        .map_or((0, None), |s| (s.replicas, s.observed_generation));
+    size(set) == 0 && pods == 0 && set.metadata.generation <= observed
 }
 
 /// Scales down old ReplicaSets, oldest first: unhealthy replicas, then as many as availability allows.
@@ -131,11 +144,8 @@ fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]
 }
 
 /// One step of a Recreate rollout: delete all old pods, wait for them, then create the new ReplicaSet.
-pub(super) fn recreate(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
+pub(super) fn recreate(seen: &Observed, sets: &Sets, now: Timestamp) -> Vec<Plan> {
     let deployment = seen.deployment;
-    if let Some(plan) = plan_revision_update(deployment, sets, now) {
-        return plan;
-    }
     let mut plan = status::plan_rollout_status(deployment, sets, now);
     let ended: Vec<Action> = sets
         .old
@@ -144,24 +154,21 @@ pub(super) fn recreate(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
         .filter_map(|set| scaled(deployment, set, 0))
         .collect();
     if !ended.is_empty() {
-        plan.actions = ended;
-        return plan;
+        return separately(ended, plan);
     }
-    let holds_pods =
-        |set: &Arc<ReplicaSet>| set.status.as_ref().is_some_and(|s| s.replicas > 0) || (seen.old_pods)(set);
-    if sets.old.iter().any(holds_pods) {
+    if sets.old.iter().any(|set| !is_empty(set) || (seen.old_pods)(set)) {
         plan.report.waiting = Some("old pods are still running".to_owned());
-        return plan;
+        return vec![plan];
     }
     let Some(new) = &sets.new else {
-        return created(seen, sets, now);
+        return vec![created(seen, sets, now)];
     };
     if size(new) != wanted(deployment) {
         plan.actions.extend(scaled(deployment, new, wanted(deployment)));
     } else if status::is_complete(deployment, deployment.status.as_ref()) {
         plan.actions = cleanup(deployment, &sets.old);
     }
-    plan
+    vec![plan]
 }
 
 /// Deletes the oldest unused ReplicaSets beyond the history limit.
@@ -179,14 +186,11 @@ pub(super) fn cleanup(deployment: &Deployment, old: &[Arc<ReplicaSet>]) -> Vec<A
         .collect();
     let surplus = existing.len().saturating_sub(limit);
     existing.sort_by_key(|set| find::revision(set));
-    let settled = |set: &&&Arc<ReplicaSet>| {
-        let observed = set.status.as_ref().and_then(|s| s.observed_generation);
-        !is_used(set) && set.metadata.generation <= observed
-    };
     existing
         .iter()
         .take(surplus)
-        .filter(settled)
-        .map(|set| Action::delete(set.as_ref()))
+        .filter(|set| is_empty(set))
+        // One that was scaled up in the meantime would take its pods with it.
+        .map(|set| Action::delete(set.as_ref()).at_version(set.metadata.resource_version.as_deref()))
         .collect()
 }

@@ -1,6 +1,7 @@
 //! Table tests of the deployment's pure steps.
 
 use super::*;
+use crate::testing::{accepted, merged};
 use k8s_openapi::api::apps::v1::{
     DeploymentStrategy, ReplicaSetSpec, ReplicaSetStatus, RollingUpdateDeployment,
 };
@@ -98,13 +99,22 @@ fn set(name: &str, image: &str, size: i32, available: i32, desired: i32, max: i3
 }
 
 fn decide(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: bool) -> Plan {
+    merged(plans(deployment, sets, old_pods, &[]))
+}
+
+fn plans(
+    deployment: &Deployment,
+    sets: &[Arc<ReplicaSet>],
+    old_pods: bool,
+    failures: &[Failure],
+) -> Vec<Plan> {
     let seen = Observed {
         deployment,
         sets,
         hash: "hash".into(),
         name_taken: sets.iter().any(|s| name_of(s) == "web-hash"),
         old_pods: &|_| old_pods,
-        last_failure: None,
+        failures,
     };
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
 }
@@ -283,4 +293,64 @@ fn pods_that_a_replica_set_is_about_to_delete_do_not_count_as_available() {
     let sets = [set("a", "old", 3, 5, 2, 3), set("b", "new", 0, 0, 2, 3)];
     let plan = decide(&recorded(deployment(2, "new", "RollingUpdate")), &sets, true);
     assert_eq!(writes(&plan), ["Update a 2"]);
+}
+
+#[test]
+fn long_name_is_cut() {
+    let mut long = deployment(1, "new", "RollingUpdate");
+    for (name, kept) in [("a".repeat(253), 248), ("a".repeat(247) + ".b", 247)] {
+        long.metadata.name = Some(name);
+        assert_eq!(find::new_set_name(&long, "hash"), "a".repeat(kept) + "-hash");
+    }
+}
+
+#[test]
+fn outdated_size_annotation_does_not_stall_a_rollout() {
+    let wanted = recorded(deployment(3, "new", "RollingUpdate"));
+    let plan = decide(&wanted, &[set("old", "old", 3, 3, 2, 3)], false);
+    assert_eq!(writes(&plan), ["Update old 3"]);
+    assert_eq!(
+        plan.actions[0].body["metadata"]["annotations"][find::DESIRED],
+        "3"
+    );
+}
+
+#[test]
+fn recreate_waits_until_the_old_set_has_seen_its_size() {
+    let mut old = set("old", "old", 0, 0, 2, 2);
+    Arc::make_mut(&mut old).metadata.generation = Some(2);
+    let plan = decide(&recorded(deployment(2, "new", "Recreate")), &[old], false);
+    assert_eq!(writes(&plan), [""; 0]);
+}
+
+#[test]
+fn old_set_is_deleted_only_if_it_is_unchanged() {
+    let mut wanted = deployment(1, "new", "RollingUpdate");
+    wanted.spec.as_mut().unwrap().revision_history_limit = Some(0);
+    let mut old = set("old", "old", 0, 0, 1, 2);
+    Arc::make_mut(&mut old).metadata.resource_version = Some("7".into());
+    let deletions = strategy::cleanup(&wanted, &[old]);
+    assert_eq!(deletions[0].body["preconditions"]["resourceVersion"], "7");
+}
+
+#[test]
+fn scales_although_its_status_is_refused() {
+    let wanted = deployment(5, "new", "RollingUpdate");
+    let sets = [set("new", "new", 3, 3, 3, 4)];
+    let plan = accepted(
+        |failures| plans(&wanted, &sets, false, failures),
+        |a| a.target.kind == "Deployment",
+    );
+    assert_eq!(writes(&plan), ["Update new 5"]);
+}
+
+#[test]
+fn scales_down_other_old_sets_although_one_is_refused() {
+    let wanted = recorded(deployment(2, "new", "Recreate"));
+    let sets = [set("a", "a", 1, 1, 2, 2), set("b", "b", 1, 1, 2, 2)];
+    let plan = accepted(
+        |failures| plans(&wanted, &sets, true, failures),
+        |a| a.target.name == "a",
+    );
+    assert_eq!(writes(&plan), ["Update b 0"]);
 }

@@ -14,21 +14,28 @@ mod tally;
 
 pub use progress::finished;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
+use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue};
 use keelson_rules::selector;
+use parking_lot::Mutex;
 use serde_json::json;
 
+use self::backoff::Backoff;
+use self::indexes::Indexes;
 use self::tally::Tally;
+use crate::clock::Now;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
-use crate::{owner, triggers};
+use crate::refusals::{self, Refusals};
+use crate::{owner, pods, triggers};
 
 const NAME: &str = "job-controller";
 /// Finalizer of pods not yet counted.
@@ -60,16 +67,13 @@ pub fn start(context: &Context) {
     });
     orphans::start(context, &jobs, &pods);
     let workers = context.config.concurrent.job_syncs;
-    context.run(
-        Arc::new(Jobs {
-            jobs,
-            pods,
-            namespaces,
-        }),
-        queue,
-        NAME,
-        workers,
-    );
+    let controller = Jobs {
+        jobs,
+        pods,
+        namespaces,
+        backoffs: Mutex::default(),
+    };
+    context.run_planner(controller, queue, NAME, workers);
 }
 
 fn selects(job: &Job, pod: &CachedPod) -> bool {
@@ -81,34 +85,60 @@ struct Jobs {
     jobs: Informer<Job>,
     pods: Informer<CachedPod>,
     namespaces: Informer<Namespace>,
+    /// One entry for each unfinished Job.
+    backoffs: Mutex<HashMap<Key, Backoff>>,
 }
 
-impl Controller for Jobs {
+impl Planner for Jobs {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
+        let earlier = self.backoffs.lock().remove(key);
         let Some(job) = self.jobs.get_key(key).filter(|job| is_managed_here(job)) else {
-            return Plan::nothing();
+            return Vec::new();
         };
         let uid = job.metadata.uid.as_deref().unwrap_or_default();
         let namespace = self.namespaces.get("", &key.namespace);
         // A terminating namespace deletes pods before Jobs and admits no replacement that a pod could wait for.
-        if job.metadata.deletion_timestamp.is_some()
-            || namespace.is_some_and(|n| n.metadata.deletion_timestamp.is_some())
-        {
-            return untrack_all(&self.pods.by_index(owner::INDEX, uid));
+        if finished(&job).is_some() || namespace.is_some_and(|n| n.metadata.deletion_timestamp.is_some()) {
+            return vec![untrack_all(&self.pods.by_index(owner::INDEX, uid))];
         }
+        // A deleted Job releases no pod, but has to remove the finalizers of all.
+        let is_deleted = job.metadata.deletion_timestamp.is_some();
         let candidates = owner::candidates(&self.pods, &key.namespace, uid);
-        let mut claimed = owner::claim(job.as_ref(), candidates, |pod| selects(&job, pod));
-        if claimed.actions.is_empty() {
-            return reconcile(&job, &claimed.owned, now);
-        }
-        for adoption in claimed.actions.iter_mut().filter(|action| action.guard.is_some()) {
+        let mut claimed = owner::claim(job.as_ref(), candidates, |pod| is_deleted || selects(&job, pod));
+        for adoption in claimed
+            .plan
+            .actions
+            .iter_mut()
+            .filter(|action| action.guard.is_some())
+        {
             adoption.body["metadata"]["finalizers"] = json!([TRACKING]);
         }
-        Plan::of(claimed.actions)
+        let mut backoff = Backoff::of(uid, earlier);
+        let refusals = Refusals::new(failures, now.wall);
+        let plans = owner::after_claims(vec![claimed.plan], refusals, || {
+            reconcile(&job, &claimed.owned, &mut backoff, refusals, now.wall)
+        });
+        self.backoffs.lock().insert(key.clone(), backoff);
+        plans
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let job = self.jobs.get_key(key)?;
+        let status = job.status.as_ref();
+        let succeeded = status.and_then(|status| status.succeeded).unwrap_or(0);
+        let failed_indexes = Indexes::parse(
+            status.and_then(|status| status.failed_indexes.as_deref()),
+            i32::MAX,
+        );
+        let progress =
+            job.metadata.generation.unwrap_or(0) + i64::from(succeeded) + i64::from(failed_indexes.count());
+        pods::goal(reference(job.as_ref()), Some(progress), &self.pods, |pod| {
+            (pods::is_active(pod) || pods::phase(pod) == "Succeeded") && selects(&job, pod)
+        })
     }
 }
 
@@ -119,37 +149,45 @@ fn is_managed_here(job: &Job) -> bool {
 
 fn untrack_all(owned: &[Arc<CachedPod>]) -> Plan {
     let tracked = owned.iter().filter(|pod| pod::is_tracked(pod));
-    Plan::of(tracked.take(BURST).map(|pod| pod::untrack(pod)).collect())
+    refusals::all_patches(tracked.take(BURST).map(|pod| pod::untrack(pod)))
 }
 
-fn reconcile(job: &Job, owned: &[Arc<CachedPod>], now: Timestamp) -> Plan {
-    let Some(spec) = job.spec.as_ref().filter(|_| finished(job).is_none()) else {
-        return untrack_all(owned);
+/// Plans an unfinished Job.
+fn reconcile(
+    job: &Job,
+    owned: &[Arc<CachedPod>],
+    backoff: &mut Backoff,
+    refusals: Refusals,
+    now: Timestamp,
+) -> Vec<Plan> {
+    let Some(spec) = &job.spec else {
+        return Vec::new();
     };
+    let is_deleted = job.metadata.deletion_timestamp.is_some();
     let mut status = job.status.clone().unwrap_or_default();
     let tally = Tally::new(spec, &status, owned);
     let outcome = progress::outcome(spec, &status, &tally, now);
-    let releasable = tally.record(spec, outcome.as_ref(), &mut status);
-    let mut plan = match &outcome {
-        None => scale::step(job, spec, &tally, owned, now),
-        Some(outcome) if outcome.is_stored => Plan::of(
-            tally
-                .active
-                .iter()
-                .take(BURST)
-                .map(|pod| scale::delete(job, pod))
-                .collect(),
-        ),
-        // Stopping pods could destroy the evidence for an outcome that is not stored yet.
-        Some(_) => Plan::nothing(),
-    };
-    plan.actions
-        .splice(0..0, releasable.into_iter().map(pod::untrack));
+    let releasable = tally.record(spec, outcome.as_ref(), is_deleted, &mut status);
+    backoff.observe(spec, owned);
+    let mut plans = vec![refusals::all_patches(releasable.into_iter().map(pod::untrack))];
+    match &outcome {
+        None if is_deleted => {}
+        None => plans.extend(scale::step(job, spec, &tally, backoff.delay(now), refusals, now)),
+        // Stopping pods could destroy the evidence for an outcome that is not stored yet. A failed Job does not wait for
+        // a status that is refused.
+        Some(outcome) if outcome.is_stored || (!outcome.is_success && refusals.any()) => {
+            let active = tally.active.iter().take(BURST);
+            plans.push(Plan::of(active.map(|pod| scale::delete(job, pod)).collect()));
+        }
+        Some(_) => {}
+    }
+    let mut plan = Plan::nothing();
     let is_suspended = spec.suspend == Some(true);
     let event = match &outcome {
         Some(outcome) => progress::record_outcome(job, &mut status, outcome, tally.is_settled(), now),
         // The Job completes as soon as its active pods are deleted.
         None if is_suspended && progress::has_completions(spec, &tally) => None,
+        None if is_deleted => None,
         None => progress::record_suspension(job, &mut status, is_suspended, now),
     };
     if outcome.is_none()
@@ -167,7 +205,8 @@ fn reconcile(job: &Job, owned: &[Arc<CachedPod>], now: Timestamp) -> Plan {
             ..Action::update_status(&updated)
         });
     }
-    plan
+    plans.push(plan);
+    plans
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Creates and deletes pods until an unfinished Job has as many as it should.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
@@ -13,59 +14,60 @@ use super::tally::Tally;
 use super::{BURST, backoff, policy};
 use crate::pod_cache::CachedPod;
 use crate::pods;
+use crate::refusals::{self, Refusals};
 
+/// `delay` is the remaining backoff of the whole Job.
 pub(super) fn step(
     job: &Job,
     spec: &JobSpec,
     tally: &Tally,
-    owned: &[Arc<CachedPod>],
+    delay: Option<Duration>,
+    refusals: Refusals,
     now: Timestamp,
-) -> Plan {
+) -> Vec<Plan> {
     let wanted = wanted(spec, tally);
-    let surplus = surplus(spec, &tally.active, wanted, now);
-    if !surplus.is_empty() {
-        // The finalizer goes first, so that these pods do not count as failures.
-        let untracks = surplus
-            .iter()
-            .filter(|pod| is_tracked(pod))
-            .map(|pod| pod::untrack(pod));
-        return Plan::of(
-            untracks
-                .chain(surplus.iter().map(|pod| delete(job, pod)))
-                .collect(),
-        );
-    }
+    let mut plans = stop(job, &surplus(spec, &tally.active, wanted));
+    // Surplus pods keep their places until they are deleted.
     let mut occupying: Vec<&CachedPod> = tally.active.iter().map(Arc::as_ref).collect();
     if policy::waits_for_termination(spec) {
         occupying.extend(&tally.terminating);
     }
-    let missing = wanted.saturating_sub(occupying.len());
-    let mut plan = Plan::nothing();
+    let missing = wanted.saturating_sub(occupying.len()).min(BURST);
     if missing == 0 {
-        return plan;
+        return plans;
     }
-    if spec.backoff_limit_per_index.is_none()
-        && let Some(delay) = backoff::of_job(spec, owned, now)
-    {
-        plan.again_after(delay);
-        return plan;
-    }
-    if !is_indexed(spec) {
-        return Plan::of(vec![create(job, &pod::build(job, spec)); missing.min(BURST)]);
-    }
-    for index in pending_indexes(spec, tally, &occupying, missing.min(BURST)) {
-        let last = tally.awaiting_retry.get(&index);
-        let failures = last
-            .map(|last| Failures::including(spec, last))
-            .unwrap_or_default();
-        match last.and_then(|last| backoff::after(last, failures.total(), now)) {
-            Some(delay) => plan.again_after(delay),
-            None => plan
-                .actions
-                .push(create(job, &pod::build_indexed(job, spec, index, failures))),
+    if let Some(delay) = delay.filter(|_| spec.backoff_limit_per_index.is_none()) {
+        plans.push(Plan::after(delay));
+    } else if !is_indexed(spec) {
+        plans.push(Plan::of(vec![create(job, &pod::build(job, spec)); missing]));
+    } else {
+        let (mut creations, mut waiting) = (Vec::new(), Plan::nothing());
+        for index in pending_indexes(spec, tally, &occupying, missing) {
+            let last = tally.awaiting_retry.get(&index);
+            let failures = last
+                .map(|last| Failures::including(spec, last))
+                .unwrap_or_default();
+            match last.and_then(|last| backoff::after(last, failures.total(), now)) {
+                Some(delay) => waiting.again_after(delay),
+                None => creations.push(vec![create(job, &pod::build_indexed(job, spec, index, failures))]),
+            }
         }
+        plans.extend(refusals.separate(creations));
+        plans.push(waiting);
     }
-    plan
+    plans
+}
+
+/// Deletes pods without their finalizer, so that they do not count as failures. If one finalizer cannot be removed,
+/// the other pods are untracked in the next round, and have a plan of their own.
+fn stop(job: &Job, surplus: &[Arc<CachedPod>]) -> Vec<Plan> {
+    let (tracked, untracked): (Vec<_>, Vec<_>) = surplus.iter().partition(|pod| is_tracked(pod));
+    let mut plan = refusals::all_patches(tracked.iter().map(|pod| pod::untrack(pod)));
+    plan.actions.extend(tracked.iter().map(|pod| delete(job, pod)));
+    vec![
+        Plan::of(untracked.iter().map(|pod| delete(job, pod)).collect()),
+        plan,
+    ]
 }
 
 fn wanted(spec: &JobSpec, tally: &Tally) -> usize {
@@ -81,9 +83,9 @@ fn wanted(spec: &JobSpec, tally: &Tally) -> usize {
 }
 
 /// The active pods to stop: those with an invalid or duplicate index, and the least advanced beyond `wanted`.
-fn surplus(spec: &JobSpec, active: &[Arc<CachedPod>], wanted: usize, now: Timestamp) -> Vec<Arc<CachedPod>> {
+fn surplus(spec: &JobSpec, active: &[Arc<CachedPod>], wanted: usize) -> Vec<Arc<CachedPod>> {
     let mut ranked = active.to_vec();
-    pods::sort_for_deletion(&mut ranked, &HashMap::new(), now);
+    pods::sort_by_progress(&mut ranked);
     // Untracked pods go first: an interrupted plan had already chosen them.
     ranked.sort_by_key(|pod| is_tracked(pod));
     let (mut kept, mut indexes) = (0, HashSet::new());

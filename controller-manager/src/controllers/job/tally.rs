@@ -136,10 +136,12 @@ impl<'a> Tally<'a> {
     }
 
     /// Writes the counts into `status`. Returns the pods whose finalizer can be removed even if that write fails.
+    /// A Job that `is_deleted` waits for no pod to finish.
     pub(super) fn record(
         &self,
         spec: &JobSpec,
         outcome: Option<&Outcome>,
+        is_deleted: bool,
         status: &mut JobStatus,
     ) -> Vec<&'a CachedPod> {
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
@@ -150,7 +152,8 @@ impl<'a> Tally<'a> {
         let job_fails = outcome.is_some_and(|outcome| !outcome.is_success);
         for &pod in &self.unrecorded {
             let last_of_index = index_of(spec, pod).and_then(|index| self.awaiting_retry.get(&index));
-            let is_held = outcome.is_none() && last_of_index.is_some_and(|last| uid(last) == uid(pod));
+            let is_held =
+                outcome.is_none() && !is_deleted && last_of_index.is_some_and(|last| uid(last) == uid(pod));
             if pods::phase(pod) == "Succeeded" {
                 if !is_indexed(spec) {
                     enlist(&mut uncounted.succeeded, pod);
@@ -160,8 +163,8 @@ impl<'a> Tally<'a> {
                     OnFailure::Ignore => releasable.push(pod),
                     _ => enlist(&mut uncounted.failed, pod),
                 }
-            } else if outcome.is_some_and(|outcome| outcome.is_stored) {
-                // Stopped because the Job has succeeded, which is not a failure.
+            } else if is_deleted || outcome.is_some_and(|outcome| outcome.is_stored) {
+                // Stopped because the Job has succeeded or is deleted, which is not a failure.
                 releasable.push(pod);
             }
         }

@@ -4,6 +4,9 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
 };
+use keelson_client::Key;
+use keelson_controller::{Action, Verb};
+use serde_json::json;
 
 use crate::history::HASH_LABEL;
 use crate::pod_cache::CachedPod;
@@ -64,6 +67,29 @@ pub(super) fn pod(
     );
     pod_spec.volumes = (!volumes.is_empty()).then_some(volumes);
     pod
+}
+
+/// Adds the labels with its name and ordinal to a pod that lacks them, as an adopted one does.
+pub(super) fn label(pod: &CachedPod, ordinal: i32) -> Option<Action> {
+    let name = pod.identity.name.as_ref();
+    if pod.labels().and_then(|labels| labels.get(POD_NAME_LABEL)) == name {
+        return None;
+    }
+    let patch = json!({"metadata": {"labels": {POD_NAME_LABEL: name, POD_INDEX_LABEL: ordinal.to_string()}}});
+    Some(Action::patch(Verb::StrategicPatch, pod, patch).tolerating(&[404]))
+}
+
+/// The keys of the set's claims, without the dash and the ordinal at their end.
+pub(super) fn claim_prefixes(set: &StatefulSet) -> Vec<String> {
+    let Key { namespace, name } = Key::of(set);
+    let templates = set
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let names = templates.filter_map(|template| template.metadata.name.as_ref());
+    names
+        .map(|template| Key::new(&namespace, &format!("{template}-{name}")).to_string())
+        .collect()
 }
 
 pub(super) fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {

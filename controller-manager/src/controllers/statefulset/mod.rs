@@ -14,16 +14,22 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb};
 use keelson_rules::selector;
 
+use crate::clock::Now;
 use crate::context::Context;
-use crate::history::{self, Current, HASH_LABEL};
+use crate::history::{self, HASH_LABEL};
+use crate::owner::Dependent;
 use crate::pod_cache::CachedPod;
+use crate::refusals::Refusals;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "statefulset-controller";
+/// The index of sets by the names of their claims, without the ordinal.
+const BY_CLAIM: &str = "claim";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -38,26 +44,17 @@ pub fn start(context: &Context) {
     triggers::on_owned(&pods, &queue, "StatefulSet");
     triggers::on_owned(&revisions, &queue, "StatefulSet");
     let all = sets.clone();
-    triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
-            .into_iter()
-            .filter(|set| selects(set, pod.labels()))
-            .map(|set| Key::of(set.as_ref()))
-            .collect()
+    triggers::on_orphans(&pods, &queue, move |pod| adopters(&all, pod));
+    let all = sets.clone();
+    triggers::on_orphans(&revisions, &queue, move |revision| adopters(&all, revision));
+    sets.add_index(BY_CLAIM, identity::claim_prefixes);
+    let all = sets.clone();
+    triggers::on_change(&claims, &queue, move |event| {
+        let claim = Key::of(event.object().as_ref()).to_string();
+        let prefix = claim.rsplit_once('-').map_or("", |(prefix, _)| prefix);
+        triggers::keys(&all.by_index(BY_CLAIM, prefix))
     });
-    // A deleted claim is recreated for its pending pod.
-    let waiting = queue.clone();
-    crate::claims::on_deleted(&claims, &pods, move |pod| {
-        if let Some(set) = triggers::owner_key(pod, "StatefulSet") {
-            waiting.add(set);
-        }
-    });
-    // An ordinal may be waiting for the claim of its previous pod to disappear.
-    triggers::on_change(&claims, &queue, |event| {
-        let pod = triggers::owner_key(triggers::before_and_after(event).0?.as_ref(), "Pod")?;
-        Some(Key::new(&pod.namespace, pod.name.rsplit_once('-')?.0))
-    });
-    // Or for a pod that has its name and another owner.
+    // An ordinal may be waiting for a pod that has its name and another owner.
     triggers::on_change(&pods, &queue, |event| {
         let (before, None) = triggers::before_and_after(event) else {
             return None;
@@ -72,7 +69,13 @@ pub fn start(context: &Context) {
         revisions,
         claims,
     };
-    context.run(Arc::new(controller), queue, NAME, workers);
+    context.run_planner(controller, queue, NAME, workers);
+}
+
+fn adopters(sets: &Informer<StatefulSet>, orphan: &impl Dependent) -> Vec<Key> {
+    let mut sets = sets.list_namespace(orphan.metadata().namespace.as_deref().unwrap_or_default());
+    sets.retain(|set| selects(set, orphan.labels()));
+    triggers::keys(&sets)
 }
 
 fn selects(set: &StatefulSet, labels: Option<&selector::Labels>) -> bool {
@@ -87,18 +90,16 @@ struct Sets {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-impl Controller for Sets {
+impl Planner for Sets {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, now: Now, failures: &[Failure]) -> Vec<Plan> {
         let Some(set) = self.sets.get_key(key) else {
-            return Plan::nothing();
+            return Vec::new();
         };
-        let Some(uid) = &set.metadata.uid else {
-            return Plan::nothing();
-        };
+        let uid = set.metadata.uid.as_deref().unwrap_or_default();
         let candidates = owner::candidates(&self.pods, &key.namespace, uid);
         let pods = owner::claim(set.as_ref(), candidates, |pod| {
             selects(&set, pod.labels()) && identity::ordinal(&set, pod).is_some()
@@ -107,21 +108,26 @@ impl Controller for Sets {
         let revisions = owner::claim(set.as_ref(), candidates, |r| {
             selects(&set, r.metadata.labels.as_ref())
         });
-        let claims: Vec<Action> = pods.actions.into_iter().chain(revisions.actions).collect();
-        if !claims.is_empty() {
-            return Plan::of(claims);
-        }
-        reconcile(
-            &Observed {
-                set: &set,
-                pods: &pods.owned,
-                revisions: &revisions.owned,
-                name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
-                claim: &|name| self.claims.get(&key.namespace, name),
-                pod_exists: &|name| self.pods.get(&key.namespace, name).is_some(),
-            },
-            now,
-        )
+        let seen = Observed {
+            set: &set,
+            pods: &pods.owned,
+            revisions: &revisions.owned,
+            name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
+            claim: &|name| self.claims.get(&key.namespace, name),
+            any_pod: &|name| self.pods.get(&key.namespace, name),
+            refusals: Refusals::new(failures, now.wall),
+        };
+        owner::after_claims(vec![pods.plan, revisions.plan], seen.refusals, || {
+            reconcile(&seen, now.wall)
+        })
+    }
+
+    fn goal(&self, key: &Key) -> Option<Goal> {
+        let set = self.sets.get_key(key)?;
+        let (owner, generation) = (reference(set.as_ref()), set.metadata.generation);
+        let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&set, pod.labels());
+        history::goal(&owner, generation, &set.spec.as_ref()?.template, &self.revisions)
+            .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
     }
 }
 
@@ -132,8 +138,9 @@ struct Observed<'a> {
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
     claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
-    /// Whether a pod of this name exists, whoever owns it.
-    pod_exists: &'a dyn Fn(&str) -> bool,
+    /// The pod of this name, whoever owns it.
+    any_pod: &'a dyn Fn(&str) -> Option<Arc<CachedPod>>,
+    refusals: Refusals<'a>,
 }
 
 /// The current and update revisions.
@@ -144,13 +151,13 @@ struct Revisions {
     current_template: PodTemplateSpec,
 }
 
-fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
+fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
     let set = seen.set;
     let Some(spec) = &set.spec else {
-        return Plan::nothing();
+        return Vec::new();
     };
     if set.metadata.deletion_timestamp.is_some() {
-        return status_while_deleted(seen, spec, now);
+        return vec![status_while_deleted(seen, spec, now)];
     }
     let owner = history::Owner {
         meta: &set.metadata,
@@ -158,40 +165,31 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         collisions: set.status.as_ref().and_then(|s| s.collision_count),
         observed_generation: set.status.as_ref().and_then(|s| s.observed_generation),
     };
-    let update = match history::current(&owner, &spec.template, seen.revisions, seen.name_taken) {
-        Current::Is(revision) => revision,
-
-        Current::Write(action) => return Plan::of(vec![*action]),
-        Current::Collision => {
-            let mut updated = set.clone();
-            let count = &mut updated.status.get_or_insert_default().collision_count;
-            *count = Some(count.unwrap_or(0) + 1);
-            return Plan::of(vec![Action::update_status(&updated)]);
-        }
+    let count_collision = || {
+        let mut updated = set.clone();
+        updated.status.get_or_insert_default().collision_count =
+            Some(owner.collisions.unwrap_or(0).saturating_add(1));
+        Action::update_status(&updated)
     };
-    let revisions = revisions(seen, spec, &update);
+    let current = history::current(&owner, &spec.template, seen.revisions, seen.name_taken);
+    current.plans(seen.refusals, count_collision, |update| {
+        let revisions = revisions(seen, spec, update);
+        let mut plans = walk::step(seen, spec, &revisions, now);
+        plans.push(plan_status(seen, spec, &revisions, &plans, now));
+        plans.push(limit_history(seen, spec, &revisions));
+        plans
+    })
+}
 
-    let mut plan = walk::step(seen, spec, &revisions, now);
-    let mut live: HashSet<String> = seen
-        .pods
-        .iter()
-        .filter_map(|pod| revision_of(pod))
-        .filter_map(|name| {
-            seen.revisions
-                .iter()
-                .find(|r| r.metadata.name.as_deref() == Some(name))
-        })
-        .map(|revision| history::hash(revision).to_owned())
-        .collect();
-    live.insert(history::hash(&update).to_owned());
-    plan.actions.extend(history::cleanup(
+fn limit_history(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions) -> Plan {
+    let mut keep: Vec<&str> = seen.pods.iter().filter_map(|pod| revision_of(pod)).collect();
+    keep.extend([revisions.current.as_str(), &revisions.update]);
+    Plan::of(history::cleanup(
         seen.revisions,
-        &live,
-        &[&revisions.current, &revisions.update],
+        &HashSet::new(),
+        &keep,
         spec.revision_history_limit,
-    ));
-    status(seen, spec, &revisions, &mut plan, now);
-    plan
+    ))
 }
 
 /// The revisions may be deleted already, so their names are taken from the status.
@@ -202,9 +200,7 @@ fn status_while_deleted(seen: &Observed, spec: &StatefulSetSpec, now: Timestamp)
         update: recorded.update_revision.unwrap_or_default(),
         current_template: PodTemplateSpec::default(),
     };
-    let mut plan = Plan::nothing();
-    status(seen, spec, &revisions, &mut plan, now);
-    plan
+    plan_status(seen, spec, &revisions, &[], now)
 }
 
 fn revisions(seen: &Observed, spec: &StatefulSetSpec, update: &ControllerRevision) -> Revisions {
@@ -262,19 +258,27 @@ fn is_on_delete(spec: &StatefulSetSpec) -> bool {
     strategy == Some("OnDelete")
 }
 
-fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: &mut Plan, now: Timestamp) {
+/// The status after the plans in `earlier`.
+fn plan_status(
+    seen: &Observed,
+    spec: &StatefulSetSpec,
+    revisions: &Revisions,
+    earlier: &[Plan],
+    now: Timestamp,
+) -> Plan {
+    let mut plan = Plan::nothing();
     let set = seen.set;
     let before = set.status.clone().unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
     // Without a partition, the stored count decides a new pod's revision, and a deleted pod may never be seen terminating.
-    let deleted = owner::deleted_uids(&plan.actions);
+    let actions = earlier.iter().flat_map(|plan| &plan.actions);
+    let deleted: HashSet<_> = actions
+        .filter(|a| a.verb == Verb::Delete)
+        .map(|a| &a.uid)
+        .collect();
     let is_replaced = |pod: &CachedPod| {
-        revision_of(pod) != Some(revisions.update.as_str())
-            && pod
-                .identity
-                .uid
-                .as_deref()
-                .is_some_and(|uid| deleted.contains(uid))
+        let is_deleted = pod.identity.uid.as_ref().is_some_and(|uid| deleted.contains(uid));
+        is_deleted && revision_of(pod) != Some(revisions.update.as_str())
     };
     let [current, updated] = [&revisions.current, &revisions.update].map(|name| {
         let live = seen
@@ -317,6 +321,7 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
         updated.status = Some(status);
         plan.status = Some(Action::update_status(&updated));
     }
+    plan
 }
 
 fn some(number: i32) -> Option<i32> {

@@ -9,7 +9,7 @@ use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
 use crate::pod_cache::CachedPod;
 
-/// Updates a pod's claims whose owners do not match the policy. This must precede the deletion of the pod.
+/// Updates a pod's claims whose owners do not match the policy.
 pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) -> Vec<Action> {
     let Some(ordinal) = identity::ordinal(seen.set, pod) else {
         return Vec::new();
@@ -34,6 +34,21 @@ pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) 
         .flatten()
         .filter_map(update)
         .collect()
+}
+
+/// The updates that must precede the deletion of a pod, because they decide whether its claims are deleted with it.
+pub(super) fn before_deletion(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) -> Vec<Action> {
+    let is_surplus =
+        identity::ordinal(seen.set, pod).is_some_and(|ordinal| !ordinals(spec).contains(&ordinal));
+    let is_owned_by_pod = |claim: &PersistentVolumeClaim| {
+        let mut owners = claim.metadata.owner_references.iter().flatten();
+        owners.any(|owner| Some(&owner.uid) == pod.identity.uid.as_ref())
+    };
+    let mut updates = updates(seen, spec, pod);
+    updates.retain(|update| {
+        is_surplus || (seen.claim)(&update.target.name).is_some_and(|claim| is_owned_by_pod(&claim))
+    });
+    updates
 }
 
 fn wanted_owner(

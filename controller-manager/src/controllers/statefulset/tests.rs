@@ -1,10 +1,9 @@
 //! Table tests of the StatefulSet's walk.
 
 use super::*;
-use crate::testing::{cached, object};
+use crate::testing::{accepted, cached, merged, object};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use keelson_controller::Verb;
 use serde_json::json;
 
 fn set(replicas: i32, policy: &str) -> StatefulSet {
@@ -48,7 +47,9 @@ fn pod(ordinal: i32, revision: &str, phase: &str, ready: bool) -> Arc<CachedPod>
         metadata: ObjectMeta {
             name: Some(format!("db-{ordinal}")),
             uid: Some(format!("u{ordinal}")),
-            labels: Some([(HASH_LABEL.to_owned(), revision.to_owned())].into()),
+            labels: object(
+                json!({HASH_LABEL: revision, "statefulset.kubernetes.io/pod-name": format!("db-{ordinal}")}),
+            ),
             ..ObjectMeta::default()
         },
         status: Some(PodStatus {
@@ -67,15 +68,27 @@ fn pod(ordinal: i32, revision: &str, phase: &str, ready: bool) -> Arc<CachedPod>
 }
 
 fn decide(set: &StatefulSet, pods: &[Arc<CachedPod>], revisions: &[Arc<ControllerRevision>]) -> Plan {
-    let seen = Observed {
+    plan_for(&observed(set, pods, revisions))
+}
+
+fn observed<'a>(
+    set: &'a StatefulSet,
+    pods: &'a [Arc<CachedPod>],
+    revisions: &'a [Arc<ControllerRevision>],
+) -> Observed<'a> {
+    Observed {
         set,
         pods,
         revisions,
         name_taken: &|_| false,
         claim: &|_| None,
-        pod_exists: &|_| false,
-    };
-    reconcile(&seen, Timestamp::from_second(1000).unwrap())
+        any_pod: &|_| None,
+        refusals: Refusals::default(),
+    }
+}
+
+fn plan_for(seen: &Observed) -> Plan {
+    merged(reconcile(seen, crate::testing::at(1000)))
 }
 
 fn revision(set: &StatefulSet) -> Arc<ControllerRevision> {
@@ -216,7 +229,8 @@ fn retention_policy_sets_the_owners_of_claims() {
             revisions: &[],
             name_taken: &|_| false,
             claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": before}})))),
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
         };
         let spec = set.spec.as_ref().unwrap();
         let updates: Vec<_> = seen
@@ -256,9 +270,10 @@ fn unready_pod_delays_the_retention_policy_only_in_order() {
             revisions: &[revision(&set)],
             name_taken: &|_| false,
             claim: &|_| Some(Arc::default()),
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
         };
-        let actions = reconcile(&seen, crate::testing::at(1000)).actions;
+        let actions = plan_for(&seen).actions;
         assert_eq!(
             actions
                 .iter()
@@ -279,9 +294,10 @@ fn waits_for_a_foreign_pod_with_the_same_name() {
         revisions: &[revision(&set)],
         name_taken: &|_| false,
         claim: &|_| None,
-        pod_exists: &|_| true,
+        any_pod: &|_| Some(pod(0, "other", "Running", true)),
+        refusals: Refusals::default(),
     };
-    let plan = reconcile(&seen, crate::testing::at(1000));
+    let plan = plan_for(&seen);
     assert_eq!(writes(&plan), ["+data-db-0"]);
     assert!(
         plan.actions[0]
@@ -310,9 +326,10 @@ fn changing_the_claim_owners_of_a_started_pod_is_reported() {
             revisions: &[revision(&set)],
             name_taken: &|_| false,
             claim: &|_| Some(Arc::default()),
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
         };
-        let actions = reconcile(&seen, crate::testing::at(1000)).actions;
+        let actions = plan_for(&seen).actions;
         assert_eq!(
             actions[0].on_success.as_ref().map(|note| note.message.as_str()),
             expected
@@ -321,23 +338,23 @@ fn changing_the_claim_owners_of_a_started_pod_is_reported() {
 }
 
 #[test]
-fn parallel_creation_stops_after_the_batch_with_a_taken_name() {
+fn parallel_creation_stops_only_after_the_batch_with_a_terminating_foreign_pod() {
     let mut set = set(5, "Parallel");
     set.spec.as_mut().unwrap().volume_claim_templates = None;
-    for (taken, expected) in [
-        ("db-0", ""),
-        ("db-1", "+db-0 +db-2"),
-        ("db-3", "+db-0 +db-1 +db-2 +db-4"),
+    let (pods, revisions) = ([pod(5, "old", "Running", true)], [revision(&set)]);
+    let deleted = Some("2026-01-01T00:00:00Z");
+    for (taken, deleted, expected) in [
+        ("db-0", deleted, ""),
+        ("db-1", deleted, "+db-0 +db-2"),
+        ("db-3", deleted, "+db-0 +db-1 +db-2 +db-4"),
+        ("db-0", None, "+db-1 +db-2 +db-3 +db-4 -db-5"),
     ] {
+        let other = json!({"metadata": {"deletionTimestamp": deleted}});
         let seen = Observed {
-            set: &set,
-            pods: &[pod(5, "old", "Running", true)],
-            revisions: &[revision(&set)],
-            name_taken: &|_| false,
-            claim: &|_| None,
-            pod_exists: &|name| name == taken,
+            any_pod: &|name| (name == taken).then(|| cached(object(other.clone()))),
+            ..observed(&set, &pods, &revisions)
         };
-        let plan = reconcile(&seen, crate::testing::at(1000));
+        let plan = plan_for(&seen);
         assert_eq!(writes(&plan).join(" "), expected, "{taken}");
     }
 }
@@ -357,15 +374,15 @@ fn on_delete_update_completes_once_all_pods_are_replaced() {
             pods: &[pod(0, revision, "Running", true)],
             revisions: &[],
             name_taken: &|_| false,
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
             claim: &|_| None,
         };
-        let mut plan = Plan::nothing();
-        status(
+        let plan = plan_status(
             &seen,
             set.spec.as_ref().unwrap(),
             &revisions,
-            &mut plan,
+            &[],
             Timestamp::UNIX_EPOCH,
         );
         assert_eq!(plan.status.unwrap().body["status"]["currentRevision"], revision);
@@ -412,7 +429,8 @@ fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
             revisions: &[],
             name_taken: &|_| false,
             claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": owners}})))),
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
         };
         assert!(
             retention::updates(&seen, spec, &seen.pods[0]).is_empty(),
@@ -447,9 +465,86 @@ fn waits_for_an_earlier_pods_claim_only_if_scaling_deletes_claims() {
                     json!({"metadata": {"ownerReferences": [owner]}}),
                 )))
             },
-            pod_exists: &|_| false,
+            any_pod: &|_| None,
+            refusals: Refusals::default(),
         };
         let spec = set.spec.as_ref().unwrap();
         assert_eq!(retention::has_stale_claim(&seen, spec, 0), waits, "{when_scaled}");
+    }
+}
+
+#[test]
+fn adopted_pod_gets_its_identity_labels() {
+    let set = set(1, "OrderedReady");
+    let revisions = [revision(&set)];
+    let mut adopted = pod(0, revisions[0].metadata.name.as_ref().unwrap(), "Running", true).to_pod();
+    let labels = adopted.metadata.labels.as_mut().unwrap();
+    labels.retain(|name, _| name == HASH_LABEL);
+    let plan = decide(&set, &[cached(adopted)], &revisions);
+    let labels: Vec<_> = plan
+        .actions
+        .iter()
+        .map(|a| &a.body["metadata"]["labels"])
+        .collect();
+    let expected = json!({"statefulset.kubernetes.io/pod-name": "db-0", "apps.kubernetes.io/pod-index": "0"});
+    assert_eq!(labels, [&expected]);
+}
+
+/// A set that deletes claims on scale-down, and a claim that a pod with this ordinal and UID owns.
+fn set_and_claim(replicas: i32, ordinal: i32, uid: &str) -> (StatefulSet, Arc<PersistentVolumeClaim>) {
+    let mut set = set(replicas, "Parallel");
+    let spec = set.spec.as_mut().unwrap();
+    spec.persistent_volume_claim_retention_policy = object(json!({"whenScaled": "Delete"}));
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": format!("db-{ordinal}"), "uid": uid});
+    let metadata = json!({"name": format!("data-db-{ordinal}"), "ownerReferences": [owner]});
+    (set, Arc::new(object(json!({"metadata": metadata}))))
+}
+
+#[test]
+fn parallel_update_waits_for_a_missing_pod() {
+    let (set, claim) = set_and_claim(2, 1, "earlier");
+    let (pods, revisions) = ([pod(0, "old", "Running", true)], [revision(&set)]);
+    let seen = Observed {
+        claim: &|name| (name == "data-db-1").then(|| claim.clone()),
+        ..observed(&set, &pods, &revisions)
+    };
+    assert_eq!(writes(&plan_for(&seen)), [""; 0]);
+}
+
+/// The set was scaled down and up again, so the claim would be collected with the pod.
+#[test]
+fn failed_pod_loses_its_claim_before_it_is_deleted() {
+    let (set, claim) = set_and_claim(1, 0, "u0");
+    let (pods, revisions) = ([pod(0, "old", "Failed", false)], [revision(&set)]);
+    let seen = Observed {
+        claim: &|_| Some(claim.clone()),
+        ..observed(&set, &pods, &revisions)
+    };
+    let verbs: Vec<_> = plan_for(&seen).actions.iter().map(|a| a.verb).collect();
+    assert_eq!(verbs, [Verb::Update, Verb::Delete]);
+}
+
+#[test]
+fn refused_write_holds_back_only_what_depends_on_it() {
+    let old = |ordinal| pod(ordinal, "old", "Running", true);
+    for (policy, pods, refused, expected) in [
+        ("Parallel", vec![old(2)], "data-db-0", "+data-db-1 +db-1 -db-2"),
+        ("Parallel", vec![old(0), old(1), old(2)], "db-2", "-db-1"),
+        ("OrderedReady", vec![old(0), old(1), old(2)], "db-2", ""),
+    ] {
+        let set = set(2, policy);
+        let revisions = [revision(&set)];
+        let plans = |failures: &[Failure]| {
+            let refusals = Refusals::new(failures, Timestamp::UNIX_EPOCH);
+            reconcile(
+                &Observed {
+                    refusals,
+                    ..observed(&set, &pods, &revisions)
+                },
+                Timestamp::UNIX_EPOCH,
+            )
+        };
+        let plan = accepted(plans, |action| action.target.name == refused);
+        assert_eq!(writes(&plan).join(" "), expected);
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use keelson_controller::{Action, Plan};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use keelson_controller::{Action, Plan, Report};
 
 use super::{
     Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
@@ -14,7 +15,7 @@ use super::{
 use crate::pod_cache::CachedPod;
 use crate::pods;
 
-/// A plan for parallel pod management ends after this many writes.
+/// A plan for parallel pod management creates or replaces at most this many pods.
 const BURST: usize = 500;
 
 fn max_unavailable(spec: &StatefulSetSpec) -> i32 {
@@ -28,61 +29,34 @@ fn ends_batch(index: u32) -> bool {
     (index + 2).is_power_of_two()
 }
 
-pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, now: Timestamp) -> Plan {
+pub(super) fn step(
+    seen: &Observed,
+    spec: &StatefulSetSpec,
+    revisions: &Revisions,
+    now: Timestamp,
+) -> Vec<Plan> {
     let mut walk = Walk {
         seen,
         spec,
         revisions,
         now,
         in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
-        is_name_taken: false,
-        plan: Plan::nothing(),
+        awaits_name: false,
+        creations: Vec::new(),
+        updates: Vec::new(),
+        deletions: Vec::new(),
+        report: Report::default(),
     };
-    let range = ordinals(spec);
-    let start = range.start;
-    let mut pods: BTreeMap<i32, Arc<CachedPod>> = BTreeMap::new();
-    for pod in seen.pods {
-        if let Some(ordinal) = identity::ordinal(seen.set, pod) {
-            pods.insert(ordinal, pod.clone());
-        }
-    }
-    for ordinal in range.clone() {
-        if walk.replica(ordinal, start, pods.get(&ordinal))
-            && (walk.in_order || walk.plan.actions.len() >= BURST)
-        {
-            return walk.plan;
-        }
-        if walk.is_name_taken && (ends_batch(ordinal.abs_diff(start)) || ordinal + 1 == range.end) {
-            return walk.plan;
-        }
-    }
-    let (replicas, condemned): (Vec<_>, Vec<_>) =
-        pods.iter().partition(|(ordinal, _)| range.contains(ordinal));
-    let mut all = replicas.iter().chain(&condemned).map(|(_, pod)| *pod);
-    let first_unhealthy = all.find(|pod| !walk.is_available(pod));
-    condemned.iter().for_each(|(_, pod)| walk.apply_retention(pod));
-    for (_, pod) in condemned.iter().rev() {
-        if walk.condemned(pod, first_unhealthy) && walk.in_order {
-            return walk.plan;
-        }
-    }
-    if walk.plan.actions.is_empty() && !is_on_delete(spec) {
-        let updated = pods
-            .range(start.saturating_add(partition(spec))..)
-            .filter(|(ordinal, _)| range.contains(ordinal));
-        let from_top = updated.rev().map(|(_, pod)| pod);
-        match max_unavailable(spec) {
-            ..=1 => walk.update(from_top),
-            max => {
-                let available = pods
-                    .range(range.clone())
-                    .filter(|(_, pod)| walk.is_available(pod))
-                    .count() as i32;
-                walk.update_several(from_top, max - (wanted(spec) - available));
-            }
-        }
-    }
-    walk.plan
+    let numbered = |pod| Some((identity::ordinal(seen.set, pod)?, pod));
+    walk.visit(&seen.pods.iter().map(Arc::as_ref).filter_map(numbered).collect());
+    let updates = walk.updates.into_iter().map(|update| vec![update]).collect();
+    let chains = [walk.creations, updates, walk.deletions].into_iter();
+    let mut plans: Vec<_> = chains.flat_map(|chains| seen.refusals.separate(chains)).collect();
+    plans.push(Plan {
+        report: walk.report,
+        ..Plan::nothing()
+    });
+    plans
 }
 
 struct Walk<'a> {
@@ -91,92 +65,143 @@ struct Walk<'a> {
     revisions: &'a Revisions,
     now: Timestamp,
     in_order: bool,
-    /// A wanted pod cannot be created, because another pod has its name.
-    is_name_taken: bool,
-    plan: Plan,
+    /// A wanted pod cannot be created until a terminating pod with its name and another owner is gone.
+    awaits_name: bool,
+    /// The missing claims of each ordinal, and then its pod.
+    creations: Vec<Vec<Action>>,
+    /// Changes of the claims' owners and of the pods' labels.
+    updates: Vec<Action>,
+    /// The deletion of each pod, after the updates that it depends on.
+    deletions: Vec<Vec<Action>>,
+    report: Report,
 }
 
 impl Walk<'_> {
-    fn wait(&mut self, why: String) -> bool {
-        self.plan.report.waiting = Some(why);
-        true
+    fn visit(&mut self, pods: &BTreeMap<i32, &CachedPod>) {
+        let (spec, range) = (self.spec, ordinals(self.spec));
+        for ordinal in range.clone() {
+            let is_done = self.replica(ordinal, range.start, pods.get(&ordinal).copied());
+            let ends_batch = ends_batch(ordinal.abs_diff(range.start)) || ordinal + 1 == range.end;
+            if (self.in_order && !is_done)
+                || (self.awaits_name && ends_batch)
+                || self.creations.len() + self.deletions.len() >= BURST
+            {
+                return;
+            }
+        }
+        let surplus = pods.iter().filter(|(ordinal, _)| !range.contains(ordinal));
+        let surplus: Vec<_> = surplus.map(|(_, pod)| *pod).collect();
+        self.scale_down(&surplus);
+        let replicas = || pods.range(range.clone());
+        // An update must not delete a pod while another is missing, but it goes past a deletion that is refused.
+        if is_on_delete(spec)
+            || (self.in_order && !surplus.is_empty())
+            || replicas().count() < range.len()
+            || !self.creations.is_empty()
+            || !(self.deletions.is_empty() || self.seen.refusals.any())
+        {
+            return;
+        }
+        let lowest = range.start.saturating_add(partition(spec));
+        let from_top = replicas()
+            .rev()
+            .filter(|(ordinal, _)| **ordinal >= lowest)
+            .map(|(_, pod)| *pod);
+        match max_unavailable(spec) {
+            ..=1 => self.update(from_top),
+            max => {
+                let unavailable = replicas().filter(|(_, pod)| !self.is_available(pod)).count() as i32;
+                self.update_several(from_top, max - unavailable);
+            }
+        }
     }
 
-    /// Handles one wanted ordinal; whether later ones have to wait for it.
-    fn replica(&mut self, ordinal: i32, start: i32, pod: Option<&Arc<CachedPod>>) -> bool {
+    fn wait(&mut self, why: String) {
+        self.report.waiting = Some(why);
+    }
+
+    /// Handles one wanted ordinal. Returns whether it has an available pod.
+    fn replica(&mut self, ordinal: i32, start: i32, pod: Option<&CachedPod>) -> bool {
         let Some(pod) = pod else {
             if retention::has_stale_claim(self.seen, self.spec, ordinal) {
-                return self.wait(format!("a claim of ordinal {ordinal} is being deleted"));
+                self.wait(format!("a claim of ordinal {ordinal} is being deleted"));
+            } else {
+                self.create(ordinal, start);
             }
-            self.create(ordinal, start);
-            return true;
+            return false;
         };
-        let name = pod.identity.name.clone().unwrap_or_default();
         if pods::is_finished(pod) {
             if !is_terminating(pod) {
                 self.delete(pod);
             }
-            return true;
+            return false;
         }
-        let is_pending = pods::phase(pod) == "Pending";
+        let (is_pending, is_available) = (pods::phase(pod) == "Pending", self.is_available(pod));
         if is_pending {
             // A claim may have been deleted while the previous pod still used it.
-            self.claims(ordinal);
+            let claims = self.missing_claims(ordinal);
+            self.creations.extend((!claims.is_empty()).then_some(claims));
+            self.report
+                .notes
+                .extend(retention::conflicts(self.seen, self.spec, pod));
+            self.updates.extend(retention::updates(self.seen, self.spec, pod));
         }
-        let is_available = self.is_available(pod);
-        if is_pending {
-            self.apply_retention(pod);
-        } else if is_available || !self.in_order {
-            let mut updates = retention::updates(self.seen, self.spec, pod);
-            // Upstream reports this as an update of the pod.
+        if is_available || !self.in_order {
+            let mut updates = if is_pending {
+                Vec::new()
+            } else {
+                retention::updates(self.seen, self.spec, pod)
+            };
+            updates.extend(identity::label(pod, ordinal));
+            // Upstream reports these as one update of the pod.
             let last = updates
                 .pop()
-                .map(|last| with_events(self.seen.set, last, "update", &format!("Pod {name}")));
-            self.plan.actions.extend(updates.into_iter().chain(last));
+                .map(|last| with_events(self.seen.set, last, "update", &format!("Pod {}", name(pod))));
+            self.updates.extend(updates.into_iter().chain(last));
         }
-        !is_available && self.wait(format!("pod {name} is not available"))
+        if !is_available {
+            self.wait(format!("pod {} is not available", name(pod)));
+        }
+        is_available
     }
 
-    fn apply_retention(&mut self, pod: &CachedPod) {
-        let conflicts = retention::conflicts(self.seen, self.spec, pod);
-        self.plan.report.notes.extend(conflicts);
-        self.plan
-            .actions
-            .extend(retention::updates(self.seen, self.spec, pod));
-    }
-
-    /// Creates the missing claims of an ordinal.
-    fn claims(&mut self, ordinal: i32) {
-        let (set, spec) = (self.seen.set, self.spec);
-        for claim in identity::claims(set, spec, ordinal) {
-            let name = claim.metadata.name.clone().unwrap_or_default();
-            if (self.seen.claim)(&name).is_none() {
+    fn missing_claims(&self, ordinal: i32) -> Vec<Action> {
+        let set = self.seen.set;
+        let create = |claim: PersistentVolumeClaim| {
+            let name = claim.metadata.name.as_deref().unwrap_or_default();
+            (self.seen.claim)(name).is_none().then(|| {
                 let what = format!("Claim {name} Pod {}", identity::pod_name(set, ordinal));
-                let create = Action::create(&claim).tolerating(&[409]);
-                self.plan.actions.push(with_events(set, create, "create", &what));
-            }
-        }
+                with_events(set, Action::create(&claim).tolerating(&[409]), "create", &what)
+            })
+        };
+        identity::claims(set, self.spec, ordinal)
+            .into_iter()
+            .filter_map(create)
+            .collect()
     }
 
     fn create(&mut self, ordinal: i32, start: i32) {
-        self.claims(ordinal);
         let (set, spec) = (self.seen.set, self.spec);
+        let mut chain = self.missing_claims(ordinal);
         let name = identity::pod_name(set, ordinal);
-        if (self.seen.pod_exists)(&name) {
-            self.is_name_taken = true;
+        if let Some(other) = (self.seen.any_pod)(&name) {
+            self.awaits_name |= is_terminating(&other);
             self.wait(format!("pod {name} exists and does not belong to this set"));
-            return;
-        }
-        let (template, revision) = if self.is_of_current(ordinal, start) {
-            (&self.revisions.current_template, &self.revisions.current)
         } else {
-            (&spec.template, &self.revisions.update)
-        };
-        let pod = identity::pod(set, spec, template, ordinal, revision);
-        let what = format!("Pod {name}");
-        self.plan
-            .actions
-            .push(with_events(set, Action::create(&pod), "create", &what));
+            let (template, revision) = if self.is_of_current(ordinal, start) {
+                (&self.revisions.current_template, &self.revisions.current)
+            } else {
+                (&spec.template, &self.revisions.update)
+            };
+            let pod = identity::pod(set, spec, template, ordinal, revision);
+            chain.push(with_events(
+                set,
+                Action::create(&pod),
+                "create",
+                &format!("Pod {name}"),
+            ));
+        }
+        self.creations.extend((!chain.is_empty()).then_some(chain));
     }
 
     /// Whether a new pod of this ordinal is still made from the current revision.
@@ -198,28 +223,42 @@ impl Walk<'_> {
         }
     }
 
-    /// Deletes a surplus pod. Returns whether lower ordinals must wait for it.
-    fn condemned(&mut self, pod: &Arc<CachedPod>, first_unhealthy: Option<&Arc<CachedPod>>) -> bool {
-        let name = pod.identity.name.clone().unwrap_or_default();
-        if is_terminating(pod) {
-            return self.wait(format!("pod {name} is terminating"));
+    /// Deletes the `surplus` pods, which are sorted by ordinal, from the highest down.
+    fn scale_down(&mut self, surplus: &[&CachedPod]) {
+        let first_unavailable = surplus.iter().position(|pod| !self.is_available(pod));
+        for (position, pod) in surplus.iter().enumerate().rev() {
+            self.report
+                .notes
+                .extend(retention::conflicts(self.seen, self.spec, pod));
+            // In order, an unavailable pod waits for the unavailable ones below it.
+            let is_next = position + 1 == surplus.len()
+                && (self.is_available(pod) || first_unavailable == Some(position));
+            if !is_terminating(pod) && (is_next || !self.in_order) {
+                self.delete(pod);
+            } else {
+                self.updates.extend(retention::updates(self.seen, self.spec, pod));
+                self.wait(format!(
+                    "surplus pod {} is terminating or waits for another",
+                    name(pod)
+                ));
+            }
         }
-        let is_first = first_unhealthy.is_some_and(|first| first.identity.uid == pod.identity.uid);
-        if self.in_order && !self.is_available(pod) && !is_first {
-            return self.wait(format!("pod {name} is not ready and others are unhealthy too"));
-        }
-        self.delete(pod);
-        true
     }
 
-    fn delete(&mut self, pod: &Arc<CachedPod>) {
-        let what = format!("Pod {}", pod.identity.name.as_deref().unwrap_or_default());
-        self.plan.actions.push(with_events(
+    fn delete(&mut self, pod: &CachedPod) {
+        let mut chain = retention::before_deletion(self.seen, self.spec, pod);
+        chain.push(with_events(
             self.seen.set,
-            Action::delete(pod.as_ref()),
+            Action::delete(pod),
             "delete",
-            &what,
+            &format!("Pod {}", name(pod)),
         ));
+        self.deletions.push(chain);
+    }
+
+    /// Whether the update has to delete the pod. A finished one is replaced in any case.
+    fn is_outdated(&self, pod: &CachedPod) -> bool {
+        pods::is_active(pod) && revision_of(pod) != Some(&self.revisions.update)
     }
 
     fn is_available(&self, pod: &CachedPod) -> bool {
@@ -229,28 +268,26 @@ impl Walk<'_> {
     }
 
     /// Deletes the highest outdated pods, at most `budget` of them.
-    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<CachedPod>>, budget: i32) {
-        let update = self.revisions.update.as_str();
-        let outdated = from_top.filter(|pod| revision_of(pod) != Some(update) && !is_terminating(pod));
-        outdated
-            .take(usize::try_from(budget).unwrap_or(0))
-            .for_each(|pod| self.delete(pod));
+    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>, budget: i32) {
+        let outdated: Vec<_> = from_top.filter(|pod| self.is_outdated(pod)).collect();
+        for pod in outdated.into_iter().take(usize::try_from(budget).unwrap_or(0)) {
+            self.delete(pod);
+        }
     }
 
     /// Deletes the highest outdated pod, once those above it are available.
-    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<CachedPod>>) {
+    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>) {
         for pod in from_top {
-            if revision_of(pod) != Some(&self.revisions.update) && !is_terminating(pod) {
-                self.delete(pod);
-                return;
+            if self.is_outdated(pod) {
+                return self.delete(pod);
             }
             if !self.is_available(pod) {
-                self.wait(format!(
-                    "pod {} is not updated yet",
-                    pod.identity.name.as_deref().unwrap_or_default()
-                ));
-                return;
+                return self.wait(format!("pod {} is not updated yet", name(pod)));
             }
         }
     }
+}
+
+fn name(pod: &CachedPod) -> &str {
+    pod.identity.name.as_deref().unwrap_or_default()
 }
