@@ -60,10 +60,13 @@ pub fn validate_at(e: &mut FieldErrors, meta: &Cursor, namespaced: Option<bool>,
     validate_common(e, meta);
 }
 
-/// A generated name gets a suffix, so a trailing dash of its prefix is no fault.
+/// A generated name gets a suffix, so a trailing dash of its prefix is no fault. As upstream does, this also drops the
+/// character before the dash, so that the longest name and a dash make a valid prefix.
 pub(crate) fn mask_trailing_dash(prefix: &str) -> String {
     match prefix.strip_suffix('-') {
-        Some(head) if !head.is_empty() => format!("{head}a"),
+        Some(head) if !head.is_empty() => {
+            format!("{}a", head.get(..head.len() - 1).unwrap_or(head))
+        }
         _ => prefix.to_owned(),
     }
 }
@@ -383,6 +386,15 @@ mod tests {
             names::is_dns1123_label,
         );
         assert!(errors.is_empty(), "{errors}");
+    }
+
+    #[test]
+    fn longest_name_and_a_dash_are_a_valid_prefix() {
+        for (length, is_valid) in [(253, true), (254, false)] {
+            let meta = json!({"generateName": "a".repeat(length) + "-", "name": "a"});
+            let errors = validate_create(&json!({"metadata": meta}), false, names::is_dns1123_subdomain);
+            assert_eq!(errors.is_empty(), is_valid, "{length}");
+        }
     }
 
     #[test]
