@@ -16,10 +16,14 @@ pub(super) type BackoffKey = (String, i64, String);
 pub(super) struct Backoff(HashMap<BackoffKey, (Instant, Duration)>);
 
 impl Backoff {
-    /// Records a replacement, or returns the time until one is allowed. The first is not delayed.
-    pub(super) fn try_replace(&mut self, key: BackoffKey, now: Instant) -> Result<(), Duration> {
+    /// Visits the entries of all nodes, so it is called once for a plan and not for each failed pod.
+    pub(super) fn expire(&mut self, now: Instant) {
         self.0
             .retain(|_, (last, _)| now.duration_since(*last) < RESET_AFTER);
+    }
+
+    /// Records a replacement, or returns the time until one is allowed. The first is not delayed.
+    pub(super) fn try_replace(&mut self, key: BackoffKey, now: Instant) -> Result<(), Duration> {
         let delay = match self.0.get(&key) {
             None => INITIAL,
             Some(&(last, delay)) if now.duration_since(last) < delay => {
@@ -41,6 +45,7 @@ mod tests {
     fn delay_doubles_and_resets() {
         let mut backoff = Backoff::default();
         let mut replace = |second| {
+            backoff.expire(instant(second));
             backoff
                 .try_replace(BackoffKey::default(), instant(second))
                 .map_err(|left| left.as_secs())

@@ -293,6 +293,7 @@ fn manage(
     now: Instant,
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut create, mut delete) = (Vec::new(), Vec::new());
+    seen.backoff.lock().expire(now);
     let surges = seen.set.spec.as_ref().is_some_and(rollout::surges);
     for state in node_states {
         if state.should_run && state.pods.is_empty() {
