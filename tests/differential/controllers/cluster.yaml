@@ -54,10 +54,3 @@
   object: {metadata: {name: high}, value: 1000}
 - path: /apis/scheduling.k8s.io/v1/priorityclasses
   object: {metadata: {name: high-waiting}, value: 1000, preemptionPolicy: Never}
-
-# Its deletion shows that the garbage collector runs.
-- path: /api/v1/namespaces/default/configmaps
-  object:
-    metadata:
-      name: garbage
-      ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: absent, uid: 00000000-0000-0000-0000-000000000000}]

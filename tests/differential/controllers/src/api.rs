@@ -15,8 +15,8 @@ use serde_json::Value;
 #[derive(Clone)]
 pub struct Api {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    pub url: String,
-    pub token: String,
+    url: String,
+    token: String,
 }
 
 pub struct Response {
@@ -25,7 +25,7 @@ pub struct Response {
 }
 
 impl Api {
-    pub fn new(port: u16, certificate: &CertificateDer<'static>) -> Result<Self> {
+    pub fn new(port: u16, certificate: &CertificateDer<'static>, token: &str) -> Result<Self> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certificate.clone())?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -40,7 +40,7 @@ impl Api {
         Ok(Self {
             client: Client::builder(TokioExecutor::new()).build(https.enable_http1().wrap_connector(tcp)),
             url: format!("https://127.0.0.1:{port}"),
-            token: format!("{:x}", rand::random::<u128>()),
+            token: token.to_owned(),
         })
     }
 
@@ -66,6 +66,12 @@ impl Api {
             .request(request)
             .await
             .with_context(|| format!("{method} {path}"))
+    }
+
+    /// Sends another client's request, with that client's credentials.
+    pub async fn forward(&self, mut request: http::Request<Full<Bytes>>) -> Result<http::Response<Incoming>> {
+        *request.uri_mut() = format!("{}{}", self.url, request.uri()).parse()?;
+        Ok(self.client.request(request).await?)
     }
 
     pub async fn send(&self, method: &str, path: &str, body: &Value) -> Result<Response> {

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::trouble::Trouble;
+
 /// A kind that cases write or that is compared.
 pub struct Kind {
     pub name: &'static str,
@@ -84,12 +86,16 @@ impl Kind {
     }
 }
 
-#[derive(Clone, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 pub struct Case {
     /// `FAMILY-NUMBER`: the name of the namespace, and the prefix of the case's cluster-scoped objects.
     pub name: String,
     /// The case's nodes are identical and upstream chooses among them at random, so their names are not compared.
     pub interchangeable_nodes: bool,
+    pub is_bad_day: bool,
+    /// The priorities of the pods that may be removed, on a bad day on which upstream's own removals vary. The state
+    /// is then compared only after the last step.
+    pub removals_max: Option<Vec<i64>>,
     /// The cluster settles and is observed after each step.
     pub steps: Vec<Vec<Operation>>,
 }
@@ -118,6 +124,9 @@ pub enum Operation {
         path: String,
         response: Value,
     },
+    Trouble(Trouble),
+    /// After this step the node must have no NoExecute taint, although upstream's has one in some runs.
+    ExpectUntainted(String),
 }
 
 /// Pods as they were when the step began, ordered by their normalized content.

@@ -1,6 +1,6 @@
 //! One side of the comparison: performs the cases' steps and tells when the controllers have settled.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,17 @@ use crate::api::Response;
 use crate::case::{Case, KINDS, Kind, Operation, PodAction, text};
 use crate::compare::Observation;
 use crate::control_plane::{ControlPlane, Programs};
+use crate::heartbeats;
 use crate::kubelet::{self, Clock};
 use crate::mirror::{self, Mirror};
+use crate::proxy::Proxy;
+use crate::trouble::{Trouble, troubles};
 
 const CONCURRENT_CASES: usize = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long an outage of the API server lasts after the step's operations.
+const OUTAGE: Duration = Duration::from_secs(2);
 
 pub struct Cluster {
     watches: JoinSet<Result<()>>,
@@ -35,9 +40,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(programs: &Programs, cases: &[Case]) -> Result<Self> {
-        let operations = cases.iter().flat_map(|case| case.steps.iter().flatten());
-        let nodes = operations.filter(|one| matches!(one, Operation::Create { kind, .. } if kind == "Node"));
-        let control_plane = ControlPlane::start(programs, nodes.count()).await?;
+        let control_plane = ControlPlane::start(programs, cases).await?;
         let mirror = Arc::new(Mutex::new(Mirror::new(cases)));
         let mut watches = JoinSet::new();
         for kind in KINDS {
@@ -54,13 +57,67 @@ impl Cluster {
     }
 
     pub async fn perform_step(&mut self, cases: &[Case], step: usize) -> Result<()> {
+        let troubles = Vec::from_iter(cases.iter().flat_map(|case| troubles(case, step)).cloned());
+        let watches = self.control_plane.proxy.as_ref().map_or(0, Proxy::open_watches);
+        let has_silenced = self.begin_trouble(&troubles)?;
         let steps = futures::stream::iter(cases).map(|case| self.perform_case_step(case, step));
         self.refusals = steps.buffer_unordered(CONCURRENT_CASES).try_collect().await?;
+        self.end_outages(&troubles, watches).await?;
+        if has_silenced {
+            tokio::time::sleep(heartbeats::GRACE).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any node has just fallen silent.
+    fn begin_trouble(&mut self, troubles: &[Trouble]) -> Result<bool> {
+        let plane = &mut self.control_plane;
+        let mut silent = BTreeSet::new();
+        for trouble in troubles {
+            match trouble {
+                Trouble::Restart => plane.stop_programs(),
+                Trouble::Clock { offset_s } => plane.set_clock(*offset_s)?,
+                Trouble::Silent(node) => drop(silent.insert(node.clone())),
+                Trouble::LateWatch { .. } | Trouble::Refusal(_) | Trouble::ApiOutage => {}
+            }
+        }
+        if let Some(proxy) = &plane.proxy {
+            proxy.set(troubles);
+        }
+        Ok(plane
+            .heartbeats
+            .as_ref()
+            .is_some_and(|beats| beats.set_silent(silent)))
+    }
+
+    /// Returns once the programs are back. `watches` is the number that they had before.
+    async fn end_outages(&mut self, troubles: &[Trouble], watches: usize) -> Result<()> {
+        let Some(proxy) = &self.control_plane.proxy else {
+            return Ok(());
+        };
+        if troubles.contains(&Trouble::ApiOutage) {
+            tokio::time::sleep(OUTAGE).await;
+            proxy.end_outage();
+        }
+        if troubles.contains(&Trouble::Restart) {
+            return self.control_plane.start_programs().await;
+        }
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while troubles.contains(&Trouble::ApiOutage) && proxy.open_watches() < watches {
+            ensure!(
+                Instant::now() < deadline,
+                "only {} of {watches} watches have resumed",
+                proxy.open_watches()
+            );
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
         Ok(())
     }
 
     /// Returns once nothing has changed for `quiet`, without counting the time in which the programs waited for a CPU.
     pub async fn settle(&mut self, quiet: Duration) -> Result<()> {
+        let proxy = self.control_plane.proxy.as_ref();
+        let quiet = quiet + proxy.map_or(Duration::ZERO, Proxy::reaction_delay);
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let (mut changes, mut elapsed, mut cpu_time) = (0, Duration::ZERO, Duration::ZERO);
         while elapsed < quiet {
@@ -73,9 +130,13 @@ impl Cluster {
             if let Some(ended) = self.watches.try_join_next() {
                 ended??;
             }
+            if let Some(heartbeats) = &self.control_plane.heartbeats {
+                heartbeats.check()?;
+            }
             let is_busy = self.control_plane.is_busy()?;
             let before = std::mem::replace(&mut cpu_time, self.control_plane.cpu_time()?);
-            let latest = self.mirror.lock().changes;
+            let refusals = self.control_plane.proxy.as_ref().map_or(0, Proxy::brief_refusals);
+            let latest = self.mirror.lock().changes + refusals;
             if latest != changes {
                 (changes, elapsed) = (latest, Duration::ZERO);
             } else if is_busy {
@@ -88,7 +149,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub fn observe(&self, cases: &[Case]) -> Vec<Observation> {
+    pub fn observe(&self, cases: &[Case]) -> Result<Vec<Observation>> {
         let mirror = self.mirror.lock();
         let observe = |case: &Case| Observation {
             refusals: self.refusals[&case.name]
@@ -97,7 +158,18 @@ impl Cluster {
                 .collect(),
             ..mirror.observe(&case.name)
         };
-        cases.iter().map(observe).collect()
+        let mut observations = Vec::from_iter(cases.iter().map(observe));
+        for write in self.control_plane.slow_pass_writes()? {
+            // A write that names no case fails the first one.
+            let is_named = |case: &Case| {
+                ["/", "-"]
+                    .iter()
+                    .any(|end| write.contains(&format!("/{}{end}", case.name)))
+            };
+            let index = cases.iter().position(is_named).unwrap_or_default();
+            observations[index].slow_pass_writes.push(write);
+        }
+        Ok(observations)
     }
 
     /// Returns the case's name and the refused requests.
@@ -166,7 +238,7 @@ impl Cluster {
                 self.control_plane.metrics.set(path, response);
                 return Ok(None);
             }
-            Operation::Pods(..) => return Ok(None),
+            Operation::Pods(..) | Operation::Trouble(_) | Operation::ExpectUntainted(_) => return Ok(None),
         }))
     }
 

@@ -15,6 +15,10 @@ pub struct Observation {
     pub throttled: BTreeMap<String, BTreeSet<String>>,
     /// The step's requests that the API server refused.
     pub refusals: Vec<String>,
+    /// The priorities of the pods that were deleted so far while they ran on a node.
+    pub removals: Vec<i64>,
+    /// What Keelson's slow pass has written so far. Each write shows that a trigger is missing.
+    pub slow_pass_writes: Vec<String>,
 }
 
 impl Observation {

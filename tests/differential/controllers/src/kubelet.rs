@@ -110,7 +110,8 @@ pub fn render_status(pod: &Value, action: &PodAction, clock: Clock) -> Option<Va
             "lastTransitionTime": time})
     };
     let mut conditions = items(&pod["status"]["conditions"]).to_vec();
-    conditions.retain(|one| one["type"] != "Ready");
+    // The disruption controller would take two minutes to clear the mark of a victim that was spared.
+    conditions.retain(|one| one["type"] != "Ready" && !(ready && one["type"] == "DisruptionTarget"));
     conditions.push(condition("Ready", ready));
     if matches!(action, PodAction::Exit { disrupted: true, .. }) && !has_condition(pod, "DisruptionTarget") {
         conditions.push(condition("DisruptionTarget", true));

@@ -7,12 +7,16 @@ mod cluster;
 mod compare;
 mod control_plane;
 mod generators;
+mod heartbeats;
 mod kubelet;
 mod metrics;
 mod mirror;
 mod normalize;
 mod process;
+mod proxy;
 mod run;
+mod server;
+mod trouble;
 
 use std::path::{Path, PathBuf};
 
@@ -35,6 +39,9 @@ struct Options {
     /// Run the cases that show what the generators avoid, instead of generated ones.
     #[arg(long, conflicts_with = "cases")]
     directed: bool,
+    /// Run this many bad days per seed instead: generated cases with generated trouble.
+    #[arg(long, conflicts_with_all = ["cases", "directed"], value_parser = clap::value_parser!(u16).range(1..=400))]
+    bad_days: Option<u16>,
     /// Run only the cases whose name matches this regular expression.
     #[arg(long, default_value = "")]
     only: regex::Regex,
@@ -79,22 +86,38 @@ impl Options {
         Ok(Programs::Keelson(directory.canonicalize()?))
     }
 
-    fn recording_path(&self, seed: u64, implementation: Implementation) -> Option<PathBuf> {
+    /// The cases of a seed, in groups that each get new control planes. A group's label begins with the seed.
+    fn groups(&self, seed: u64) -> Vec<(String, Vec<Case>)> {
+        let mut groups = match self.bad_days {
+            Some(count) => Vec::from(
+                generators::bad_days(seed, count.into()).map(|(name, days)| (format!("{seed}-{name}"), days)),
+            ),
+            None if self.directed => vec![(seed.to_string(), generators::directed_cases())],
+            None => vec![(seed.to_string(), generators::cases(seed, self.cases.into()))],
+        };
+        groups.retain_mut(|(_, cases)| {
+            cases.retain(|case| self.only.is_match(&case.name));
+            !cases.is_empty()
+        });
+        groups
+    }
+
+    fn recording_path(&self, label: &str, implementation: Implementation) -> Option<PathBuf> {
         let name = implementation.to_possible_value()?;
         Some(
             self.recordings
                 .as_ref()?
-                .join(format!("{}-{seed}.json", name.get_name())),
+                .join(format!("{}-{label}.json", name.get_name())),
         )
     }
 
     fn recording(
         &self,
-        seed: u64,
+        label: &str,
         implementation: Implementation,
         cases: &[Case],
     ) -> Result<Option<Recording>> {
-        self.recording_path(seed, implementation)
+        self.recording_path(label, implementation)
             .map_or(Ok(None), |path| Recording::load(&path, cases))
     }
 }
@@ -112,47 +135,56 @@ async fn run_seeds(options: &Options) -> Result<()> {
     let deviations = load_deviations()?;
     let mut failed = 0;
     for &seed in &options.seed {
-        let mut cases = if options.directed {
-            generators::directed_cases()
-        } else {
-            generators::cases(seed, options.cases.into())
-        };
-        cases.retain(|case| options.only.is_match(&case.name));
-        ensure!(!cases.is_empty(), "no case matches --only");
-        if options.print {
-            cases.iter().try_for_each(print_case)?;
-        } else if let Some(side) = options.record {
-            let path = options
-                .recording_path(seed, side)
-                .context("--record needs --recordings")?;
-            run::record(&options.programs(side)?, &cases, &path.with_extension("logs"))
-                .await?
-                .save(&path)?;
-        } else {
-            let upstream = options.recording(seed, Implementation::Upstream, &cases)?;
-            let other = match options.against {
-                Implementation::Keelson => options.recording(seed, Implementation::Keelson, &cases)?,
-                Implementation::Upstream => None,
-            };
-            let outcomes = run::compare(
-                &options.programs(options.against)?,
-                [upstream, other],
-                &cases,
-                &deviations,
-                options.upstream_runs,
-            )
-            .await?;
-            failed += report(seed, &cases, &outcomes, &deviations);
-            if let Implementation::Keelson = options.against {
-                keelson_deviations::check_shown(&deviations, |entry, name| {
-                    let ran = cases.iter().position(|case| case.name == name);
-                    ran.is_none_or(|index| outcomes[index].deviations.contains(&entry))
-                })?;
-            }
-        }
+        let groups = options.groups(seed);
+        ensure!(!groups.is_empty(), "no case matches --only");
+        let runs = groups
+            .iter()
+            .map(|(label, cases)| run_group(options, label, cases, &deviations));
+        failed += futures::future::try_join_all(runs).await?.iter().sum::<usize>();
     }
     ensure!(failed == 0, "{failed} cases differ");
     Ok(())
+}
+
+/// Returns the number of cases with unexplained differences.
+async fn run_group(
+    options: &Options,
+    label: &str,
+    cases: &[Case],
+    deviations: &[Deviation],
+) -> Result<usize> {
+    if options.print {
+        return cases.iter().try_for_each(print_case).map(|()| 0);
+    }
+    if let Some(side) = options.record {
+        let path = options
+            .recording_path(label, side)
+            .context("--record needs --recordings")?;
+        let recording = run::record(&options.programs(side)?, cases, &path.with_extension("logs")).await?;
+        return recording.save(&path).map(|()| 0);
+    }
+    let upstream = options.recording(label, Implementation::Upstream, cases)?;
+    let other = match options.against {
+        Implementation::Keelson => options.recording(label, Implementation::Keelson, cases)?,
+        Implementation::Upstream => None,
+    };
+    let programs = options.programs(options.against)?;
+    let outcomes = run::compare(
+        &programs,
+        [upstream, other],
+        cases,
+        deviations,
+        options.upstream_runs,
+    )
+    .await?;
+    let failed = report(label, cases, &outcomes, deviations);
+    if let Implementation::Keelson = options.against {
+        keelson_deviations::check_shown(deviations, |entry, name| {
+            let ran = cases.iter().position(|case| case.name == name);
+            ran.is_none_or(|index| outcomes[index].deviations.contains(&entry))
+        })?;
+    }
+    Ok(failed)
 }
 
 fn print_case(case: &Case) -> Result<()> {
@@ -165,7 +197,7 @@ fn print_case(case: &Case) -> Result<()> {
 }
 
 /// Prints the results and returns the number of cases with unexplained differences.
-fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviation]) -> usize {
+fn report(label: &str, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviation]) -> usize {
     for (case, outcome) in cases.iter().zip(outcomes) {
         if outcome.upstream_varies {
             println!(
@@ -209,7 +241,7 @@ fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviati
         .filter(|outcome| !outcome.deviations.is_empty())
         .count();
     println!(
-        "seed {seed}: {} cases, {deviating} with deviations, {failed} with unexplained differences",
+        "seed {label}: {} cases, {deviating} with deviations, {failed} with unexplained differences",
         cases.len()
     );
     failed

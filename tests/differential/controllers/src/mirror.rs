@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::api::Api;
 use crate::case::{Case, Kind, items, text};
 use crate::compare::Observation;
+use crate::kubelet::is_finished;
 use crate::normalize::{self, Aliases};
 
 /// An event recorder drops an object's events of one type beyond this number, and which ones depends on timing.
@@ -34,6 +35,8 @@ struct CaseObjects {
     events: BTreeMap<(String, String), Value>,
     /// The normalized events by the UID of their subject.
     seen: HashSet<(String, Option<String>)>,
+    /// The priorities of the removed pods, by UID.
+    removals: HashMap<String, i64>,
 }
 
 impl Mirror {
@@ -82,6 +85,12 @@ impl Mirror {
         self.changes += 1;
         self.latest = label;
         case.aliases.learn(kind, &object);
+        let is_removed = deleted || object["metadata"]["deletionTimestamp"].is_string();
+        if kind == "Pod" && is_removed && object["spec"]["nodeName"].is_string() && !is_finished(&object) {
+            let priority = object["spec"]["priority"].as_i64().unwrap_or_default();
+            case.removals
+                .insert(text(&object["metadata"]["uid"]).to_owned(), priority);
+        }
         if deleted {
             case.objects.remove(&(kind, name));
         } else {
@@ -100,7 +109,10 @@ impl Mirror {
 
     pub fn observe(&self, case: &str) -> Observation {
         let case = &self.cases[case];
-        let mut observation = Observation::default();
+        let mut observation = Observation {
+            removals: case.removals.values().copied().collect(),
+            ..Observation::default()
+        };
         for ((kind, name), object) in &case.objects {
             let mut key = format!("{kind}/{}", case.aliases.rewrite(name));
             // These get their own key, so that a deviation can name them.

@@ -35,7 +35,9 @@ const WAITING_FOR_VICTIMS: &str =
     " no new claims to deallocate, preemption: not eligible due to a terminating pod on the nominated node.";
 
 /// The last word of each node's name.
-pub const NODE_NAMES: [&str; 4] = ["node0", "node1", "node2", "node3"];
+pub const NODE_NAMES: [&str; 8] = [
+    "node0", "node1", "node2", "node3", "node4", "node5", "node6", "node7",
+];
 
 /// Stable replacements for the generated words in a case's names.
 #[derive(Default)]

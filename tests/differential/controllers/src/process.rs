@@ -17,14 +17,20 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn start(program: &Path, directory: &Path, arguments: &[String]) -> Result<Self> {
+    pub fn start(
+        program: &Path,
+        directory: &Path,
+        flags: &str,
+        environment: &[(&str, String)],
+    ) -> Result<Self> {
         let name = program.file_name().context("a program has a file name")?;
         let log = directory.join(name).with_extension("log");
-        let output = File::create(&log)?;
+        let output = File::options().create(true).append(true).open(&log)?;
         let child = Command::new(program)
-            .args(arguments)
+            .args(flags.split_whitespace())
             .current_dir(directory)
             .env("GOGC", "400")
+            .envs(environment.iter().cloned())
             .stderr(output.try_clone()?)
             .stdout(output)
             .spawn()

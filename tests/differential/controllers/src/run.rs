@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::case::Case;
 use crate::cluster::Cluster;
-use crate::compare::{Difference, Observation, differences};
+use crate::compare::{Difference, Observation};
 use crate::control_plane::Programs;
+use crate::trouble::judge;
 
 pub type Deviation = keelson_deviations::Deviation<Conditions>;
 
@@ -103,7 +104,7 @@ impl Side {
 
     async fn observe(&mut self, cases: &[Case], step: usize, quiet: Duration) -> Result<Vec<Observation>> {
         match self {
-            Self::Live(cluster) => cluster.settle(quiet).await.map(|()| cluster.observe(cases)),
+            Self::Live(cluster) => cluster.settle(quiet).await.and_then(|()| cluster.observe(cases)),
             Self::Recorded(recording) => recording
                 .observations
                 .get(step)
@@ -127,7 +128,7 @@ pub async fn record(programs: &Programs, cases: &[Case], logs: &Path) -> Result<
     for step in 0..step_count(cases) {
         cluster.perform_step(cases, step).await?;
         cluster.settle(QUIET_TO_CONFIRM).await?;
-        observations.push(cluster.observe(cases));
+        observations.push(cluster.observe(cases)?);
         eprintln!("recorded step {step}");
     }
     cluster.control_plane.save_logs(logs)?;
@@ -206,11 +207,17 @@ async fn compare_sides(
                 upstream.observe(cases, step, quiet),
                 keelson.observe(cases, step, quiet)
             )?;
-            found = left
+            found = cases
                 .iter()
-                .zip(&right)
-                .map(|(left, right)| differences(left, right))
+                .zip(left.iter().zip(&right))
+                .map(|(case, (left, right))| judge(case, step, left, right))
                 .collect();
+            // Once the sides of a bad day have diverged, its later steps act on different pods.
+            for ((case, outcome), found) in cases.iter().zip(&outcomes).zip(&mut found) {
+                if case.is_bad_day && !outcome.unexplained.is_empty() {
+                    found.clear();
+                }
+            }
             *observed = right;
             let is_decided = |((case, outcome), found): ((&Case, &Outcome), &Vec<Difference>)| {
                 found

@@ -140,3 +140,29 @@ pub fn rollout(script: &mut Script) {
     });
     finish(script, KIND, None);
 }
+
+/// Nodes join and leave the pool that a DaemonSet selects.
+pub fn pool(script: &mut Script) {
+    let case = script.case.name.clone();
+    let mut is_member = [true, true, false, false];
+    for (index, is_member) in is_member.iter().enumerate() {
+        let mut node = node(&case, index);
+        node["metadata"]["labels"]["pool"] = is_member.to_string().into();
+        script.prepare(Operation::create("Node", node));
+    }
+    let mut object = daemon_set(script);
+    object["spec"]["template"]["spec"]["nodeSelector"]["pool"] = "true".into();
+    // With a grace period, a node could return while its pod terminates, which upstream's status does not follow.
+    object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 0.into();
+    script.step(vec![Operation::create(KIND, object)]);
+    script.fill(0, |random| match random.below(6) {
+        0 => all_ready(),
+        1 => one_pod(random, PodState::Active, PodAction::Delete),
+        _ => {
+            let index = random.below(is_member.len());
+            is_member[index] ^= true;
+            let patch = json!({"metadata": {"labels": {"pool": is_member[index].to_string()}}});
+            vec![Operation::patch("Node", &node_name(&case, index), patch)]
+        }
+    });
+}

@@ -5,9 +5,11 @@
 
 mod autoscaler;
 mod avoided;
+mod bad_days;
 mod bugs;
 mod daemonset;
 mod disruption;
+mod failing_nodes;
 mod garbage;
 mod job;
 mod objects;
@@ -95,6 +97,15 @@ pub fn cases(seed: u64, count: usize) -> Vec<Case> {
         .collect()
 }
 
+/// Bad days in two groups with their names. Each group needs its own control planes, because one has heartbeats.
+pub fn bad_days(seed: u64, count: usize) -> [(&'static str, Vec<Case>); 2] {
+    let of_nodes = count.div_ceil(6);
+    [
+        ("nodes", failing_nodes::days(seed, of_nodes)),
+        ("workloads", bad_days::days(seed, count - of_nodes)),
+    ]
+}
+
 /// The cases that show what the generators avoid. They take no seed.
 pub fn directed_cases() -> Vec<Case> {
     let all = avoided::CASES.iter().enumerate();
@@ -107,8 +118,8 @@ fn generate(seed: u64, number: usize, (family, generator): &(&str, Generator)) -
     let mut script = Script {
         case: Case {
             name,
-            interchangeable_nodes: false,
             steps: vec![vec![namespace]],
+            ..Case::default()
         },
         random: Random::new(seed, number),
     };
@@ -124,6 +135,8 @@ mod tests {
     fn a_seed_determines_its_cases() {
         assert!(cases(7, 60) == cases(7, 60));
         assert!(cases(7, 60) != cases(8, 60));
+        assert!(bad_days(7, 60) == bad_days(7, 60));
+        assert!(bad_days(7, 60) != bad_days(8, 60));
         assert!(cases(7, 200).iter().all(|case| case.steps.len() == STEPS));
     }
 }

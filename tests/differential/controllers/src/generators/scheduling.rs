@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::Script;
 use super::objects::{
-    case_taint, finish_deletions, named_pod, node_name, prepare_zoned_nodes, push, unscheduled_pod,
+    advance, all_ready, case_taint, finish_deletions, named_pod, node, node_name, pod, prepare_zoned_nodes,
+    push, unscheduled_pod,
 };
 use super::random::Random;
 use crate::case::{Operation, PodAction, PodState, Selection};
@@ -225,6 +226,71 @@ pub fn preemption(script: &mut Script) {
         );
         script.step(vec![Operation::create("Pod", pod)]);
         script.step(finish_deletions());
-        script.step([vec![remove_waiting_pods()], super::objects::all_ready()].concat());
+        script.step([vec![remove_waiting_pods()], all_ready()].concat());
     }
+}
+
+/// Full nodes whose pods started in the same second, then several preemptors at once while other pods are deleted.
+///
+/// Upstream chooses among equal victims at random, and with a late cache it can take too many. ReplicaSets replace
+/// them, so that the final state is always the same. Each preemptor needs one victim, of the lowest priority left.
+pub fn ties(script: &mut Script) {
+    script.case.interchangeable_nodes = true;
+    let case = script.case.name.clone();
+    let large = |name: &str, class: &str| {
+        let mut pod = unscheduled_pod(&case, name);
+        pod["metadata"]["labels"]["app"] = class.into();
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "3"}});
+        pod["spec"]["priorityClassName"] = class.into();
+        pod
+    };
+    let mut residents = Vec::new();
+    let mut sets = Vec::new();
+    for (class, priority) in [("low", -10), ("medium", 100)] {
+        let (mut template, replicas) = (large("", class), 3 + script.random.below(2));
+        template["spec"]["terminationGracePeriodSeconds"] = script.random.pick(&[0, 30]).into();
+        let spec =
+            json!({"replicas": replicas, "selector": {"matchLabels": {"app": class}}, "template": template});
+        sets.push(Operation::create(
+            "ReplicaSet",
+            json!({"metadata": {"name": class}, "spec": spec}),
+        ));
+        residents.extend(std::iter::repeat_n(priority, replicas));
+    }
+    for index in 0..residents.len() {
+        let mut node = node(&case, index);
+        node["status"]["images"] = Value::Null;
+        script.prepare(Operation::create("Node", node));
+    }
+    script.step(sets);
+    script.step(all_ready());
+    let (mut removals, mut preemptors) = (Vec::new(), 0);
+    for _ in 0..2 {
+        let mut operations = Vec::new();
+        for _ in 0..script.random.between(1, 3) {
+            operations.push(Operation::create(
+                "Pod",
+                large(&format!("pod-{preemptors}"), "high"),
+            ));
+            removals.push(residents[preemptors]);
+            preemptors += 1;
+        }
+        let mut other = pod("other");
+        other["spec"]["terminationGracePeriodSeconds"] = 0.into();
+        let create_and_delete = [
+            Operation::create("Pod", other),
+            Operation::delete("Pod", "other", "Background"),
+        ];
+        let others = script.random.between(1, 4) as usize;
+        operations.extend(std::iter::repeat_n(create_and_delete, others).flatten());
+        removals.extend(std::iter::repeat_n(0, others));
+        script.step(operations);
+        script.step(finish_deletions());
+        script.step(finish_deletions());
+    }
+    script.case.removals_max = Some(removals);
+    script.fill(1, |_| advance());
+    // A replacement must look like a pod that was spared.
+    let report = Operation::Pods(Selection::All(PodState::Ready), PodAction::Ready { order: 0 });
+    script.step([vec![report], all_ready()].concat());
 }
