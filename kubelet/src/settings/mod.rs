@@ -347,11 +347,7 @@ fn reserved(file: &KubeletConfiguration) -> Result<BTreeMap<String, Quantity>, E
 
 /// `enforceNodeAllocatable`; the cgroups of the system and of Kubernetes are theirs to limit.
 fn enforces_allocatable(file: &KubeletConfiguration) -> bool {
-    let Some(levels) = file
-        .enforce_node_allocatable
-        .as_ref()
-        .filter(|levels| !levels.is_empty())
-    else {
+    let Some(levels) = &file.enforce_node_allocatable else {
         return true;
     };
     for level in levels
@@ -387,12 +383,14 @@ fn cpu_policy(file: &KubeletConfiguration) -> Result<Option<Policy>, Error> {
     }
 }
 
+/// As upstream, a negative size turns rotation off.
 fn log_bytes_max(file: &KubeletConfiguration) -> i64 {
     let size = file.container_log_max_size.clone().map(Quantity);
-    size.as_ref()
-        .map(crate::quantity::value)
-        .filter(|bytes| *bytes > 0)
-        .unwrap_or(DEFAULT_LOG_BYTES)
+    match size.as_ref().map_or(0, crate::quantity::value) {
+        ..0 => i64::MAX,
+        0 => DEFAULT_LOG_BYTES,
+        bytes => bytes,
+    }
 }
 
 /// `0.0.0.0` and `::` choose the family of the default route's address.
@@ -588,6 +586,12 @@ mod tests {
         .server;
         assert!(!server.enabled && !server.debugging_handlers);
         assert_eq!(server.cache_lifetimes.allowed, Duration::from_secs(1));
+    }
+
+    #[test]
+    fn empty_and_negative_values_switch_features_off() {
+        let off = config(&["--enforce-node-allocatable=", "--container-log-max-size=-1"]).unwrap();
+        assert_eq!((off.enforce_allocatable, off.log_bytes_max), (false, i64::MAX));
     }
 
     #[test]

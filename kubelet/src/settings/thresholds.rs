@@ -179,7 +179,7 @@ impl Thresholds {
                 .into()
         };
         let hard = match &file.eviction_hard {
-            Some(given) if !given.is_empty() => {
+            Some(given) => {
                 let mut hard: BTreeMap<String, String> = BTreeMap::new();
                 if file.merge_default_eviction_settings == Some(true) {
                     hard = defaults();
@@ -187,7 +187,7 @@ impl Thresholds {
                 hard.extend(given.clone());
                 hard
             }
-            _ => defaults(),
+            None => defaults(),
         };
         let mut all = read("evictionHard", &hard, file)?;
         for mut soft in read("evictionSoft", &file.eviction_soft, file)? {
@@ -340,5 +340,14 @@ mod tests {
             "evictionSoftGracePeriod": {"memory.available": "1m30s"}});
         let soft = thresholds(soft).unwrap();
         assert_eq!(soft.all.last().unwrap().grace, Some(Duration::from_secs(90)));
+    }
+
+    #[test]
+    fn empty_eviction_hard_has_no_thresholds() {
+        assert_eq!(crossed(json!({"evictionHard": {}}), &left(0, 0)), []);
+        assert_eq!(
+            crossed(json!({"evictionHard": null}), &left(0, 50)),
+            [Signal::Memory]
+        );
     }
 }

@@ -59,10 +59,7 @@ pub(crate) fn fill(document: &mut Value) {
             *field = serde_json::from_str(default).unwrap_or_default();
         }
     }
-    let has_thresholds = document["evictionHard"]
-        .as_object()
-        .is_some_and(|given| !given.is_empty());
-    if !has_thresholds || document["mergeDefaultEvictionSettings"] == true {
+    if document["evictionHard"].is_null() || document["mergeDefaultEvictionSettings"] == true {
         for (signal, threshold) in thresholds::DEFAULTS {
             let field = &mut document["evictionHard"][signal];
             if field.is_null() {
