@@ -115,8 +115,7 @@ impl Access {
                 None
             });
         }
-        let has_header = request.headers().contains_key(http::header::AUTHORIZATION);
-        (anonymous && !has_header).then(|| Arc::new(UserInfo::anonymous()))
+        anonymous.then(|| Arc::new(UserInfo::anonymous()))
     }
 
     fn attributes(&self, user: &Arc<UserInfo>, verb: &'static str, subresource: &'static str) -> Attributes {
@@ -199,5 +198,40 @@ mod tests {
             assert_eq!(verb_of(path), "create", "{path}");
         }
         assert_eq!(verb_of("/containerLogs/ns/p/exec"), "get");
+    }
+
+    #[tokio::test]
+    async fn unreviewed_credentials_count_as_anonymous() {
+        let server = tower::service_fn(|_| async {
+            Err::<http::Response<kube::client::Body>, _>(io::Error::other("down"))
+        });
+        let client = kube::Client::new(server, "default");
+        let lifetimes = keelson_serving::Lifetimes {
+            token: Default::default(),
+            allowed: Default::default(),
+            denied: Default::default(),
+        };
+        for (anonymous, token_webhook, header, is_accepted) in [
+            (true, false, "Bearer a", true),
+            (true, true, "Basic a", true),
+            (true, true, "Bearer a", false),
+            (false, false, "Bearer a", false),
+        ] {
+            let access = Access {
+                reviews: Reviews::new(client.clone(), lifetimes),
+                client_ca: None,
+                node: "n1".into(),
+                anonymous,
+                token_webhook,
+                authorize: false,
+            };
+            let request = Request::get("/")
+                .header("authorization", header)
+                .body(())
+                .unwrap();
+            let user = access.authenticate(&[], &request).await;
+            let expected = is_accepted.then(|| UserInfo::anonymous().name);
+            assert_eq!(user.map(|user| user.name.clone()), expected, "{header}");
+        }
     }
 }
