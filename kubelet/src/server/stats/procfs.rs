@@ -80,6 +80,14 @@ pub fn process(pid: u32) -> Option<(Timestamp, Usage)> {
     ))
 }
 
+/// The cgroup of a process in the unified hierarchy.
+pub(crate) fn cgroup(pid: u32) -> Option<String> {
+    let text = read(&format!("{pid}/cgroup"));
+    text.lines()
+        .find_map(|line| line.strip_prefix("0::"))
+        .map(str::to_owned)
+}
+
 pub(crate) fn virtual_memory(pid: u32) -> Option<u64> {
     Some(numbers(read(&format!("{pid}/status")).split_once("VmSize:")?.1).first()? * 1024)
 }

@@ -39,24 +39,23 @@ impl Summary {
             .map(|stats| self.pod(settings, cgroups, stats, volumes, images))
             .collect();
         let (usage, boot, (threads, threads_max)) = (procfs::node(), procfs::boot_time(), machine::threads());
+        let of_process = |pid| Some((procfs::process(pid)?, procfs::cgroup(pid).unwrap_or_default()));
+        let all = cgroups.class(Qos::Guaranteed);
         let system = [
-            ("kubelet", procfs::process(std::process::id())),
-            ("runtime", runtime_pid.and_then(procfs::process)),
-            (
-                "pods",
-                cgroups
-                    .usage(&cgroups.class(Qos::Guaranteed))
-                    .map(|usage| (boot, usage)),
-            ),
+            ("kubelet", of_process(std::process::id())),
+            ("runtime", runtime_pid.and_then(of_process)),
+            ("pods", cgroups.usage(&all).map(|usage| ((boot, usage), all))),
         ];
         let mut node = self.entry("node", boot, usage);
         node["systemContainers"] = system
             .into_iter()
             .filter_map(|(name, sample)| {
-                let mut entry = self.entry(name, sample?.0, sample?.1);
+                let ((started, usage), cgroup) = sample?;
+                let mut entry = self.entry(name, started, usage);
                 entry["name"] = name.into();
+                add_to_summary(&mut entry, &cgroups.contention(&cgroup));
                 if name == "pods" {
-                    add_to_summary(&mut entry, &cgroups.contention(&cgroups.class(Qos::Guaranteed)));
+                    add_available(&mut entry, cgroups, &cgroup);
                 }
                 Some(entry)
             })
@@ -92,6 +91,7 @@ impl Summary {
         let mut local = Vec::new();
         let mut out = self.entry(pod::uid(pod), started, stats.usage.unwrap_or_default());
         add_to_summary(&mut out, &cgroups.contention(&stats.cgroup));
+        add_available(&mut out, cgroups, &stats.cgroup);
         out["containers"] = stats
             .containers
             .iter()
@@ -105,6 +105,7 @@ impl Summary {
                 local.extend([rootfs, logs]);
                 let mut entry = self.entry(&container.id, container.started, container.usage);
                 add_to_summary(&mut entry, &cgroups.contention(&container.cgroup));
+                add_available(&mut entry, cgroups, &container.cgroup);
                 (entry["name"], entry["rootfs"], entry["logs"]) =
                     (json!(container.name), disk(rootfs), disk(logs));
                 entry
@@ -155,6 +156,15 @@ impl Summary {
                 "rssBytes": usage.rss, "pageFaults": usage.page_faults, "majorPageFaults": usage.major_page_faults,
             },
         })
+    }
+}
+
+/// Adds the memory that is left below a cgroup's limit, if it has one.
+fn add_available(entry: &mut Value, cgroups: &Cgroups, cgroup: &str) {
+    // cgroup v1 shows the absence of a limit as a number near `i64::MAX`.
+    if let limit @ 1..0x4000_0000_0000_0000 = cgroups.limits(cgroup).memory_limit_in_bytes {
+        let used = entry["memory"]["workingSetBytes"].as_u64().unwrap_or(0);
+        entry["memory"]["availableBytes"] = limit.unsigned_abs().saturating_sub(used).into();
     }
 }
 
