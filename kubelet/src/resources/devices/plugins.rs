@@ -41,6 +41,8 @@ const ASSIGNMENTS_FILE: &str = "devices.json";
 /// Some plugins register before they listen.
 const CONNECT_ATTEMPTS: u32 = 50;
 const CONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// How long the devices of a plugin that has gone count as capacity.
+const DEPARTURE_GRACE: Duration = Duration::from_secs(300);
 
 /// One extended resource.
 #[derive(Clone, Default)]
@@ -53,6 +55,14 @@ pub struct Resource {
 }
 
 impl Resource {
+    /// The devices stay unhealthy until the next plugin has listed them.
+    fn disconnect(&mut self) {
+        self.plugin = None;
+        for device in self.devices.values_mut() {
+            device.is_healthy = false;
+        }
+    }
+
     /// The devices that can be allocated. There are none while the plugin is away.
     pub fn healthy(&self) -> Vec<String> {
         self.devices
@@ -163,19 +173,26 @@ impl DevicePlugins {
                 Err(status) if status.code() == tonic::Code::Unavailable && attempts.next().is_some() => {
                     tokio::time::sleep(CONNECT_PAUSE).await
                 }
-                answer => break answer?.into_inner(),
+                Err(status) => {
+                    let message = format!("failed to get device plugin options: {}", status.message());
+                    return Err(Status::new(status.code(), message).into());
+                }
+                Ok(answer) => break answer.into_inner(),
             }
         };
-        let mut registered = Ok(0);
+        let (mut generation, mut saved) = (0, Ok(()));
         self.resources.send_modify(|all| {
             let resource = all.entry(name.into()).or_default();
             resource.plugin = Some((client.clone(), options));
             resource.generation += 1;
-            let generation = resource.generation;
-            registered = checkpoint::write(&self.root.join(RESOURCES_FILE), &Vec::from_iter(all.keys()))
-                .map(|()| generation);
+            generation = resource.generation;
+            saved = checkpoint::write(&self.root.join(RESOURCES_FILE), &Vec::from_iter(all.keys()));
         });
-        tokio::spawn(self.clone().follow(name.to_owned(), registered?, client));
+        // The plugin does not register again, so a full disk must not turn it away.
+        if let Err(error) = saved {
+            tracing::warn!(%error, "cannot write {RESOURCES_FILE}");
+        }
+        tokio::spawn(self.clone().follow(name.to_owned(), generation, client));
         Ok(())
     }
 
@@ -206,12 +223,14 @@ impl DevicePlugins {
             Ok(())
         }
         .await;
-        if self.update(&name, generation, |resource| resource.plugin = None) {
+        if self.update(&name, generation, Resource::disconnect) {
             tracing::warn!(
                 resource = name,
                 error = ended.as_ref().err().map(Status::message),
                 "device plugin disconnected"
             );
+            tokio::time::sleep(DEPARTURE_GRACE).await;
+            self.update(&name, generation, |resource| resource.devices.clear());
         }
     }
 
