@@ -51,7 +51,7 @@ impl Pods {
         if let Err(error) = placements.restore() {
             tracing::error!(%error, "cannot restore the pods' NUMA placements");
         }
-        Self::with(host, found, placements)
+        Self::with(host, found, placements, Vec::new())
     }
 }
 

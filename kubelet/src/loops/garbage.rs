@@ -1,4 +1,6 @@
 //! Garbage collection of sandboxes, containers, logs, directories and cgroups.
+//!
+//! Nothing counts as an orphan until the API server's pods and the manifests have been read.
 
 use crate::pods::ListPods;
 use crate::resources::activity::ACTIVITY;
@@ -14,10 +16,13 @@ use crate::rules::runtime::labels;
 use crate::settings::limits;
 use crate::worker::removal::{log_directories, remove_instance, remove_logs};
 use k8s_openapi::api::core::v1::Pod;
-use keelson_proto::cri::v1::{Container, ContainerFilter, ContainerState, PodSandboxFilter, PodSandboxState};
+use keelson_proto::cri::v1::{
+    Container, ContainerFilter, ContainerState, PodSandbox, PodSandboxFilter, PodSandboxState,
+};
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// What garbage collection uses.
 #[derive(Clone)]
@@ -33,10 +38,15 @@ pub(crate) struct Inputs {
 
 /// Collects garbage periodically.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
-    let mut pause = limits::GC_FIRST_PAUSE;
+    let (mut pause, mut collected_at) = (limits::GC_FIRST_PAUSE, Instant::now());
     loop {
         tokio::time::sleep(pause).await;
-        pause = limits::GC_PERIOD.min(2 * pause);
+        if pods.uids().is_some() {
+            pause = limits::GC_PERIOD.min(2 * pause);
+        } else if collected_at.elapsed() < limits::GC_PERIOD {
+            continue;
+        }
+        collected_at = Instant::now();
         if let Err(status) = collect_once(&inputs, &pods).await {
             tracing::warn!(error = %cri::describe(&status), "container garbage collection failed");
         }
@@ -44,18 +54,20 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
 }
 
 async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), tonic::Status> {
-    let stuck = collect_containers(&inputs.cri, &**pods).await?;
-    release_orphans(inputs, pods, &stuck).await;
+    let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
+    if let Some(kept) = collect_containers(&inputs.cri, &**pods, &sandboxes).await? {
+        release_orphans(inputs, pods, kept).await;
+    }
     Ok(())
 }
 
-/// Removes old container instances and sandboxes, and those of pods that are gone.
-/// Returns the uids of such pods that could not be stopped.
+/// Removes old container instances and sandboxes, and those of pods that are gone. Returns the uids of all pods that
+/// may still run, or `None` if they are not known yet.
 pub(super) async fn collect_containers(
     cri: &Cri,
     pods: &dyn ListPods,
-) -> Result<HashSet<String>, tonic::Status> {
-    let sandboxes = cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
+    sandboxes: &[PodSandbox],
+) -> Result<Option<HashSet<String>>, tonic::Status> {
     let containers = cri.list_containers(ContainerFilter::default()).await?;
     let live = pods.uids();
     let kept = HashMap::from_iter(
@@ -68,40 +80,49 @@ pub(super) async fn collect_containers(
             tracing::warn!(id, error = %cri::describe(&status), "failed to remove a container");
         }
     }
-    let owner = |labels: &HashMap<String, String>| labels.get(labels::POD_UID).cloned();
     // These may still run, so they keep their volumes and devices.
     let mut stuck = HashSet::new();
-    for sandbox in &sandboxes {
-        let Some(uid) = owner(&sandbox.labels) else {
+    for sandbox in sandboxes {
+        let Some(uid) = sandbox.labels.get(labels::POD_UID) else {
             continue;
         };
-        let newest = sandboxes
-            .iter()
-            .filter(|s| owner(&s.labels).as_ref() == Some(&uid))
-            .map(|s| s.created_at)
-            .max()
-            .unwrap_or_default();
-        let used = containers.iter().any(|c| c.pod_sandbox_id == sandbox.id);
-        let dead = sandbox.state() == PodSandboxState::SandboxNotready;
-        if !live.contains(&uid) {
-            // No pod of the API server: an object that went while the kubelet was away.
-            ACTIVITY.orphaned_pods.inc_by((!dead).into());
+        // A static pod may have returned with the same uid during the earlier removals.
+        let is_gone = |live: &HashSet<String>| !live.contains(uid);
+        if live.as_ref().is_some_and(is_gone) && pods.uids().as_ref().is_some_and(is_gone) {
+            ACTIVITY
+                .orphaned_pods
+                .inc_by((sandbox.state() == PodSandboxState::SandboxReady).into());
             if let Err(status) = cri.stop_pod_sandbox(&sandbox.id).await {
                 tracing::warn!(uid, error = %cri::describe(&status), "failed to stop an orphaned pod");
-                stuck.insert(uid);
+                stuck.insert(uid.clone());
                 continue;
             }
-        } else if !dead || used || sandbox.created_at >= newest {
+        } else if !is_superseded(sandbox, sandboxes, &containers) {
             continue;
         }
         if let Err(status) = cri.remove_pod_sandbox(&sandbox.id).await {
             tracing::warn!(uid, error = %cri::describe(&status), "failed to remove a sandbox");
         }
     }
-    Ok(stuck)
+    Ok(live.map(|live| &live | &stuck))
 }
 
-async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &HashSet<String>) {
+/// Whether a sandbox has stopped, has no containers and is not its pod's newest.
+fn is_superseded(sandbox: &PodSandbox, all: &[PodSandbox], containers: &[Container]) -> bool {
+    let order = |one: &PodSandbox| (one.metadata.as_ref().map(|it| it.attempt), one.created_at);
+    let is_newer = |other: &PodSandbox| {
+        other.labels.get(labels::POD_UID) == sandbox.labels.get(labels::POD_UID)
+            && order(other) > order(sandbox)
+    };
+    sandbox.state() == PodSandboxState::SandboxNotready
+        && !containers.iter().any(|one| one.pod_sandbox_id == sandbox.id)
+        && all.iter().any(is_newer)
+}
+
+/// Spares the pods in `kept`, and those that have come since.
+async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, kept: HashSet<String>) {
+    let pods = pods.clone();
+    let live = move || &pods.uids().unwrap_or_default() | &kept;
     let directories = || inputs.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
     // Together: a driver that does not answer holds up no other pod's.
     let remove = |(uid, ()): (String, ())| async move {
@@ -109,7 +130,7 @@ async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &Hash
         released
             .inspect_err(|error| tracing::warn!(uid, %error, "failed to remove an orphaned pod directory"))
     };
-    let orphaned = orphans(directories, || &pods.uids() | stuck);
+    let orphaned = orphans(directories, &live);
     let results = futures::future::join_all(orphaned.into_iter().map(remove)).await;
     ACTIVITY.orphaned_directories.set(results.len() as f64);
     ACTIVITY
@@ -117,19 +138,15 @@ async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, stuck: &Hash
         .set(results.iter().filter(|result| result.is_err()).count() as f64);
     let csi = inputs.volumes.csi.clone();
     tokio::spawn(async move { csi.unstage_idle().await });
-    let (inputs, pods, stuck) = (inputs.clone(), pods.clone(), stuck.clone());
+    let inputs = inputs.clone();
     // Files only: the result of the join can only be a panic, which the runtime has logged.
-    let _ = tokio::task::spawn_blocking(move || remove_orphans(&inputs, &*pods, &stuck)).await;
+    let _ = tokio::task::spawn_blocking(move || remove_orphans(&inputs, live)).await;
 }
 
-fn remove_orphans(inputs: &Inputs, pods: &dyn ListPods, stuck: &HashSet<String>) {
-    let logs = orphans(|| log_directories(&inputs.pod_logs_dir), || &pods.uids() | stuck);
-    remove_logs(logs.into_iter());
-    final_statuses::remove(orphans(
-        || final_statuses::list(&inputs.root),
-        || &pods.uids() | stuck,
-    ));
-    for (_, path) in orphans(|| inputs.cgroups.pods(), || &pods.uids() | stuck) {
+fn remove_orphans(inputs: &Inputs, live: impl Fn() -> HashSet<String>) {
+    remove_logs(orphans(|| log_directories(&inputs.pod_logs_dir), &live).into_iter());
+    final_statuses::remove(orphans(|| final_statuses::list(&inputs.root), &live));
+    for (_, path) in orphans(|| inputs.cgroups.pods(), &live) {
         inputs.cgroups.remove_pod(&path);
     }
 }
@@ -170,7 +187,8 @@ fn old_attempts(containers: &[Container], kept: &HashMap<String, usize>) -> Vec<
     }
     let mut old = Vec::new();
     for ((uid, _), mut group) in groups {
-        group.sort_by_key(|c| std::cmp::Reverse(c.created_at));
+        // The clock may have been set back between two attempts.
+        group.sort_by_key(|c| std::cmp::Reverse((c.metadata.as_ref().map(|it| it.attempt), c.created_at)));
         let ended = group
             .into_iter()
             .skip(kept[uid])
@@ -223,5 +241,25 @@ mod tests {
             old_attempts(&list, &HashMap::from([("u".to_owned(), 0)])).len(),
             3
         );
+    }
+
+    #[test]
+    fn newest_attempt_stays_after_the_clock_was_set_back() {
+        let container = |attempt: u32, created_at| Container {
+            id: attempt.to_string(),
+            created_at,
+            state: ContainerState::ContainerExited as i32,
+            metadata: Some(keelson_proto::cri::v1::ContainerMetadata {
+                attempt,
+                ..Default::default()
+            }),
+            labels: HashMap::from([
+                (labels::POD_UID.to_owned(), "u".to_owned()),
+                (labels::CONTAINER_NAME.to_owned(), "c".to_owned()),
+            ]),
+            ..Container::default()
+        };
+        let kept = HashMap::from([("u".to_owned(), 1)]);
+        assert_eq!(old_attempts(&[container(0, 900), container(1, 5)], &kept), ["0"]);
     }
 }

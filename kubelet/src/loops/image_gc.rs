@@ -1,6 +1,7 @@
 //! Image garbage collection: removes unused images, least recently used first, when the disk fills or they grow too old.
 //!
-//! Pinned images, the sandbox image and those named in [`KEPT_FILE`] are never removed.
+//! Pinned images, the sandbox image and those named in [`KEPT_FILE`] are never removed. Until the kubelet knows all
+//! its pods, [`NAMED_FILE`] stands in for them.
 
 use crate::pods::ListPods;
 use crate::resources::cri::Cri;
@@ -9,26 +10,33 @@ use crate::rules::eviction::choice::HeldImage;
 use crate::rules::pod;
 use crate::rules::runtime::labels;
 use crate::settings::values::{Ages, Marks};
-use crate::system::machine;
-use k8s_openapi::api::core::v1::Node;
+use crate::system::{checkpoint, machine};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::EventType;
 use keelson_client::Informer;
 use keelson_client::Recorder;
 use keelson_proto::cri::v1::{ContainerFilter, Image};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 use tonic::Code;
 
 /// How often upstream looks.
 const INTERVAL: Duration = Duration::from_secs(300);
 
 /// Below the root directory: the full names of images to keep, one per line. containerd 1.6 cannot pin images.
-pub(crate) const KEPT_FILE: &str = "keelson-kept-images";
+const KEPT_FILE: &str = "keelson-kept-images";
 const KEPT_BYTES_MAX: u64 = 4 << 20;
+/// Below the root directory: the images that the node's pods named last. They may have no container yet.
+const NAMED_FILE: &str = "pod_images.json";
+/// The uid of those pods.
+const UNKNOWN_POD: &str = "?";
+/// The shortest time between two writes of that file.
+const RECORD_PAUSE: Duration = Duration::from_secs(5);
 
 /// What image garbage collection uses.
 pub(crate) struct Inputs {
@@ -40,17 +48,47 @@ pub(crate) struct Inputs {
     pub ages: Ages,
     pub access: Arc<Access>,
     pub last_used: Arc<Mutex<HashMap<String, Instant>>>,
-    pub kept_file: PathBuf,
+    pub root: PathBuf,
 }
 
 /// Collects images periodically.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
+    // Usually the pods are known by then. The first pass starts the ages of the images.
+    tokio::time::sleep(2 * RECORD_PAUSE).await;
     loop {
-        tokio::time::sleep(INTERVAL).await;
         if let Err(status) = once(&inputs, &*pods).await {
             tracing::warn!(error = %crate::resources::cri::describe(&status), "image garbage collection failed");
         }
+        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Keeps [`NAMED_FILE`] current. `changes` signals every change of the pods.
+pub(crate) async fn record_names(root: PathBuf, pods: Arc<dyn ListPods>, mut changes: watch::Receiver<()>) {
+    let mut recorded = None;
+    loop {
+        tokio::time::sleep(RECORD_PAUSE).await;
+        changes.mark_unchanged();
+        if pods.uids().is_none() {
+            continue;
+        }
+        let names = BTreeSet::from_iter(pods.running().iter().flat_map(|pod| named_by(pod)));
+        if recorded.as_ref() != Some(&names) {
+            let path = root.join(NAMED_FILE);
+            let write = tokio::task::spawn_blocking(move || checkpoint::write(&path, &names).map(|()| names));
+            let written = write.await.unwrap_or_else(|error| Err(error.into()));
+            recorded = written
+                .inspect_err(|error| tracing::warn!(%error, "cannot write {NAMED_FILE}"))
+                .ok();
+        }
+        let _ = tokio::time::timeout(INTERVAL, changes.changed()).await;
+    }
+}
+
+fn named_by(pod: &Pod) -> impl Iterator<Item = String> {
+    let volumes = pod::spec(pod).volumes.iter().flatten();
+    let of_volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
+    of_volumes.chain(pod::members(pod).filter_map(|member| member.container.image.clone()))
 }
 
 /// Where the runtime keeps images.
@@ -81,11 +119,15 @@ async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status>
 
 /// Removes expired images, and further unused ones until `wanted` bytes are freed. Returns the bytes freed.
 pub(crate) async fn free(inputs: &Inputs, pods: &dyn ListPods, wanted: u64) -> Result<u64, tonic::Status> {
-    remove(inputs, pods, wanted, inputs.ages).await
+    Ok(remove(inputs, pods, wanted, inputs.ages).await?.0)
 }
 
 /// Removes all unused images, however recently they were used, because the alternative is to evict a pod.
-pub(super) async fn free_all(inputs: &Inputs, pods: &dyn ListPods) -> Result<u64, tonic::Status> {
+/// Returns the bytes freed, and the images that could be removed after their users.
+pub(super) async fn free_all(
+    inputs: &Inputs,
+    pods: &dyn ListPods,
+) -> Result<(u64, Vec<HeldImage>), tonic::Status> {
     let ages = Ages {
         min: Duration::ZERO,
         ..inputs.ages
@@ -93,9 +135,7 @@ pub(super) async fn free_all(inputs: &Inputs, pods: &dyn ListPods) -> Result<u64
     remove(inputs, pods, u64::MAX, ages).await
 }
 
-/// The images in use that could be removed after their users.
-pub(super) async fn held(inputs: &Inputs, pods: &dyn ListPods) -> Result<Vec<HeldImage>, tonic::Status> {
-    let (images, users) = (inputs.cri.list_images().await?, users(inputs, pods).await?);
+fn held(images: &[Image], users: &HashMap<String, HashSet<String>>) -> Vec<HeldImage> {
     let held = images
         .iter()
         .filter(|image| !image.pinned)
@@ -107,19 +147,31 @@ pub(super) async fn held(inputs: &Inputs, pods: &dyn ListPods) -> Result<Vec<Hel
                 .cloned()
                 .collect(),
         });
-    Ok(held.filter(|image| !image.pod_uids.is_empty()).collect())
+    held.filter(|image| !image.pod_uids.is_empty()).collect()
 }
 
-async fn remove(inputs: &Inputs, pods: &dyn ListPods, wanted: u64, ages: Ages) -> Result<u64, tonic::Status> {
-    let images = inputs.cri.list_images().await?;
-    let candidates = unused(images.clone(), &users(inputs, pods).await?.into_keys().collect());
-    // Images that this process never used can go at once.
-    let unknown_since = Instant::now()
-        .checked_sub(inputs.ages.min)
-        .unwrap_or_else(Instant::now);
-    let idle = idle_times(&mut inputs.last_used.lock(), &images, candidates, unknown_since);
+async fn remove(
+    inputs: &Inputs,
+    pods: &dyn ListPods,
+    wanted: u64,
+    ages: Ages,
+) -> Result<(u64, Vec<HeldImage>), tonic::Status> {
+    let began = Instant::now();
+    let (images, users) = (inputs.cri.list_images().await?, users(inputs, pods).await?);
+    let held = held(&images, &users);
+    let candidates = unused(images.clone(), &users.into_keys().collect());
+    let idle = idle_times(&mut inputs.last_used.lock(), &images, candidates, began);
     let mut freed = 0;
-    for image in plan_removals(idle, wanted, ages) {
+    for (time, image) in idle {
+        // A pod may have asked for the image since the listing.
+        let is_wanted = inputs
+            .last_used
+            .lock()
+            .get(&image.id)
+            .is_some_and(|at| *at > began);
+        if is_wanted || !is_due(time, freed < wanted, ages) {
+            continue;
+        }
         match inputs.cri.remove_image(&image.id).await {
             Ok(()) => {
                 tracing::info!(image = image.id, bytes = image.size, "removed an unused image");
@@ -133,7 +185,7 @@ async fn remove(inputs: &Inputs, pods: &dyn ListPods, wanted: u64, ages: Ages) -
             ),
         }
     }
-    Ok(freed)
+    Ok((freed, held))
 }
 
 /// The uids of the pods that use each image id or name. An empty uid stands for the node.
@@ -161,10 +213,16 @@ async fn users(
             .await?
             .map(|name| (name, [String::new()].into())),
     );
+    if pods.uids().is_none() {
+        let recorded: Option<BTreeSet<String>> = checkpoint::read(&inputs.root.join(NAMED_FILE))?;
+        let recorded =
+            recorded.ok_or_else(|| tonic::Status::unavailable("the node's pods are not known yet"))?;
+        for name in recorded {
+            named.entry(name).or_default().insert(UNKNOWN_POD.to_owned());
+        }
+    }
     for pod in pods.running() {
-        let volumes = pod::spec(&pod).volumes.iter().flatten();
-        let of_volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
-        for name in of_volumes.chain(pod::members(&pod).filter_map(|member| member.container.image.clone())) {
+        for name in named_by(&pod) {
             named.entry(name).or_default().insert(pod::uid(&pod).to_owned());
         }
     }
@@ -182,8 +240,8 @@ async fn users(
             Err(status) => return Err(status),
         }
     }
-    let kept = read_kept(&inputs.kept_file)
-        .map_err(|error| tonic::Status::internal(format!("read {}: {error}", inputs.kept_file.display())))?;
+    let kept = read_kept(&inputs.root.join(KEPT_FILE))
+        .map_err(|error| tonic::Status::internal(format!("read {KEPT_FILE}: {error}")))?;
     for name in kept {
         users.entry(name).or_default().insert(String::new());
     }
@@ -210,7 +268,7 @@ fn read_kept(path: &Path) -> std::io::Result<Vec<String>> {
         .collect())
 }
 
-/// Updates `last_used` and returns for how long each candidate has been unused.
+/// Updates `last_used` and returns for how long each candidate has been unused, the longest first.
 /// An image without a record has been unused since `unknown_since`.
 fn idle_times(
     last_used: &mut HashMap<String, Instant>,
@@ -225,20 +283,14 @@ fn idle_times(
             .iter()
             .map(|image| (image.id.clone(), *before.get(&image.id).unwrap_or(&unknown_since))),
     );
-    candidates
-        .into_iter()
-        .map(|image| (now.duration_since(last_used[&image.id]), image))
-        .collect()
+    let idle = |image: Image| (now.duration_since(last_used[&image.id]), image);
+    let mut idle = Vec::from_iter(candidates.into_iter().map(idle));
+    idle.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    idle
 }
 
-fn plan_removals(mut idle: Vec<(Duration, Image)>, mut wanted: u64, ages: Ages) -> Vec<Image> {
-    idle.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
-    let due = idle.into_iter().take_while(|(time, image)| {
-        let is_due = (wanted > 0 && *time >= ages.min) || ages.max.is_some_and(|max| *time >= max);
-        wanted = wanted.saturating_sub(image.size);
-        is_due
-    });
-    due.map(|(_, image)| image).collect()
+fn is_due(idle: Duration, lacks_space: bool, ages: Ages) -> bool {
+    (lacks_space && idle >= ages.min) || ages.max.is_some_and(|max| idle >= max)
 }
 
 /// Bytes to free; zero below the high mark.
@@ -311,30 +363,32 @@ mod tests {
     }
 
     #[test]
-    fn removes_least_recently_used_images_within_the_age_limits() {
-        let removed = |wanted, max: Option<u64>| -> Vec<String> {
-            let idle = [("new", 1, 900), ("oldest", 50, 1), ("old", 20, 5)].map(|(id, idle, size)| {
-                (
-                    Duration::from_secs(idle),
-                    Image {
-                        id: id.into(),
-                        size,
-                        ..Image::default()
-                    },
-                )
-            });
+    fn removes_images_within_the_age_limits() {
+        let due = |lacks_space, max: Option<u64>| {
             let ages = Ages {
                 min: Duration::from_secs(10),
                 max: max.map(Duration::from_secs),
             };
-            plan_removals(idle.into(), wanted, ages)
-                .into_iter()
-                .map(|image| image.id)
-                .collect()
+            [1, 20, 50].map(|idle| is_due(Duration::from_secs(idle), lacks_space, ages))
         };
-        assert!(removed(0, None).is_empty());
-        assert_eq!(removed(1, None), ["oldest"]);
-        assert_eq!(removed(u64::MAX, None), ["oldest", "old"]);
-        assert_eq!(removed(0, Some(30)), ["oldest"]);
+        assert_eq!(due(false, None), [false; 3]);
+        assert_eq!(due(true, None), [false, true, true]);
+        assert_eq!(due(false, Some(30)), [false, false, true]);
+    }
+
+    #[test]
+    fn least_recently_used_image_comes_first_and_a_new_one_last() {
+        let images = ["new", "oldest", "old"].map(|id| Image {
+            id: id.into(),
+            ..Image::default()
+        });
+        let now = Instant::now();
+        let ago = |ms| now - Duration::from_millis(ms);
+        let mut last_used = HashMap::from([("old".into(), ago(20)), ("oldest".into(), ago(50))]);
+        let idle = idle_times(&mut last_used, &images, images.to_vec(), now);
+        assert_eq!(
+            Vec::from_iter(idle.iter().map(|(_, image)| &image.id)),
+            ["oldest", "old", "new"]
+        );
     }
 }

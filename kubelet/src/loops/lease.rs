@@ -22,7 +22,7 @@ pub async fn keep(client: kube::Client, node: Informer<Node>, name: String, dura
     let mut pause = RETRY_MIN;
     loop {
         let owner = node.get("", &name).and_then(|n| n.metadata.uid.clone());
-        match renew(&api, held.take(), &name, owner.as_deref(), duration_s).await {
+        match super::with_deadline(renew(&api, held.take(), &name, owner.as_deref(), duration_s)).await {
             Ok(lease) => {
                 held = Some(lease);
                 pause = RETRY_MIN;

@@ -1,13 +1,17 @@
-//! Rotates container logs that have grown too long: rename, tell the runtime to reopen, compress nothing, keep a few.
+//! Rotates container logs that have grown too long, and has the runtime reopen those that were deleted.
 
-use crate::resources::cri::Cri;
+use crate::resources::cri::{self, Cri};
 use crate::rules::runtime::{container_config, labels};
-use keelson_proto::cri::v1::{ContainerFilter, ContainerState, ContainerStateValue};
+use keelson_proto::cri::v1::{Container, ContainerFilter, ContainerState, ContainerStateValue};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// `containerLogMonitorInterval`.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// How often the containers are listed although no pod has changed.
+const LIST_PERIOD: Duration = Duration::from_secs(60);
 
 /// What log rotation uses.
 pub(crate) struct Inputs {
@@ -15,46 +19,90 @@ pub(crate) struct Inputs {
     pub pod_logs_dir: String,
     pub bytes_max: i64,
     pub files_max: usize,
+    /// Signals changes of the pods' statuses, and so the start of a container.
+    pub changes: watch::Receiver<()>,
 }
 
-/// Rotates the logs of running containers periodically.
-pub(crate) async fn run(inputs: Inputs) {
+/// The log file of a running container.
+struct Log {
+    container_id: String,
+    path: PathBuf,
+}
+
+#[derive(Debug, PartialEq)]
+enum Repair {
+    Reopen,
+    Rotate,
+}
+
+/// Checks the logs of running containers periodically. An idle node only reads the files' sizes.
+pub(crate) async fn run(mut inputs: Inputs) {
+    let (mut logs, mut listed_at) = (Vec::<Log>::new(), None::<Instant>);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !any_too_long(Path::new(&inputs.pod_logs_dir), inputs.bytes_max) {
+        let is_current = listed_at.is_some_and(|at| at.elapsed() < LIST_PERIOD)
+            && inputs.changes.has_changed().is_ok_and(|changed| !changed);
+        if is_current
+            && logs
+                .iter()
+                .all(|log| needed_repair(&log.path, inputs.bytes_max).is_none())
+        {
             continue;
         }
-        let state = Some(ContainerStateValue {
-            state: ContainerState::ContainerRunning as i32,
-        });
-        let filter = ContainerFilter {
-            state,
-            ..ContainerFilter::default()
-        };
-        let Ok(containers) = inputs.cri.list_containers(filter).await else {
-            continue;
-        };
-        for container in containers {
-            let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
-            let attempt = container.metadata.as_ref().map_or(0, |m| m.attempt);
-            let dir = format!(
-                "{}/{}_{}_{}",
-                inputs.pod_logs_dir,
-                label(labels::POD_NAMESPACE),
-                label(labels::POD_NAME),
-                label(labels::POD_UID)
-            );
-            let path = Path::new(&dir).join(container_config::log_path(
-                &label(labels::CONTAINER_NAME),
-                attempt,
-            ));
-            if length(&path) <= inputs.bytes_max {
-                continue;
+        inputs.changes.mark_unchanged();
+        (logs, listed_at) = match list(&inputs).await {
+            Ok(logs) => (logs, Some(Instant::now())),
+            Err(status) => {
+                tracing::warn!(error = %cri::describe(&status), "cannot list containers to rotate their logs");
+                (Vec::new(), None)
             }
-            if let Err(error) = rotate(&inputs, &container.id, &path).await {
-                tracing::warn!(log = %path.display(), %error, "failed to rotate a container log");
+        };
+        for Log { container_id, path } in &logs {
+            let result = match needed_repair(path, inputs.bytes_max) {
+                Some(Repair::Reopen) => reopen(&inputs.cri, container_id, path).await,
+                Some(Repair::Rotate) => rotate(&inputs, container_id, path).await,
+                None => Ok(()),
+            };
+            if let Err(error) = result {
+                tracing::warn!(log = %path.display(), %error, "failed to rotate or reopen a container log");
             }
         }
+    }
+}
+
+async fn list(inputs: &Inputs) -> Result<Vec<Log>, tonic::Status> {
+    let state = ContainerState::ContainerRunning as i32;
+    let filter = ContainerFilter {
+        state: Some(ContainerStateValue { state }),
+        ..ContainerFilter::default()
+    };
+    let log = |container: Container| {
+        let [namespace, pod, uid, name] = [
+            labels::POD_NAMESPACE,
+            labels::POD_NAME,
+            labels::POD_UID,
+            labels::CONTAINER_NAME,
+        ]
+        .map(|key| container.labels.get(key));
+        let directory = format!("{}/{}_{}_{}", inputs.pod_logs_dir, namespace?, pod?, uid?);
+        Some(Log {
+            path: Path::new(&directory).join(container_config::log_path(name?, container.metadata?.attempt)),
+            container_id: container.id,
+        })
+    };
+    Ok(inputs
+        .cri
+        .list_containers(filter)
+        .await?
+        .into_iter()
+        .filter_map(log)
+        .collect())
+}
+
+fn needed_repair(path: &Path, bytes_max: i64) -> Option<Repair> {
+    match std::fs::metadata(path) {
+        Ok(file) => (file.len() > bytes_max.unsigned_abs()).then_some(Repair::Rotate),
+        Err(error) => (error.kind() == ErrorKind::NotFound).then_some(Repair::Reopen),
     }
 }
 
@@ -63,8 +111,16 @@ pub(crate) async fn run(inputs: Inputs) {
 enum Error {
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("{}", crate::resources::cri::describe(.0))]
+    #[error("{}", cri::describe(.0))]
     Reopen(#[from] tonic::Status),
+}
+
+/// Until then the runtime writes into the deleted file, whose space nothing can free.
+async fn reopen(cri: &Cri, id: &str, path: &Path) -> Result<(), Error> {
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory)?;
+    }
+    Ok(cri.reopen_container_log(id).await?)
 }
 
 async fn rotate(inputs: &Inputs, id: &str, path: &Path) -> Result<(), Error> {
@@ -99,27 +155,6 @@ fn surplus(path: &Path, files_max: usize) -> Vec<PathBuf> {
     old
 }
 
-/// Checks only the files, so that an idle node makes no runtime calls.
-fn any_too_long(dir: &Path, bytes_max: i64) -> bool {
-    let entries = |dir: &Path| {
-        std::fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|e| e.path())
-            .collect::<Vec<_>>()
-    };
-    entries(dir)
-        .iter()
-        .flat_map(|pod| entries(pod))
-        .flat_map(|container| entries(&container))
-        .any(|f| f.extension().is_some_and(|e| e == "log") && length(&f) > bytes_max)
-}
-
-fn length(path: &Path) -> i64 {
-    std::fs::metadata(path).map_or(0, |m| i64::try_from(m.len()).unwrap_or(i64::MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,6 +170,17 @@ mod tests {
             .map(|p| p.file_name().unwrap().to_string_lossy().into_owned())
             .collect();
         assert_eq!(names, ["0.log.1", "0.log.2"]);
-        assert!(length(&dir.path().join("0.log")) == 2);
+    }
+
+    #[test]
+    fn rotates_a_long_log_and_reopens_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        assert_eq!(needed_repair(&path, 2), Some(Repair::Reopen));
+        std::fs::write(&path, "xx").unwrap();
+        assert_eq!(
+            [2, 1].map(|most| needed_repair(&path, most)),
+            [None, Some(Repair::Rotate)]
+        );
     }
 }

@@ -13,10 +13,18 @@ pub mod shutdown;
 pub(crate) mod unit_pods;
 pub mod volume_expansion;
 
+use crate::settings::limits;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use keelson_client::Informer;
 
 /// The subject of this node's events.
 pub(crate) fn this_node(node: &Informer<Node>, name: &str) -> ObjectReference {
     crate::rules::node::object::event_subject(name, node.get("", name).as_deref())
+}
+
+/// Fails a request for the Node or its Lease that takes too long.
+async fn with_deadline<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
+    tokio::time::timeout(limits::HEARTBEAT_TIMEOUT, request)
+        .await
+        .map_err(|elapsed| kube::Error::Service(elapsed.into()))?
 }

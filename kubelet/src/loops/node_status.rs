@@ -2,14 +2,16 @@
 //!
 //! CRI has no readiness event, so a runtime that is not ready is polled quickly for the first minute.
 
+use super::with_deadline;
 use crate::resources::cri::Cri;
 use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::runtime_events;
 use crate::resources::volumes::csi::Csi;
 use crate::resources::volumes::iscsi::Iscsi;
 use crate::rules::eviction::pressure::Conditions;
 use crate::rules::node::conditions::Health;
-use crate::rules::node::object;
 use crate::rules::node::posted::{self, Posted};
+use crate::rules::node::{object, pod_range};
 use crate::system::machine;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -20,6 +22,7 @@ use keelson_client::Recorder;
 use keelson_client::{Event, EventType};
 use keelson_proto::cri::v1::StatusResponse;
 use kube::api::{Api, Patch, PatchParams, PostParams};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -33,6 +36,8 @@ const FAST_POLL_DURATION: Duration = Duration::from_secs(60);
 
 /// A runtime that takes longer to report its status counts as down.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(30);
+/// A runtime that has not listed its containers for this long may hide their exits.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(180);
 
 /// Pauses after a failed write.
 const RETRY_MIN: Duration = Duration::from_millis(100);
@@ -50,6 +55,8 @@ pub(crate) struct Inputs {
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
     pub external_cloud: bool,
+    /// When the runtime last listed its containers.
+    pub listed_at: Option<Arc<Mutex<Instant>>>,
     /// The node's primary address, unless a cloud owns the addresses.
     pub address: Option<IpAddr>,
 }
@@ -66,29 +73,41 @@ pub struct Schedule {
 /// Creates the node, or brings the labels of an existing one up to date. Tries until it works.
 pub async fn register(client: &kube::Client, facts: &object::Facts) {
     let api: Api<Node> = Api::all(client.clone());
-    let mut pause = Duration::from_millis(100);
-    loop {
-        let node = object::initial(facts);
-        match api.create(&PostParams::default(), &node).await {
-            Ok(_) => return tracing::info!(node = %facts.name, "node registered"),
-            Err(kube::Error::Api(status)) if status.code == 409 => {
-                let labels =
-                    json!({"metadata": {"labels": node.metadata.labels, "annotations": facts.annotations}});
-                match api
-                    .patch(&facts.name, &PatchParams::default(), &Patch::Strategic(labels))
-                    .await
-                {
-                    Ok(_) => return tracing::info!(node = %facts.name, "node is already registered"),
-                    Err(error) => {
-                        tracing::warn!(error = %chain(&error), "failed to update node labels; retrying")
-                    }
-                }
-            }
-            Err(error) => tracing::warn!(error = %chain(&error), "failed to register the node; retrying"),
-        }
+    let mut pause = RETRY_MIN;
+    while let Err(error) = try_register(&api, facts).await {
+        tracing::warn!(error = %chain(&error), "failed to register the node; retrying");
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(7));
+        pause = (pause * 2).min(RETRY_MAX);
     }
+}
+
+async fn try_register(api: &Api<Node>, facts: &object::Facts) -> kube::Result<()> {
+    let has_code = |error: &kube::Error, codes: [u16; 2]| match error {
+        kube::Error::Api(status) => codes.contains(&status.code),
+        _ => false,
+    };
+    let node = object::initial(facts);
+    match with_deadline(api.create(&PostParams::default(), &node)).await {
+        Ok(_) => {
+            tracing::info!(node = %facts.name, "node registered");
+            return Ok(());
+        }
+        // The Node may exist although this kubelet may not create it.
+        Err(error) if has_code(&error, [403, 409]) => {
+            with_deadline(api.get_opt(&facts.name)).await?.ok_or(error)?
+        }
+        Err(error) => return Err(error),
+    };
+    let labels = json!({"metadata": {"labels": node.metadata.labels, "annotations": facts.annotations}});
+    match with_deadline(api.patch(&facts.name, &PatchParams::default(), &Patch::Strategic(labels))).await {
+        Ok(_) => tracing::info!(node = %facts.name, "node is already registered"),
+        // A refused label must not stop the heartbeats of a node that runs pods.
+        Err(error) if has_code(&error, [403, 422]) => {
+            tracing::warn!(error = %chain(&error), "cannot update the labels of the registered node");
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
 /// Keeps the node's status up to date.
@@ -184,8 +203,10 @@ fn poll_interval(not_ready_for: Duration, look_every: Duration) -> Duration {
     }
 }
 
+/// The node's pod ranges as the runtime takes them, separated by commas.
 fn pod_cidr(inputs: &Inputs, name: &str) -> Option<String> {
-    inputs.node.get("", name)?.spec.as_ref()?.pod_cidr.clone()
+    let node = inputs.node.get("", name)?;
+    Some(pod_range::ranges(&node).join(",")).filter(|ranges| !ranges.is_empty())
 }
 
 /// Computes the status and posts it if needed. Returns the reasons why the node is not ready.
@@ -200,7 +221,7 @@ async fn update(
     let old = match last {
         Some(posted) => posted.basis(inputs.node.get("", &facts.name).as_deref()),
         None => {
-            let node = api.get(&facts.name).await?;
+            let node = with_deadline(api.get(&facts.name)).await?;
             node.status.unwrap_or_default()
         }
     };
@@ -249,9 +270,8 @@ async fn update(
         let mut body = render_patch(&status, &stored, inputs.external_cloud);
         // The typed status predates this field.
         body["status"]["nodeInfo"]["runningInUserNamespace"] = machine::is_in_user_namespace().into();
-        let answer = api
-            .patch_status(&facts.name, &PatchParams::default(), &Patch::Strategic(body))
-            .await?;
+        let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
+        let answer = with_deadline(api.patch_status(&facts.name, &params, &patch)).await?;
         *last = Some(Posted::new(status, &answer));
         for event in events {
             let message = format!("Node {} status is now: {event}", facts.name);
@@ -278,6 +298,12 @@ fn render_patch(status: &NodeStatus, stored: &NodeStatus, external_cloud: bool) 
     for (name, _) in stored.allocatable.iter().flatten() {
         if fields["allocatable"].get(name).is_none() {
             fields["allocatable"][name] = Value::Null;
+        }
+    }
+    // The kernel may have booted without a size of huge pages that it had before.
+    for (name, _) in stored.capacity.iter().flatten() {
+        if name.starts_with("hugepages-") && fields["capacity"].get(name).is_none() {
+            fields["capacity"][name] = Value::Null;
         }
     }
     // A cloud controller manager owns the addresses once there are any.
@@ -310,6 +336,10 @@ async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Res
 async fn observe(inputs: &Inputs) -> Health {
     let pressure = *inputs.pressure.borrow();
     let mut not_ready = runtime_problems(&in_time(inputs.cri.status()).await);
+    if let Some(listed_at) = inputs.listed_at.as_ref().filter(|_| not_ready.is_empty()) {
+        let age = listed_at.lock().elapsed();
+        not_ready.extend(listing_problem(age, runtime_events::list(&inputs.cri)).await);
+    }
     not_ready.extend(inputs.address.and_then(address_problem));
     if *inputs.shutting_down.borrow() {
         not_ready.push("node is shutting down".into());
@@ -320,6 +350,20 @@ async fn observe(inputs: &Inputs) -> Health {
         pid_pressure: pressure.pids,
         not_ready,
     }
+}
+
+/// `list` confirms the problem, because the kubelet itself may have been stopped meanwhile.
+async fn listing_problem<T>(
+    age: Duration,
+    list: impl Future<Output = Result<T, tonic::Status>>,
+) -> Option<String> {
+    if age < LISTING_AGE_MAX {
+        return None;
+    }
+    let why = crate::resources::cri::describe(&in_time(list).await.err()?);
+    Some(format!(
+        "PLEG is not healthy: the container runtime does not list its containers: {why}"
+    ))
 }
 
 /// Pods and the API server cannot reach a node that has lost its address.
@@ -431,5 +475,45 @@ mod tests {
         {
             assert_eq!(address_problem(own), None);
         }
+    }
+
+    #[test]
+    fn patch_removes_huge_page_sizes_that_the_machine_lacks() {
+        let stored = json!({"capacity": {"hugepages-1Gi": "1Gi", "example.com/a": "1"}});
+        let stored = serde_json::from_value(stored).unwrap();
+        let patch = render_patch(&NodeStatus::default(), &stored, false);
+        assert_eq!(patch["status"]["capacity"], json!({"hugepages-1Gi": null}));
+    }
+
+    #[tokio::test]
+    async fn existing_node_counts_as_registered_although_writes_are_forbidden() {
+        let server = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
+            let (code, answer) = match *request.method() {
+                http::Method::GET => (200, json!({"metadata": {"name": "n1"}})),
+                _ => (403, json!({"status": "Failure", "code": 403})),
+            };
+            let body = kube::client::Body::from(answer.to_string().into_bytes());
+            http::Response::builder().status(code).body(body)
+        });
+        let facts = object::Facts {
+            name: "n1".into(),
+            ..Default::default()
+        };
+        let client = kube::Client::new(server, "default");
+        let registered = tokio::time::timeout(Duration::from_secs(30), register(&client, &facts));
+        assert!(registered.await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn runtime_that_cannot_list_for_long_is_a_problem() {
+        let refused = || async { Err::<(), _>(tonic::Status::internal("broken")) };
+        assert_eq!(listing_problem(LISTING_AGE_MAX / 2, refused()).await, None);
+        assert_eq!(listing_problem(LISTING_AGE_MAX, async { Ok(()) }).await, None);
+        assert!(
+            listing_problem(LISTING_AGE_MAX, refused())
+                .await
+                .unwrap()
+                .contains("broken")
+        );
     }
 }

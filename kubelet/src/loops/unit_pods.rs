@@ -82,7 +82,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = changed.notified() => {}
             _ = units.changed() => {}
-            () = tokio::time::sleep(pause), if !is_done => {}
+            () = tokio::time::sleep(if is_done { limits::RESYNC_PERIOD } else { pause }) => {}
         }
         pause = match is_done {
             true => limits::UNIT_PAUSE_MIN,

@@ -4,6 +4,7 @@ use crate::resources::activity::ACTIVITY;
 use crate::resources::cgroups::Cgroups;
 use crate::rules::runtime::memory_qos::Reserved;
 use crate::rules::runtime::resources::{self, Qos};
+use crate::settings::limits;
 use k8s_openapi::api::core::v1::Pod;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -42,7 +43,12 @@ impl Classes {
 }
 
 async fn apply(cgroups: Cgroups, mut changes: watch::Receiver<Requests>) {
-    while changes.changed().await.is_ok() {
+    let mut has_failed = false;
+    loop {
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(limits::GC_PERIOD), if has_failed => {}
+        }
         let (cgroups, requests) = (cgroups.clone(), *changes.borrow_and_update());
         ACTIVITY.memory_min.set(requests.memory.guaranteed);
         ACTIVITY.memory_low.set(requests.memory.burstable);
@@ -50,8 +56,10 @@ async fn apply(cgroups: Cgroups, mut changes: watch::Receiver<Requests>) {
             cgroups.weigh(Qos::Burstable, requests.burstable_milli_cpu)?;
             cgroups.reserve(requests.memory)
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "failed to update the cgroups of the QoS classes");
+        let written = tokio::task::spawn_blocking(write).await;
+        has_failed = !matches!(written, Ok(Ok(())));
+        if let Ok(Err(error)) = written {
+            tracing::warn!(%error, "failed to update the cgroups of the QoS classes; retrying");
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The table of pod workers: admits pods, starts their workers and routes updates to them.
 
 mod classes;
+pub(crate) mod manifests;
+mod mirrors;
 mod orphans;
 mod preemptions;
 pub(crate) mod static_pods;
@@ -16,7 +18,6 @@ use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
 use crate::rules::node::object;
-use crate::rules::units::stand_in;
 use crate::rules::{pod, preemption};
 use crate::settings::limits;
 use crate::worker::{Eviction, Host, Mailbox, Worker};
@@ -40,6 +41,13 @@ struct Handle {
     successor: Option<Arc<Pod>>,
 }
 
+/// Where pods come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Api,
+    Manifests,
+}
+
 /// All pods of this node by uid.
 pub struct Pods {
     host: Arc<Host>,
@@ -51,7 +59,11 @@ pub struct Pods {
     unclaimed: Mutex<HashMap<String, orphans::Running>>,
     /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
     awaited: Mutex<Option<HashSet<String>>>,
+    /// The sources whose pods have no workers yet. Never held while another lock is taken.
+    unread: Mutex<Vec<Source>>,
     pub(crate) placements: Arc<Placements>,
+    /// When the runtime last listed its containers.
+    pub(crate) listed_at: Arc<Mutex<Instant>>,
     /// Taken under the table's lock.
     victims: Mutex<preemptions::Victims>,
     classes: Classes,
@@ -64,6 +76,7 @@ impl Pods {
         host: Arc<Host>,
         found: &HashMap<String, Vec<(String, i32)>>,
         placements: Placements,
+        unread: Vec<Source>,
     ) -> Arc<Self> {
         Arc::new(Pods {
             classes: Classes::start(host.cgroups.clone()),
@@ -72,6 +85,8 @@ impl Pods {
             workers: Mutex::default(),
             unclaimed: Mutex::default(),
             awaited: Mutex::default(),
+            unread: Mutex::new(unread),
+            listed_at: Arc::new(Mutex::new(Instant::now())),
             watched: OnceLock::new(),
             placements: Arc::new(placements),
             adopted: found.keys().cloned().collect(),
@@ -109,8 +124,28 @@ impl Pods {
         for event in &events {
             set_aside::on_panic(|| pod::full_name(event.object()), || self.apply(event));
         }
-        *self.awaited.lock() = Some(HashSet::new());
-        self.rebalance(&self.workers.lock());
+        self.note_read(Source::Api);
+    }
+
+    /// Records that all pods of a source have their workers.
+    fn note_read(&self, source: Source) {
+        self.unread.lock().retain(|unread| *unread != source);
+        if source == Source::Api {
+            *self.awaited.lock() = Some(HashSet::new());
+            self.rebalance(&self.workers.lock());
+        }
+    }
+
+    /// Has the table and every worker plan again periodically, in case an event was missed.
+    pub(crate) async fn resync(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(limits::RESYNC_PERIOD).await;
+            self.resync_mirrors();
+            let workers = self.workers.lock();
+            self.rebalance(&workers);
+            let staying = workers.values().filter(|handle| !handle.mailbox.has_stopped());
+            staying.for_each(|handle| handle.mailbox.wake());
+        }
     }
 
     fn apply(self: &Arc<Self>, event: &Event<Pod>) {
@@ -223,12 +258,11 @@ impl Pods {
         }
         // The successor may have the same uid, so it starts only when nothing of this pod is left.
         crate::worker::removal::remove_all_but_logs(&self.host, uid).await;
-        if let Some(successor) = self.remove(uid) {
-            if pod::uid(&successor) == uid {
-                activity::count(&ACTIVITY.restarted_pods, &[("static", "true")]);
-            }
-            static_pods::publish(self.host.as_ref().into(), self.clone(), successor).await;
+        let successor = self.remove(uid);
+        if successor.as_deref().is_some_and(|new| pod::uid(new) == uid) {
+            activity::count(&ACTIVITY.restarted_pods, &[("static", "true")]);
         }
+        self.replace_mirror(pod, successor).await;
     }
 
     /// Removes a worker from the table; starts and returns its successor.
@@ -243,48 +277,10 @@ impl Pods {
         successor
     }
 
-    /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
-    fn put_mirror(&self, mirror: &Pod) {
-        let Some(pod) = self.mirrored(mirror) else {
-            if stand_in::is_mirror(mirror) {
-                // `loops::unit_pods` keeps or deletes it.
-                return;
-            }
-            // Its manifest was removed while the kubelet was down, or it never had one.
-            let (client, orphan) = (self.host.client.clone(), mirror.clone());
-            tokio::spawn(async move { static_pods::delete_mirror(client, &orphan).await });
-            return;
-        };
-        if pod::deletion_time(mirror).is_some() {
-            self.host.sender.set_mirror(&pod, None);
-            let client = self.host.client.clone();
-            tokio::spawn(async move { static_pods::delete_mirror(client, &pod).await });
-            return;
-        }
-        self.host.sender.set_mirror(&pod, Some(mirror));
-    }
-
-    /// The static pod that a mirror stands for. Any tenant can write the annotation with its UID, so the names must match too.
-    fn mirrored(&self, mirror: &Pod) -> Option<Arc<Pod>> {
-        let uid = pod::annotation(mirror, pod::CONFIG_MIRROR)?;
-        self.workers
-            .lock()
-            .get(uid)
-            .filter(|h| !h.mailbox.is_gone())
-            .map(|h| h.mailbox.pod())
-            .filter(|pod| {
-                pod::is_static(pod) && keelson_client::Key::of(&**pod) == keelson_client::Key::of(mirror)
-            })
-    }
-
     /// A pod's object is gone.
     pub fn gone(self: &Arc<Self>, pod: &Pod) {
         if pod::is_mirror(pod) {
-            if let Some(pod) = self.mirrored(pod) {
-                self.host.sender.set_mirror(&pod, None);
-                tokio::spawn(static_pods::publish(self.host.as_ref().into(), self.clone(), pod));
-            }
-            return;
+            return self.mirror_gone(pod);
         }
         let mut workers = self.workers.lock();
         for handle in workers.values_mut() {
@@ -338,7 +334,7 @@ impl Pods {
         staying.map(|h| h.mailbox.pod()).collect()
     }
 
-    /// Uids of the pods that have a worker or cannot be decoded. What belongs to any other pod is garbage.
+    /// Uids of the pods that have a worker or cannot be decoded.
     pub fn uids(&self) -> HashSet<String> {
         let set_aside = self
             .watched
@@ -515,6 +511,7 @@ impl Listener for Pods {
                 self.with_mailbox(&pod_uid, |mailbox| mailbox.put_dirty(&id))
             }
             RuntimeEvent::Listed(all) => {
+                *self.listed_at.lock() = Instant::now();
                 for (uid, handle) in self.workers.lock().iter() {
                     handle
                         .mailbox

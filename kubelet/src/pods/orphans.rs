@@ -2,7 +2,7 @@
 //!
 //! A pod that ran when the kubelet started counts as leaving until it gets a worker or has stopped.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
@@ -11,7 +11,7 @@ use keelson_proto::cri::v1::{
     Container, ContainerFilter, ContainerState, PodSandbox, PodSandboxFilter, PodSandboxState,
 };
 
-use super::Pods;
+use super::{Pods, Source};
 use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
 use crate::rules::handover::{self, Leaving, Sharers};
@@ -51,10 +51,34 @@ impl Pods {
                 if pods.unclaimed.lock().is_empty() {
                     return;
                 }
-                let has_api_pods = pods.awaited.lock().as_ref().is_some_and(HashSet::is_empty);
+                let has_api_pods = !pods.unread.lock().contains(&Source::Api);
                 pods.stop_unclaimed(has_api_pods).await;
             }
         });
+        Ok(())
+    }
+
+    /// Runs without an API server. If the runtime has pods that came from one, nothing is ever collected as an orphan:
+    /// the flag `--kubeconfig` may only have been forgotten.
+    pub(crate) async fn stand_alone(&self) -> Result<(), tonic::Status> {
+        let sandboxes = self
+            .host
+            .cri
+            .list_pod_sandbox(PodSandboxFilter::default())
+            .await?;
+        let is_foreign = |one: &PodSandbox| {
+            one.labels.contains_key(labels::POD_UID)
+                && one
+                    .annotations
+                    .get(pod::CONFIG_SOURCE)
+                    .is_none_or(|source| source == "api")
+        };
+        match sandboxes.iter().any(is_foreign) {
+            true => tracing::warn!(
+                "the runtime has pods of an API server; leaving all unknown pods and their files alone"
+            ),
+            false => self.note_read(Source::Api),
+        }
         Ok(())
     }
 
@@ -74,20 +98,29 @@ impl Pods {
         }
     }
 
-    /// Garbage collection removes what is left of them, and stops static pods that have no successor.
+    /// Garbage collection removes what is left of them.
     async fn stop_unclaimed(&self, has_api_pods: bool) {
+        let (is_complete, current) = (self.unread.lock().is_empty(), self.list());
+        let is_orphan = |old: &Running| match old.is_from_api {
+            true => has_api_pods,
+            false => {
+                is_complete
+                    || current
+                        .iter()
+                        .any(|new| pod::is_static(new) && old.obstructs(new))
+            }
+        };
+        // During a long outage of the API server, the runtime is listed only for pods that somebody waits for.
+        let waiting = Vec::from_iter(self.unclaimed.lock().values().cloned());
+        let is_awaited = |old: &Running| is_orphan(old) || current.iter().any(|new| old.obstructs(new));
+        if !has_api_pods && !waiting.iter().any(is_awaited) {
+            return;
+        }
         let mut running = match list(&self.host.cri).await {
             Ok(running) => running,
             Err(status) => {
                 return tracing::warn!(error = %cri::describe(&status), "cannot list orphaned pods; will retry");
             }
-        };
-        let current = self.list();
-        let is_orphan = |old: &Running| match old.is_from_api {
-            true => has_api_pods,
-            false => current
-                .iter()
-                .any(|new| pod::is_static(new) && old.obstructs(new)),
         };
         {
             let mut unclaimed = self.unclaimed.lock();

@@ -14,8 +14,9 @@ pub(crate) trait ListPods: Send + Sync {
     fn staying(&self) -> Vec<Arc<Pod>>;
     /// The pods that have not stopped yet, including terminating ones.
     fn running(&self) -> Vec<Arc<Pod>>;
-    /// Uids of the pods that have a worker or cannot be decoded.
-    fn uids(&self) -> HashSet<String>;
+    /// Uids of the pods that have a worker, cannot be decoded, or are being stopped as orphans. What belongs to any
+    /// other pod is garbage. `None` until every source of pods has been read.
+    fn uids(&self) -> Option<HashSet<String>>;
 }
 
 /// May also evict pods.
@@ -45,8 +46,11 @@ impl ListPods for Pods {
         running.map(|handle| handle.mailbox.pod()).collect()
     }
 
-    fn uids(&self) -> HashSet<String> {
-        Pods::uids(self)
+    fn uids(&self) -> Option<HashSet<String>> {
+        // In this order no pod is missed while it gets its worker.
+        let is_complete = self.unread.lock().is_empty();
+        let unclaimed = HashSet::from_iter(self.unclaimed.lock().keys().cloned());
+        is_complete.then(|| &unclaimed | &Pods::uids(self))
     }
 }
 

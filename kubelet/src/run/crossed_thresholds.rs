@@ -1,7 +1,6 @@
 //! Tells a check of the settings which eviction thresholds this machine is beyond.
 
 use crate::loops::eviction::node::Directories;
-use crate::loops::image_gc;
 use crate::resources::cgroups::{Cgroups, Driver};
 use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
@@ -42,8 +41,6 @@ fn ask_runtime(config: &Config, directories: &mut Directories) -> Option<Driver>
         .ok()?;
     let ask = async {
         let cri = Cri::new(&config.runtime, Metrics::new(Registry::default()));
-        let images = image_gc::root(&cri).await.ok()?;
-        *directories = Directories::new(&config.root_dir, &config.pod_logs_dir, &images);
         directories.locate_layers(&cri).await.ok()?;
         Driver::detect(&cri, config.runtime.cgroup_driver).await.ok()
     };

@@ -1,5 +1,8 @@
 //! Starts the kubelet's components and runs until shutdown.
+//!
+//! All local work starts before anything waits for the API server, which may be away or a static pod itself.
 
+mod api_access;
 mod crossed_thresholds;
 mod startup_times;
 mod wiring;
@@ -10,7 +13,7 @@ use crate::loops::eviction::{self, node::Directories};
 use crate::loops::{
     device_health, garbage, image_gc, lease, log_rotation, node_status, plugins, unit_pods, volume_expansion,
 };
-use crate::pods::{Pods, static_pods};
+use crate::pods::{Pods, Source, static_pods};
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::systemd;
 use crate::resources::cpus::Cpus;
@@ -38,6 +41,7 @@ use crate::system::machine;
 use crate::worker::Host;
 use crate::worker::status_sender::StatusSender;
 use anyhow::Context;
+use api_access::ApiAccess;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use keelson_base::health::{Checks, Condition};
@@ -51,13 +55,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-
-const USER_AGENT: &str = concat!(
-    "kubelet/v1.",
-    keelson_base::kubernetes_minor!(),
-    ".0+keelson.",
-    env!("CARGO_PKG_VERSION")
-);
 
 /// Where plugins register, below the root directory.
 const PLUGINS_REGISTRY: &str = "plugins_registry";
@@ -84,14 +81,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let Some(runtime) = connect_runtime(&cri, &shutdown).await else {
         return Ok(());
     };
-    let kubeconfig = config.kubeconfig.as_deref();
-    tokio::select! {
-        made = certificates::client::ensure(&config) => made?,
-        () = shutdown.wait() => return Ok(()),
-    }
-    let client = keelson_client::connect(kubeconfig, USER_AGENT)
-        .await
-        .context("cannot connect to the API server")?;
+    let (access, client) = ApiAccess::open(&config).await?;
     let described = Runtime::describe(&cri, &config, &runtime.runtime_name).await?;
     make_directories(&config)?;
     let facts = facts(&config, &runtime);
@@ -103,45 +93,82 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     placements
         .restore()
         .context("cannot restore the pods' NUMA placements")?;
-    let pods = Pods::with(host.clone(), &found, placements);
+    let manifests = config.static_pods.as_ref().map(|_| Source::Manifests);
+    let sources = manifests.into_iter().chain([Source::Api]).collect();
+    let pods = Pods::with(host.clone(), &found, placements, sources);
     // Set once, right here; the slot only breaks the cycle between volumes and workers.
     let _ = pods_slot.set(pods.clone());
     pods.follow_orphans()
         .await
         .context("cannot list the running pods")?;
     follow_machine(&config, &host, &pods);
+    start_loops(&config, &host, &pods);
 
-    tokio::select! {
-        () = report_node(&config, &host, facts) => {}
-        () = shutdown.wait() => return Ok(()),
-    }
     let has_pods = Condition::default();
     has_pods.fail("the kubelet has not received its pods from the API server");
     let checks = Checks::default().ready("pods", has_pods.check());
-    let served = crate::server::Inputs::from(host.as_ref());
-    let stand_ins = served.stand_ins.clone();
+    let mut served = crate::server::Inputs::from(host.as_ref());
+    let (stand_ins, is_standalone) = (
+        served.stand_ins.clone(),
+        matches!(access, ApiAccess::Standalone { .. }),
+    );
+    if is_standalone {
+        stand_alone(&config, &pods).await?;
+        served.client = api_access::unavailable();
+    }
     crate::server::listen(served, pods.clone(), checks, shutdown.clone()).await?;
-
-    let watched = tokio::select! {
-        watched = feed(&host, &pods) => watched,
-        () = shutdown.wait() => return Ok(()),
-    };
+    if !is_standalone {
+        let watched = tokio::select! {
+            watched = join_cluster(&access, &host, &pods, facts) => watched?,
+            () = shutdown.wait() => return Ok(()),
+        };
+        tokio::spawn(unit_pods::run(host.as_ref().into(), watched, pods, stand_ins));
+    }
     has_pods.pass();
-    tokio::spawn(unit_pods::run(
-        host.as_ref().into(),
-        watched,
-        pods.clone(),
-        stand_ins,
-    ));
-    start_loops(&config, &host, &pods);
     tracing::info!(node = %config.node_name, runtime = %runtime.runtime_name, version = %runtime.runtime_version,
         "kubelet started");
     shutdown.wait().await;
     Ok(())
 }
 
+async fn stand_alone(config: &Config, pods: &Pods) -> anyhow::Result<()> {
+    tracing::warn!("no --kubeconfig: running only static pods, without an API server");
+    if config.server.enabled && config.server.webhook_authorization {
+        tracing::warn!("authorization.mode is Webhook, so the HTTPS port refuses every request");
+    }
+    pods.stand_alone().await.context("cannot list the sandboxes")
+}
+
+/// Starts all that needs the API server. Returns the watch of this node's pods when its first list is in.
+async fn join_cluster(
+    access: &ApiAccess<'_>,
+    host: &Arc<Host>,
+    pods: &Arc<Pods>,
+    facts: object::Facts,
+) -> anyhow::Result<Informer<Pod>> {
+    let (config, client) = (&host.config, &host.client);
+    access.authenticate(config).await?;
+    if config.rotate_certificates {
+        let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
+        let (bootstrap, registry) = (config.bootstrap_kubeconfig.clone(), host.metrics.registry());
+        tokio::spawn(certificates::client::renew_with_metrics(
+            client.clone(),
+            dir,
+            node,
+            bootstrap,
+            registry,
+        ));
+    }
+    report_node(config, host, pods, facts).await;
+    let watched = feed(host, pods).await;
+    tokio::spawn(volume_expansion::run(host.as_ref().into(), pods.clone()));
+    let (node, drivers) = (config.node_name.clone(), host.claims.reachable());
+    tokio::spawn(crate::loops::resource_slices::run(client.clone(), node, drivers));
+    Ok(watched)
+}
+
 /// Registers the node, and starts to keep its status and lease.
-async fn report_node(config: &Config, host: &Host, facts: object::Facts) {
+async fn report_node(config: &Config, host: &Host, pods: &Pods, facts: object::Facts) {
     let name = config.node_name.clone();
     host.event(
         crate::loops::this_node(&host.node, &name),
@@ -158,7 +185,11 @@ async fn report_node(config: &Config, host: &Host, facts: object::Facts) {
         look_every: config.status_look_every,
         report_every: config.status_report_every,
     };
-    tokio::spawn(node_status::keep(host.into(), facts, schedule));
+    let inputs = node_status::Inputs {
+        listed_at: Some(pods.listed_at.clone()),
+        ..host.into()
+    };
+    tokio::spawn(node_status::keep(inputs, facts, schedule));
     tokio::spawn(lease::keep(
         host.client.clone(),
         host.node.clone(),
@@ -183,8 +214,7 @@ fn make_directories(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Feeds the workers from the runtime and from static pods' manifests. This comes before anybody waits for the API server,
-/// which may be a static pod itself.
+/// Feeds the workers from the runtime and from static pods' manifests.
 fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(runtime_events::follow(host.cri.clone(), pods.clone()));
     tokio::spawn(crate::loops::shutdown::run(host.as_ref().into(), pods.clone()));
@@ -224,11 +254,13 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) -> Informer<Pod> {
     watched
 }
 
-/// Starts the background tasks.
+/// Starts the background tasks and sockets that work without the API server.
 fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(garbage::run(host.as_ref().into(), pods.clone()));
     tokio::spawn(eviction::run(host.as_ref().into(), pods.clone()));
-    tokio::spawn(volume_expansion::run(host.as_ref().into(), pods.clone()));
+    tokio::spawn(pods.clone().resync());
+    let (root, changes) = (config.root_dir.clone(), host.sender.changes());
+    tokio::spawn(image_gc::record_names(root, pods.clone(), changes));
     tokio::spawn(log_rotation::run(host.as_ref().into()));
     tokio::spawn(image_gc::run(host.as_ref().into(), pods.clone()));
     let table = pods.clone();
@@ -239,25 +271,14 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     ));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
     tokio::spawn(plugins::follow(registry, host.as_ref().into()));
-    tokio::spawn(crate::loops::resource_slices::run(
-        host.client.clone(),
-        config.node_name.clone(),
-        host.claims.reachable(),
-    ));
-    if let Err(error) = serve_device_plugins(&host.devices)
-        .and_then(|()| pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods.clone()))
-    {
-        tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
+    if let Err(error) = serve_device_plugins(&host.devices) {
+        tracing::error!(%error, "cannot serve the device plugin socket");
+    }
+    if let Err(error) = pod_resources::serve(host.as_ref().into(), pods.placements.clone(), pods.clone()) {
+        tracing::error!(%error, "cannot serve the pod resources socket");
     }
     if let Err(error) = pods_api::serve(&config.root_dir, host.sender.clone(), pods.clone()) {
         tracing::error!(%error, "cannot serve the pods API");
-    }
-    if config.rotate_certificates {
-        let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
-        let (client, registry) = (host.client.clone(), host.metrics.registry());
-        tokio::spawn(certificates::client::renew_with_metrics(
-            client, dir, node, registry,
-        ));
     }
 }
 

@@ -17,7 +17,7 @@ impl From<&Host> for image_gc::Inputs {
             ages: host.config.images.ages,
             access: host.images.access.clone(),
             last_used: host.images.last_used.clone(),
-            kept_file: host.settings.root_dir.join(image_gc::KEPT_FILE),
+            root: host.settings.root_dir.clone(),
         }
     }
 }
@@ -59,6 +59,7 @@ impl From<&Host> for log_rotation::Inputs {
             pod_logs_dir: host.settings.pod_logs_dir.clone(),
             bytes_max: host.settings.log_bytes_max,
             files_max: host.settings.log_files_max,
+            changes: host.sender.changes(),
         }
     }
 }
@@ -76,6 +77,7 @@ impl From<&Host> for node_status::Inputs {
             csi: host.volumes.csi.clone(),
             iscsi: host.volumes.iscsi.clone(),
             external_cloud: host.config.external_cloud,
+            listed_at: None,
             address: host
                 .config
                 .node_ips
@@ -102,11 +104,8 @@ impl From<&Host> for shutdown::Inputs {
 
 impl From<&Host> for plugins::Inputs {
     fn from(host: &Host) -> Self {
-        Self {
-            claims: host.claims.clone(),
-            devices: host.devices.clone(),
-            csi_drivers: host.volumes.csi.drivers.clone(),
-        }
+        let csi_drivers = host.volumes.csi.drivers.clone();
+        Self::new(host.claims.clone(), host.devices.clone(), csi_drivers, &host.node)
     }
 }
 
@@ -138,6 +137,7 @@ impl From<&Host> for pod_resources::Inputs {
             devices: host.devices.clone(),
             claims: host.claims.clone(),
             cpus: host.cpus.clone(),
+            metrics: host.metrics.clone(),
         }
     }
 }

@@ -1,50 +1,120 @@
 //! Serves the pod resources API on `<root-dir>/pod-resources/kubelet.sock`.
 
 use crate::pods::ListPods;
+use crate::resources::activity::{self, Labels};
 use crate::resources::cpus::Cpus;
 use crate::resources::devices::claims::{Claims, Prepared};
 use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::metrics::{BareCounter, Metrics};
 use crate::resources::placement::{self, Placements};
 use crate::rules::placement::devices::Devices;
 use crate::rules::placement::memory::Block;
 use crate::rules::pod;
+use crate::settings::limits;
 use crate::system::numa::NodeSet;
 use crate::system::socket;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use keelson_proto::podresources::v1 as pb;
+use parking_lot::Mutex;
 use pb::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
+use prometheus_client::metrics::counter::Counter;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 use tonic::{Request, Response, Status, transport::Server};
+
+const METRICS: &str = "kubelet_pod_resources_endpoint";
 
 /// The owners of the resources that pods hold.
 pub(crate) struct Inputs {
     pub devices: Arc<DevicePlugins>,
     pub claims: Claims,
     pub cpus: Option<Arc<Cpus>>,
+    pub metrics: Metrics,
 }
 
 struct Lister {
     inputs: Inputs,
     placements: Arc<Placements>,
     pods: Arc<dyn ListPods>,
+    requests: Family<Labels, Counter>,
+    list: Method,
+    get: Method,
+    get_allocatable: Method,
+}
+
+/// The counters of one method.
+struct Method {
+    requests: Family<Labels, BareCounter>,
+    errors: Family<Labels, BareCounter>,
+}
+
+impl Method {
+    fn register(registry: &Registry, name: &str) -> Self {
+        let [requests, errors] = ["requests", "errors"].map(|what| {
+            let family = Family::default();
+            let help = format!("Pod resources API: {what} of {name}");
+            registry.register(&format!("{METRICS}_{what}_{name}"), &help, family.clone());
+            family
+        });
+        Self { requests, errors }
+    }
+}
+
+/// Limits the requests of all clients together. Each reads the files of every pod.
+struct RateLimit {
+    /// When the whole burst is available again.
+    refilled: Instant,
+}
+
+impl RateLimit {
+    fn take(&mut self, now: Instant) -> Result<(), Status> {
+        let refilled = self.refilled.max(now) + limits::POD_RESOURCES_INTERVAL;
+        if refilled > now + limits::POD_RESOURCES_INTERVAL * limits::POD_RESOURCES_BURST {
+            return Err(Status::resource_exhausted("rejected by rate limit"));
+        }
+        self.refilled = refilled;
+        Ok(())
+    }
 }
 
 /// Starts the server.
 pub(crate) fn serve(inputs: Inputs, placements: Arc<Placements>, pods: Arc<dyn ListPods>) -> io::Result<()> {
-    let directory = placements.root.join("pod-resources");
-    socket::serve(
-        &directory,
-        Server::builder().add_service(PodResourcesListerServer::new(Lister {
-            inputs,
-            placements,
-            pods,
-        })),
-    )
+    let (directory, registry) = (placements.root.join("pod-resources"), inputs.metrics.registry());
+    let lister = Lister {
+        inputs,
+        placements,
+        pods,
+        requests: Family::default(),
+        list: Method::register(&registry, "list"),
+        get: Method::register(&registry, "get"),
+        get_allocatable: Method::register(&registry, "get_allocatable"),
+    };
+    let help = "Pod resources API: all requests";
+    registry.register(&format!("{METRICS}_requests"), help, lister.requests.clone());
+    let limit = Arc::new(Mutex::new(RateLimit {
+        refilled: Instant::now(),
+    }));
+    let admit = move |request| limit.lock().take(Instant::now()).map(|()| request);
+    let service = PodResourcesListerServer::with_interceptor(lister, admit);
+    socket::serve(&directory, Server::builder().add_service(service))
 }
 
 impl Lister {
+    /// Counts a request, and its failure.
+    fn respond<T>(&self, method: &Method, result: Result<T, Status>) -> Result<Response<T>, Status> {
+        let labels = activity::labels(&[("server_api_version", "v1")]);
+        self.requests.get_or_create(&labels).inc();
+        method.requests.get_or_create(&labels).0.inc();
+        if result.is_err() {
+            method.errors.get_or_create(&labels).0.inc();
+        }
+        result.map(Response::new)
+    }
+
     fn active(&self) -> impl Iterator<Item = Arc<Pod>> {
         self.pods
             .list()
@@ -148,11 +218,9 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        let pod_resources = self
-            .active()
-            .map(|pod| self.describe(&pod))
-            .collect::<io::Result<_>>()?;
-        Ok(Response::new(pb::ListPodResourcesResponse { pod_resources }))
+        let all: io::Result<_> = self.active().map(|pod| self.describe(&pod)).collect();
+        let response = all.map(|pod_resources| pb::ListPodResourcesResponse { pod_resources });
+        self.respond(&self.list, response.map_err(Status::from))
     }
 
     async fn get(
@@ -168,10 +236,12 @@ impl PodResourcesLister for Lister {
             .find(|pod| pod::name(pod) == pod_name && pod::namespace(pod) == pod_namespace);
         let found = found.ok_or_else(|| {
             Status::not_found(format!("pod {pod_name} in namespace {pod_namespace} not found"))
-        })?;
-        Ok(Response::new(pb::GetPodResourcesResponse {
-            pod_resources: Some(self.describe(&found)?),
-        }))
+        });
+        let response = found.and_then(|pod| {
+            let pod_resources = Some(self.describe(&pod)?);
+            Ok(pb::GetPodResourcesResponse { pod_resources })
+        });
+        self.respond(&self.get, response)
     }
 
     async fn get_allocatable_resources(
@@ -198,7 +268,7 @@ impl PodResourcesLister for Lister {
             .flat_map(|cpus| cpus.policy.allocatable())
             .map(i64::from)
             .collect();
-        Ok(Response::new(pb::AllocatableResourcesResponse {
+        let response = pb::AllocatableResourcesResponse {
             devices: allocatable,
             cpu_ids,
             memory: blocks
@@ -206,6 +276,23 @@ impl PodResourcesLister for Lister {
                 .filter(|block| block.bytes > 0)
                 .map(memory)
                 .collect(),
-        }))
+        };
+        self.respond(&self.get_allocatable, Ok(response))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admits_a_burst_and_then_a_steady_rate() {
+        let start = Instant::now();
+        let mut limit = RateLimit { refilled: start };
+        let mut admitted = |after_ms| {
+            let now = start + std::time::Duration::from_millis(after_ms);
+            (0..100).filter(|_| limit.take(now).is_ok()).count()
+        };
+        assert_eq!([0, 9, 30, 60_000].map(&mut admitted), [10, 0, 3, 10]);
     }
 }

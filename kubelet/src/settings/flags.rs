@@ -17,7 +17,7 @@ pub struct Flags {
     /// Directory of drop-in configuration files (*.conf), merged in name order.
     #[arg(long)]
     pub config_dir: Option<PathBuf>,
-    /// Kubeconfig for connecting to the API server.
+    /// Kubeconfig for connecting to the API server. Without it, only static pods run.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// Kubeconfig used to request a client certificate when --kubeconfig does not exist.

@@ -62,6 +62,15 @@ pub(crate) const ORPHAN_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const HANDOVER_RETRY: Duration = Duration::from_millis(500);
 /// The first pause of garbage collection. It doubles up to [`GC_PERIOD`], while volume and device drivers register again.
 pub(crate) const GC_FIRST_PAUSE: Duration = Duration::from_secs(4);
+/// How often a loop that follows events plans again without one.
+pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(300);
+/// How long a static pod outlives the last valid version of its manifest, which may be half written.
+pub(crate) const INVALID_MANIFEST_GRACE: Duration = Duration::from_secs(15);
+/// The deadline of a request for the Node or its Lease. The next attempt may reach a healthy API server.
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between two requests to the pod resources socket, and how many may come without one.
+pub(crate) const POD_RESOURCES_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const POD_RESOURCES_BURST: u32 = 10;
 /// How often garbage is looked for.
 pub const GC_PERIOD: Duration = Duration::from_secs(60);
 /// Sockets of plugins that are followed, and directories they are looked for in.

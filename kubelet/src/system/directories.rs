@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::net::unix::pipe::Receiver;
 
-/// The polling interval for a directory that cannot be watched; upstream's 20 s.
+/// How often a directory is read without an event. inotify misses renamed directories, mounts and the targets of links.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Changes from now on; none where a directory cannot be watched (it may not exist yet).
@@ -18,10 +18,10 @@ pub fn watch<P: AsRef<Path>>(directories: &[P], flags: AddWatchFlags) -> Option<
     Receiver::from_owned_fd_unchecked(OwnedFd::from(inotify)).ok()
 }
 
-/// Waits for a change, or for the polling interval if there is no watch.
+/// Waits for a change, at most for the polling interval.
 pub async fn changed(watch: Option<Receiver>) {
-    match watch {
-        Some(watch) if watch.readable().await.is_ok() => {}
-        _ => tokio::time::sleep(POLL_INTERVAL).await,
+    tokio::select! {
+        Some(()) = async { watch.as_ref()?.readable().await.ok() } => {}
+        () = tokio::time::sleep(POLL_INTERVAL) => {}
     }
 }

@@ -70,9 +70,9 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
         limits_checked_at: Duration::ZERO,
         announced_at: None,
         reserve: Reserve::default(),
+        has_candidates: false,
+        reclaimed: None,
     };
-    // The workers have yet to find the pods that ended while the kubelet was down.
-    evictor.pace.note_removal(Duration::ZERO);
     loop {
         let pause = evictor.round().await.unwrap_or_else(|status| {
             tracing::warn!(error = %cri::describe(&status), "cannot read resource usage; skipping eviction");
@@ -99,6 +99,16 @@ struct Evictor {
     /// The time of the last `EvictionThresholdMet` event.
     announced_at: Option<Duration>,
     reserve: Reserve,
+    /// Whether an evictable pod ran when this round began. None does until the API server has listed the pods.
+    has_candidates: bool,
+    /// The last attempt to free disk space, until another one could find more.
+    reclaimed: Option<Reclaimed>,
+}
+
+struct Reclaimed {
+    at: Duration,
+    parts: Parts,
+    outcome: reclaim::Outcome,
 }
 
 impl Evictor {
@@ -127,8 +137,16 @@ impl Evictor {
             self.limits_checked_at = now;
             self.enforce_limits().await?;
         }
+        let parts = self.directories.parts(&deficits);
+        self.reclaimed.take_if(|last| {
+            !last.outcome.is_empty() || last.parts != parts || now - last.at >= limits::EVICTION_INTERVAL
+        });
         let mut awaits_figures = false;
         for deficit in deficits {
+            self.announce(&deficit);
+            if deficit.shortage.signal.is_disk() && self.reclaimed.is_none() {
+                self.reclaim(parts).await;
+            }
             awaits_figures |= self.relieve(&deficit).await? == Some(Step::AwaitFigures);
         }
         if awaits_figures {
@@ -162,18 +180,26 @@ impl Evictor {
             .find(|fresh| key(fresh) == key(deficit))
     }
 
-    /// Takes the next step against a deficit, unless that has ended.
-    async fn relieve(&mut self, deficit: &Deficit) -> Result<Option<Step>, tonic::Status> {
-        self.announce(deficit);
-        let parts = self.directories.parts(deficit);
-        let reclaimed = reclaim::run(&self.inputs, &*self.pods, parts).await;
-        if reclaimed.had_dead_pods {
+    /// Removes what is unused of `parts`, once for all deficits of a round.
+    async fn reclaim(&mut self, parts: Parts) {
+        let at = self.now();
+        let outcome = reclaim::run(&self.inputs, &*self.pods, parts).await;
+        if outcome.had_dead_pods {
             self.reserve.release_half_if_full(&self.directories.layers);
         }
-        if reclaimed.had_dead_pods || reclaimed.removed_images {
+        if !outcome.is_empty() {
             let now = self.now();
             self.pace.note_removal(now);
         }
+        self.reclaimed = Some(Reclaimed { at, parts, outcome });
+    }
+
+    /// Takes the next step against a deficit, unless that has ended.
+    async fn relieve(&mut self, deficit: &Deficit) -> Result<Option<Step>, tonic::Status> {
+        if !self.has_candidates {
+            return Ok(None);
+        }
+        let parts = self.directories.parts(std::slice::from_ref(deficit));
         let samples = usage::samples(&self.inputs.cri).await?;
         let Some(deficit) = self.observe_again(deficit) else {
             return Ok(None);
@@ -218,10 +244,8 @@ impl Evictor {
         let (cgroups, settings) = (&self.inputs.cgroups, &self.inputs.settings);
         let consumers =
             usage::consumers(cgroups, settings, self.candidates(), samples, short, parts.layers).await?;
-        let images = match parts.images {
-            true => image_gc::held(&self.inputs.images, &*self.pods).await?,
-            false => Vec::new(),
-        };
+        let last = self.reclaimed.as_ref().filter(|_| parts.images);
+        let images = last.map(|last| last.outcome.held.clone()).unwrap_or_default();
         // Walking the volumes can take long.
         let Some(deficit) = self.observe_again(deficit) else {
             return Ok(());

@@ -7,6 +7,7 @@ use crate::rules::eviction::pressure::{Deficit, Scope};
 use crate::rules::eviction::rank::Parts;
 use crate::settings::thresholds::{Left, Signal};
 use crate::system::machine;
+use keelson_proto::cri::v1::FilesystemUsage;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -30,15 +31,18 @@ impl Directories {
         }
     }
 
-    /// Asks the runtime where the writable layers are. CRI-O can keep them apart from the images.
+    /// Asks the runtime where the images and the writable layers are. CRI-O can keep them apart.
     pub(crate) async fn locate_layers(&mut self, cri: &Cri) -> Result<(), tonic::Status> {
-        let reported = cri.image_fs_info().await?.container_filesystems;
-        let mut paths = reported
-            .into_iter()
-            .filter_map(|usage| Some(PathBuf::from(usage.fs_id?.mountpoint)));
-        if let Some(path) = paths.find(|path| path.exists()) {
-            self.layers = path;
-        }
+        let info = cri.image_fs_info().await?;
+        let first = |reported: Vec<FilesystemUsage>| {
+            let mut paths = reported
+                .into_iter()
+                .filter_map(|usage| Some(PathBuf::from(usage.fs_id?.mountpoint)));
+            paths.find(|path| path.exists())
+        };
+        // The runtime may not have answered when the kubelet started.
+        self.images = first(info.image_filesystems).unwrap_or_else(|| self.images.clone());
+        self.layers = first(info.container_filesystems).unwrap_or_else(|| self.images.clone());
         Ok(())
     }
 
@@ -71,11 +75,11 @@ impl Directories {
         }
     }
 
-    /// The files whose removal would reduce a deficit.
-    pub(super) fn parts(&self, deficit: &Deficit) -> Parts {
+    /// The files whose removal would reduce one of the deficits.
+    pub(super) fn parts(&self, deficits: &[Deficit]) -> Parts {
         let counts = |directory: &Path| {
-            self.short_of(deficit)
-                .is_some_and(|short| share_space(short, directory))
+            let mut short = deficits.iter().filter_map(|deficit| self.short_of(deficit));
+            short.any(|short| share_space(short, directory))
         };
         Parts {
             images: counts(&self.images),

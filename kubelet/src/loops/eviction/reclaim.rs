@@ -4,6 +4,7 @@ use super::Inputs;
 use crate::loops::{garbage, image_gc};
 use crate::pods::EvictPods;
 use crate::resources::cri;
+use crate::rules::eviction::choice::HeldImage;
 use crate::rules::eviction::rank::Parts;
 use crate::rules::pod;
 use crate::rules::runtime::labels;
@@ -20,6 +21,16 @@ pub(super) struct Outcome {
     /// Pods that have stopped or are gone still had containers or logs.
     pub had_dead_pods: bool,
     pub removed_images: bool,
+    pub has_failed: bool,
+    /// The images that remain because pods use them.
+    pub held: Vec<HeldImage>,
+}
+
+impl Outcome {
+    /// Whether nothing was left to remove.
+    pub(super) fn is_empty(&self) -> bool {
+        !self.had_dead_pods && !self.removed_images && !self.has_failed
+    }
 }
 
 /// Removes what is unused of `parts`. Does not wait for the pods' workers.
@@ -29,13 +40,19 @@ pub(super) async fn run(inputs: &Inputs, pods: &dyn EvictPods, parts: Parts) -> 
     if parts.layers || parts.logs || parts.images {
         match remove_dead_pods(inputs, pods).await {
             Ok(found) => outcome.had_dead_pods = found,
-            Err(status) => tracing::warn!(error = %cri::describe(&status), "failed to list dead containers"),
+            Err(status) => {
+                tracing::warn!(error = %cri::describe(&status), "failed to list dead containers");
+                outcome.has_failed = true;
+            }
         }
     }
     if parts.images {
         match image_gc::free_all(&inputs.images, pods).await {
-            Ok(bytes) => outcome.removed_images = bytes > 0,
-            Err(status) => tracing::warn!(error = %cri::describe(&status), "failed to remove unused images"),
+            Ok((bytes, held)) => (outcome.removed_images, outcome.held) = (bytes > 0, held),
+            Err(status) => {
+                tracing::warn!(error = %cri::describe(&status), "failed to remove unused images");
+                outcome.has_failed = true;
+            }
         }
     }
     outcome
@@ -44,11 +61,9 @@ pub(super) async fn run(inputs: &Inputs, pods: &dyn EvictPods, parts: Parts) -> 
 /// Returns whether there were any.
 async fn remove_dead_pods(inputs: &Inputs, pods: &dyn EvictPods) -> Result<bool, tonic::Status> {
     let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
-    let owners = sandboxes
-        .into_iter()
-        .filter_map(|mut one| one.labels.remove(labels::POD_UID));
-    let mut with_files: HashSet<String> = owners.collect();
-    let has_orphans = !with_files.is_subset(&pods.uids());
+    let owners = sandboxes.iter().filter_map(|one| one.labels.get(labels::POD_UID));
+    let mut with_files: HashSet<String> = owners.cloned().collect();
+    let has_orphans = pods.uids().is_some_and(|live| !with_files.is_subset(&live));
     let logs = removal::log_directories(&inputs.settings.pod_logs_dir);
     with_files.extend(logs.into_iter().map(|(uid, _)| uid));
     let uids = |pods: Vec<Arc<Pod>>| -> HashSet<String> {
@@ -59,7 +74,7 @@ async fn remove_dead_pods(inputs: &Inputs, pods: &dyn EvictPods) -> Result<bool,
     // A sandbox that cannot be stopped must not hold up eviction.
     let collected = tokio::time::timeout(
         limits::EVICTION_INTERVAL,
-        garbage::collect_containers(&inputs.cri, pods),
+        garbage::collect_containers(&inputs.cri, pods, &sandboxes),
     );
     if !matches!(collected.await, Ok(Ok(_))) {
         tracing::warn!("container garbage collection failed or timed out under disk pressure");

@@ -50,9 +50,12 @@ impl Evictor {
     pub(super) fn follow_victims(&mut self) {
         let (now, running) = (self.now(), self.pods.running());
         let uids = HashSet::from_iter(running.iter().map(|pod| pod::uid(pod).to_owned()));
-        if !self.running.is_subset(&uids) {
+        // The first pods' workers have yet to find out which of them ended while the kubelet was down.
+        if !self.running.is_subset(&uids) || !self.has_candidates {
             self.pace.note_removal(now);
         }
+        self.has_candidates = running.iter().any(|pod| rank::may_go(pod));
+        self.reclaimed.take_if(|_| self.running != uids);
         self.running = uids;
         if self.pace.has_late_victim(now) {
             self.reserve.release();
@@ -87,6 +90,7 @@ impl Evictor {
         drop(releases);
         if let Some(uid) = released {
             self.releases.remove(&uid);
+            self.reclaimed = None;
             let now = self.now();
             self.pace.note_release(&uid, now);
         }

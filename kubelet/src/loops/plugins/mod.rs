@@ -9,6 +9,8 @@ use crate::resources::volumes::csi::Drivers;
 use crate::resources::volumes::csi::drivers::Registration;
 use crate::settings::limits;
 use crate::system::directories;
+use k8s_openapi::api::core::v1::Node;
+use keelson_client::Informer;
 use nix::sys::inotify::AddWatchFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,6 +18,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 /// Pauses after a failed registration; a plugin binds its socket a moment before it answers.
@@ -38,15 +41,47 @@ pub(crate) struct Inputs {
     pub claims: Claims,
     pub devices: Arc<DevicePlugins>,
     pub csi_drivers: Arc<Drivers>,
+    /// Whether the API server has shown this node's object.
+    has_node: watch::Receiver<bool>,
+}
+
+impl Inputs {
+    pub(crate) fn new(
+        claims: Claims,
+        devices: Arc<DevicePlugins>,
+        csi_drivers: Arc<Drivers>,
+        node: &Informer<Node>,
+    ) -> Self {
+        let (seen, has_node) = watch::channel(false);
+        node.on(move |_| _ = seen.send_replace(true));
+        Self {
+            claims,
+            devices,
+            csi_drivers,
+            has_node,
+        }
+    }
+
+    /// CSI drivers are published in the Node, and a driver's registrar exits when it is told of a failure.
+    async fn wait_for_node(&self) {
+        // The sender lives as long as the informer.
+        let _ = self.has_node.clone().wait_for(|has_node| *has_node).await;
+    }
+}
+
+async fn create_csi_node(inputs: Inputs) {
+    inputs.wait_for_node().await;
+    let mut pause = RETRY_MIN;
+    while let Err(error) = inputs.csi_drivers.ensure_csi_node().await {
+        tracing::warn!(%error, "failed to create the CSINode; retrying");
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY_MAX);
+    }
 }
 
 /// Registers and unregisters plugins as their sockets come and go.
 pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
-    if let Err(error) = inputs.csi_drivers.ensure_csi_node().await {
-        tracing::warn!(%error,
-            "failed to create the CSINode; retrying when a driver registers"
-        );
-    }
+    tokio::spawn(create_csi_node(inputs.clone()));
     let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
     let mut last: Registration = 0;
     loop {
@@ -58,13 +93,17 @@ pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
         let watch = directories::watch(&directories, flags);
         let found = sockets_in(&directories);
         plugins.retain(|socket, plugin| {
-            let stays = found.contains(socket);
+            // The listing is incomplete while the kubelet is out of file descriptors.
+            let stays = socket_at(socket.0.clone()).as_ref() == Some(socket);
             if !stays {
                 end(plugin, &inputs);
             }
             stays
         });
         for socket in found {
+            if plugins.len() >= limits::PLUGINS_MAX {
+                break;
+            }
             plugins.entry(socket).or_insert_with_key(|socket| {
                 last += 1;
                 begin(last, socket.0.clone(), &inputs)
@@ -133,13 +172,18 @@ fn sockets_in(directories: &[PathBuf]) -> BTreeSet<Socket> {
     let entries = directories
         .iter()
         .flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten());
-    let socket = |entry: fs::DirEntry| {
-        let meta = entry.metadata().ok()?;
-        let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-        (meta.file_type().is_socket() && !hidden)
-            .then(|| (entry.path(), meta.ino(), meta.mtime(), meta.mtime_nsec()))
-    };
-    entries.filter_map(socket).take(limits::PLUGINS_MAX).collect()
+    let visible = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    visible
+        .filter_map(|entry| socket_at(entry.path()))
+        .take(limits::PLUGINS_MAX)
+        .collect()
+}
+
+fn socket_at(path: PathBuf) -> Option<Socket> {
+    let meta = fs::symlink_metadata(&path)
+        .ok()
+        .filter(|meta| meta.file_type().is_socket())?;
+    Some((path, meta.ino(), meta.mtime(), meta.mtime_nsec()))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The registration handshake with CSI, DRA and device plugins.
 
 use super::Inputs;
-use crate::resources::cri;
-use crate::resources::volumes::csi::drivers::Registration;
+use crate::resources::volumes::csi::{self, drivers::Registration};
+use crate::resources::{cri, devices};
 use crate::system::socket;
 use keelson_proto::pluginregistration::v1::{
     InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient,
@@ -22,12 +22,19 @@ pub(super) enum Error {
         socket: PathBuf,
         status: tonic::Status,
     },
-    #[error("no handler registered for plugin type: {0}")]
-    UnknownType(String),
-    #[error(transparent)]
-    Csi(#[from] crate::resources::volumes::csi::Error),
-    #[error(transparent)]
-    Device(#[from] crate::resources::devices::Error),
+    #[error("no handler registered for plugin type: {0} at socket {socket}", socket = .1.display())]
+    UnknownType(String, PathBuf),
+    #[error("plugin {step} failed with err: {0}", step = step(matches!(.0, csi::Error::Invalid { .. })))]
+    Csi(#[from] csi::Error),
+    #[error(
+        "plugin {step} failed with err: {0}",
+        step = step(matches!(.0, devices::Error::Version(_) | devices::Error::ResourceName(_)))
+    )]
+    Device(#[from] devices::Error),
+}
+
+fn step(is_invalid: bool) -> &'static str {
+    if is_invalid { "validation" } else { "registration" }
 }
 
 /// Registers the plugin at a socket. For a CSI driver, sets `name` as soon as it is known.
@@ -51,6 +58,7 @@ pub(super) async fn register(
             // A plugin that answers another name the next time is not the one of this socket any more.
             let name = name.get_or_init(|| info.name.clone());
             let endpoint = endpoint(&info, socket);
+            inputs.wait_for_node().await;
             inputs
                 .csi_drivers
                 .add(registration, name, &endpoint, &info.supported_versions)
@@ -71,7 +79,7 @@ pub(super) async fn register(
             .connect(&info.name, endpoint(&info, socket), &info.supported_versions)
             .await
             .map_err(Error::from),
-        other => Err(Error::UnknownType(other.into())),
+        other => Err(Error::UnknownType(other.into(), socket.into())),
     };
     let error = outcome.as_ref().err().map(Error::to_string).unwrap_or_default();
     let status = RegistrationStatus {

@@ -1,5 +1,6 @@
 //! Delays and detects a shutdown through systemd-logind, using `systemd-inhibit` and `busctl`.
 
+use crate::settings::limits;
 use crate::system::program;
 use std::process::Stdio;
 use std::time::Duration;
@@ -118,7 +119,10 @@ impl Monitor {
     /// Waits until a shutdown has begun, or until none is in progress.
     pub(super) async fn wait_for(&mut self, shutting_down: bool) -> Result<(), Error> {
         while is_shutting_down().await? != shutting_down {
-            self.messages.next_line().await?.ok_or(Error::Exited("busctl"))?;
+            // A missed signal must not leave the node refusing pods after a shutdown was cancelled.
+            if let Ok(line) = tokio::time::timeout(limits::RESYNC_PERIOD, self.messages.next_line()).await {
+                line?.ok_or(Error::Exited("busctl"))?;
+            }
         }
         Ok(())
     }

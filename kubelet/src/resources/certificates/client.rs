@@ -5,7 +5,7 @@
 use super::{Life, Purpose, Remaining, wait_until};
 use crate::resources::certificates::self_signed::write_private;
 use crate::resources::metrics::BareCounter;
-use crate::settings::Config;
+use crate::settings::{Config, limits};
 use anyhow::{Context, bail};
 use jiff::Timestamp;
 use keelson_base::clock::sleep_on_both_clocks;
@@ -21,6 +21,7 @@ const CLIENT: Purpose = Purpose {
     usage: "client auth",
     files: "kubelet-client",
 };
+const BOOTSTRAP_AGENT: &str = "kubelet-bootstrap";
 const RETRY: Duration = Duration::from_secs(5);
 
 const REPAIR: &str =
@@ -28,19 +29,26 @@ const REPAIR: &str =
 
 /// Makes sure that `--kubeconfig` exists and works, by bootstrap if need be.
 pub async fn ensure(config: &Config) -> anyhow::Result<()> {
+    match needed_bootstrap(config)? {
+        Some(files) => run_bootstrap(config, files).await,
+        None => Ok(()),
+    }
+}
+
+/// The bootstrap kubeconfig and the one to write, if a certificate has to be requested.
+pub(crate) fn needed_bootstrap(config: &Config) -> anyhow::Result<Option<(&Path, &Path)>> {
     let Some(kubeconfig) = &config.kubeconfig else {
-        return Ok(());
+        return Ok(None);
     };
-    let problem = match check(kubeconfig, Timestamp::now()) {
-        Ok(()) => return Ok(()),
-        Err(problem) => problem,
+    let Err(problem) = check(kubeconfig, Timestamp::now()) else {
+        return Ok(None);
     };
     let Some(bootstrap) = &config.bootstrap_kubeconfig else {
         // The clients follow the certificate's file, so the kubelet recovers when it is replaced.
         if matches!(problem, Unusable::Expired(..)) {
             tracing::error!("{problem}");
         }
-        return Ok(());
+        return Ok(None);
     };
     if !bootstrap.exists() {
         bail!(
@@ -48,10 +56,18 @@ pub async fn ensure(config: &Config) -> anyhow::Result<()> {
             bootstrap.display()
         );
     }
+    Ok(Some((bootstrap, kubeconfig)))
+}
+
+/// Requests a certificate until it is signed, and writes the kubeconfig.
+pub(crate) async fn run_bootstrap(
+    config: &Config,
+    (bootstrap, kubeconfig): (&Path, &Path),
+) -> anyhow::Result<()> {
     tracing::info!(node = %config.node_name, "requesting a client certificate with the bootstrap kubeconfig");
     loop {
         let attempt = async {
-            let client = keelson_client::connect(Some(bootstrap), "kubelet-bootstrap").await?;
+            let client = keelson_client::connect(Some(bootstrap), BOOTSTRAP_AGENT).await?;
             let pem = CLIENT.request(&client, &config.node_name, Vec::new()).await?;
             CLIENT.store(&config.cert_dir, &pem, Timestamp::now())
         };
@@ -67,14 +83,15 @@ pub async fn ensure(config: &Config) -> anyhow::Result<()> {
 
 /// Renews the certificate before each expiry.
 pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
-    renew_with_metrics(client, cert_dir, node, Registry::default()).await;
+    renew_with_metrics(client, cert_dir, node, None, Registry::default()).await;
 }
 
-/// As [`renew`], and exports the time left and the failures.
+/// As [`renew`], and exports the time left and the failures. After an expiry it uses the bootstrap kubeconfig, if that exists.
 pub(crate) async fn renew_with_metrics(
     client: kube::Client,
     cert_dir: PathBuf,
     node: String,
+    bootstrap: Option<PathBuf>,
     registry: Registry,
 ) {
     let current = CLIENT.current(&cert_dir);
@@ -90,11 +107,23 @@ pub(crate) async fn renew_with_metrics(
         failures.clone(),
     );
     loop {
-        let Some(life) = Life::read(&current) else {
-            return;
+        // The file is read again and again, because an operator may replace it.
+        let life = Life::read(&current);
+        let wait = life.map_or(limits::RESYNC_PERIOD, |life| {
+            wait_until(life.renewal_due(), Timestamp::now())
+        });
+        let Some(life) = life.filter(|_| wait.is_zero()) else {
+            sleep_on_both_clocks(wait.min(limits::RESYNC_PERIOD)).await;
+            continue;
         };
-        sleep_on_both_clocks(wait_until(life.renewal_due(), Timestamp::now())).await;
         let renewed = async {
+            let client = match bootstrap
+                .as_deref()
+                .filter(|file| life.until <= Timestamp::now() && file.exists())
+            {
+                Some(file) => keelson_client::connect(Some(file), BOOTSTRAP_AGENT).await?,
+                None => client.clone(),
+            };
             let pem = CLIENT.request(&client, &node, Vec::new()).await?;
             CLIENT.store(&cert_dir, &pem, Timestamp::now())
         };
@@ -279,5 +308,20 @@ mod tests {
             let error = ensure(&config).await.unwrap_err().to_string();
             assert!(error.contains(&expected), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn refuses_a_certificate_for_another_key() {
+        let signer = Signer::new(3600 * SECOND, false);
+        signer.swaps_key.store(true, std::sync::atomic::Ordering::Relaxed);
+        let issued = CLIENT.request(&signer.client(), "n1", Vec::new()).await;
+        assert!(issued.is_err_and(|error| error.to_string().contains("unusable certificate")));
+    }
+
+    #[tokio::test]
+    async fn renewal_outlasts_a_missing_certificate() {
+        let (dir, signer) = (tempfile::tempdir().unwrap(), Signer::new(SECOND, false));
+        let renewing = renew(signer.client(), dir.path().to_owned(), "n1".to_owned());
+        assert!(futures::FutureExt::now_or_never(renewing).is_none());
     }
 }

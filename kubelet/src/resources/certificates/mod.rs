@@ -20,7 +20,8 @@ use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use rustls_pki_types::CertificateDer;
+use rcgen::PublicKeyData;
+use rustls_pki_types::{CertificateDer, pem::PemObject};
 use self_signed::write_private;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -95,6 +96,14 @@ impl Purpose {
         let cert = tokio::time::timeout(SIGNED_WITHIN, signed(api, &name))
             .await
             .with_context(|| format!("certificate signing request {name} was not signed in time"))??;
+        // A faulty signer must not replace a certificate that works.
+        let first = CertificateDer::from_pem_slice(cert.as_bytes()).ok();
+        let parsed = first.as_ref().and_then(|der| X509Certificate::from_der(der).ok());
+        if parsed.is_none_or(|(_, issued)| issued.public_key().raw != key.subject_public_key_info()) {
+            bail!(
+                "certificate signing request {name} has an unusable certificate: it is not for the requested key"
+            );
+        }
         Ok(format!("{cert}{}", keelson_base::tls::render_key(&key)))
     }
 }
@@ -131,6 +140,7 @@ async fn signed(api: Api<CertificateSigningRequest>, name: &str) -> anyhow::Resu
     while let Some(event) = events.next().await {
         let request = match event {
             Ok(watcher::Event::Apply(request) | watcher::Event::InitApply(request)) => request,
+            Ok(watcher::Event::Delete(_)) => bail!("certificate signing request {name} was deleted"),
             Ok(_) => continue,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "cannot watch the certificate signing request; retrying");

@@ -15,6 +15,7 @@ use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -26,6 +27,8 @@ pub(super) struct Signer {
     pub root: CertificateDer<'static>,
     life: Duration,
     refuse: bool,
+    /// Whether it certifies another key than the requested one.
+    pub swaps_key: AtomicBool,
     pub requests: parking_lot::Mutex<Vec<(Timestamp, Value)>>,
 }
 
@@ -39,6 +42,7 @@ impl Signer {
             ca: Issuer::new(params, key),
             life,
             refuse,
+            swaps_key: AtomicBool::new(false),
             requests: parking_lot::Mutex::default(),
         })
     }
@@ -94,7 +98,11 @@ impl Signer {
         .unwrap();
         let mut asked = CertificateSigningRequestParams::from_pem(&pem).unwrap();
         validity(&mut asked.params, Duration::ZERO, self.life);
-        let cert = asked.signed_by(&self.ca).unwrap().pem();
+        let cert = match self.swaps_key.load(Ordering::Relaxed) {
+            true => asked.params.signed_by(&KeyPair::generate().unwrap(), &self.ca),
+            false => asked.signed_by(&self.ca),
+        };
+        let cert = cert.unwrap().pem();
         json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": engine.encode(cert)})
     }
 }

@@ -249,7 +249,7 @@ mod tests {
 
     fn pod(resources: serde_json::Value) -> Pod {
         let mut container = serde_json::from_value(json!({"name": "c", "resources": resources})).unwrap();
-        crate::pods::static_pods::default_container(&mut container);
+        crate::pods::manifests::default_container(&mut container);
         Pod {
             spec: Some(PodSpec {
                 containers: vec![container],

@@ -41,7 +41,7 @@ pub const FIELDS: &[Setting] = &[
     field("eventBurst", RATE),
     field("eventRecordQPS", RATE),
     field("featureGates", "this kubelet has no switchable features"),
-    field("fileCheckFrequency", WATCHED),
+    field("fileCheckFrequency", "manifests are read when they change, and every 20 seconds"),
     field("hairpinMode", "the CNI plugin configures hairpin traffic"),
     field("httpCheckFrequency", URL),
     field("iptablesDropBit", IPTABLES),
