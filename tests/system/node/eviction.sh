@@ -23,7 +23,7 @@ evict_with() {
     { cat "$out/config.yaml"; echo "${1:-}"; } > "$dir/kubelet/config.yaml"
     signal KILL kubelet
     until_true "$limit" "the kubelet has stopped" test ! -e "/proc/$before"
-    until_true "$limit" "the kubelet is healthy" curl -sf --noproxy '*' http://127.0.0.1:10248/healthz
+    until_true "$limit" "the kubelet has its pods" curl -sf --noproxy '*' http://127.0.0.1:10248/readyz
     node_condition DiskPressure False
     node_condition MemoryPressure False
     kubectl create priorityclass important --value 1000000 --dry-run=client -o yaml | kubectl apply -f - > /dev/null

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Disturbs the runtime, the API server, the disk and the pod range of an isolated one-node cluster: pods and status catch up.
-# The steps in eviction.sh check which pods a shortage of disk or memory removes.
+# The steps in eviction.sh check which pods a shortage of disk or memory removes, and those in local.sh the work without the API.
 #   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
 # shellcheck disable=SC2317
 set -uo pipefail
@@ -16,6 +16,8 @@ shift
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$here/../../../target}/debug}
 dir=/run/cluster out=/run/out disk=/run/disk limit=${LIMIT_S:-180} poll=2
 export KUBECONFIG=$dir/admin.conf
+# shellcheck source=tests/system/node/local.sh
+. "$here/local.sh"
 restarts='{.status.containerStatuses[0].restartCount}'
 
 create() { kubectl create --validate=false -f - > /dev/null; }
@@ -150,5 +152,7 @@ node_returns_with_another_range() {
 [ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full finished_pods_are_removed_first \
     final_status_survives_an_outage useless_evictions_are_skipped reserved_memory_is_enforced \
     terminating_pod_is_evicted soft_eviction_waits_for_its_victim init_container_raises_the_storage_limit \
-    node_returns_with_another_range
+    manifests_are_read_without_events backup_of_a_manifest_is_ignored deleted_log_is_reopened summary_has_available_memory \
+    kubelet_starts_without_the_api_server standalone_kubelet_runs_static_pods \
+    static_pods_start_before_the_certificate_is_signed node_returns_with_another_range
 run_steps start_cluster "$@"
