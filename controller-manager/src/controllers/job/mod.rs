@@ -33,6 +33,7 @@ use self::indexes::Indexes;
 use self::tally::Tally;
 use crate::clock::Now;
 use crate::context::Context;
+use crate::owner::{Claimed, Dependent};
 use crate::pod_cache::CachedPod;
 use crate::refusals::{self, Refusals};
 use crate::{owner, pods, triggers};
@@ -102,27 +103,18 @@ impl Planner for Jobs {
         let uid = job.metadata.uid.as_deref().unwrap_or_default();
         let namespace = self.namespaces.get("", &key.namespace);
         // A terminating namespace deletes pods before Jobs and admits no replacement that a pod could wait for.
-        if finished(&job).is_some() || namespace.is_some_and(|n| n.metadata.deletion_timestamp.is_some()) {
+        if namespace.is_some_and(|n| n.metadata.deletion_timestamp.is_some()) {
             return vec![untrack_all(&self.pods.by_index(owner::INDEX, uid))];
         }
-        // A deleted Job releases no pod, but has to remove the finalizers of all.
-        let is_deleted = job.metadata.deletion_timestamp.is_some();
-        let candidates = owner::candidates(&self.pods, &key.namespace, uid);
-        let mut claimed = owner::claim(job.as_ref(), candidates, |pod| is_deleted || selects(&job, pod));
-        for adoption in claimed
-            .plan
-            .actions
-            .iter_mut()
-            .filter(|action| action.guard.is_some())
-        {
-            adoption.body["metadata"]["finalizers"] = json!([TRACKING]);
-        }
+        let claimed = claim(&job, owner::candidates(&self.pods, &key.namespace, uid));
         let mut backoff = Backoff::of(uid, earlier);
         let refusals = Refusals::new(failures, now.wall);
         let plans = owner::after_claims(vec![claimed.plan], refusals, || {
             reconcile(&job, &claimed.owned, &mut backoff, refusals, now.wall)
         });
-        self.backoffs.lock().insert(key.clone(), backoff);
+        if finished(&job).is_none() {
+            self.backoffs.lock().insert(key.clone(), backoff);
+        }
         plans
     }
 
@@ -142,6 +134,28 @@ impl Planner for Jobs {
     }
 }
 
+/// A finished or deleted Job neither adopts nor releases pods, but has to remove the finalizers of all its own.
+fn claim(job: &Job, candidates: Vec<Arc<CachedPod>>) -> Claimed<CachedPod> {
+    let is_over = finished(job).is_some() || job.metadata.deletion_timestamp.is_some();
+    let belongs = |pod: &CachedPod| {
+        if is_over {
+            pod.controller().is_some()
+        } else {
+            selects(job, pod)
+        }
+    };
+    let mut claimed = owner::claim(job, candidates, belongs);
+    for adoption in claimed
+        .plan
+        .actions
+        .iter_mut()
+        .filter(|action| action.guard.is_some())
+    {
+        adoption.body["metadata"]["finalizers"] = json!([TRACKING]);
+    }
+    claimed
+}
+
 fn is_managed_here(job: &Job) -> bool {
     let managed_by = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     managed_by.is_none_or(|name| name == "kubernetes.io/job-controller")
@@ -152,7 +166,6 @@ fn untrack_all(owned: &[Arc<CachedPod>]) -> Plan {
     refusals::all_patches(tracked.take(BURST).map(|pod| pod::untrack(pod)))
 }
 
-/// Plans an unfinished Job.
 fn reconcile(
     job: &Job,
     owned: &[Arc<CachedPod>],
@@ -160,8 +173,8 @@ fn reconcile(
     refusals: Refusals,
     now: Timestamp,
 ) -> Vec<Plan> {
-    let Some(spec) = &job.spec else {
-        return Vec::new();
+    let Some(spec) = job.spec.as_ref().filter(|_| finished(job).is_none()) else {
+        return vec![untrack_all(owned)];
     };
     let is_deleted = job.metadata.deletion_timestamp.is_some();
     let mut status = job.status.clone().unwrap_or_default();
@@ -169,7 +182,12 @@ fn reconcile(
     let outcome = progress::outcome(spec, &status, &tally, now);
     let releasable = tally.record(spec, outcome.as_ref(), is_deleted, &mut status);
     backoff.observe(spec, owned);
-    let mut plans = vec![refusals::all_patches(releasable.into_iter().map(pod::untrack))];
+    // The counts of a deleted Job are not worth holding up its deletion for.
+    let mut plans = vec![if is_deleted && refusals.any() {
+        untrack_all(owned)
+    } else {
+        refusals::all_patches(releasable.into_iter().map(pod::untrack))
+    }];
     match &outcome {
         None if is_deleted => {}
         None => plans.extend(scale::step(job, spec, &tally, backoff.delay(now), refusals, now)),

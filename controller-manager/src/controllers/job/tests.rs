@@ -71,9 +71,6 @@ fn despite(job: &Job, pods: &[Arc<CachedPod>], is_refused: impl Fn(&Action) -> b
 /// Plans until the status settles for these pods; the last plan's actions.
 fn settle(job: &mut Job, pods: &[Arc<CachedPod>]) -> Vec<Action> {
     for _ in 0..5 {
-        if finished(job).is_some() {
-            return Vec::new();
-        }
         let plan = decide(job, pods, 1000);
         match plan.status {
             Some(status) => job.status = Some(serde_json::from_value(status.body["status"].clone()).unwrap()),
@@ -269,9 +266,6 @@ impl Simulation {
 
     fn run(&mut self, exit: fn(i32, usize) -> Option<i32>) -> Value {
         for step in 0..100 {
-            if finished(&self.job).is_some() {
-                break;
-            }
             let pods: Vec<_> = self.pods.iter().cloned().map(cached).collect();
             let plan = decide(&self.job, &pods, 1000 + step);
             self.end_pods(exit);
@@ -594,4 +588,26 @@ fn starts_other_indexes_although_one_index_and_a_duplicate_are_refused() {
         .map(|a| &a.body["metadata"]["generateName"])
         .collect();
     assert_eq!(names, ["j-2-"]);
+}
+
+#[test]
+fn deleted_job_removes_finalizers_although_its_status_is_refused() {
+    let mut job = job(1, 1, "NonIndexed");
+    job.metadata.deletion_timestamp = Some(Time(at(900)));
+    let pods = [pod("a", "Succeeded", true, None)];
+    let actions = despite(&job, &pods, |action| action.target.kind == "Job");
+    assert_eq!(count(&actions, Verb::StrategicPatch), 1);
+}
+
+/// The orphan would be deleted with the Job.
+#[test]
+fn finished_job_adopts_no_pod() {
+    let orphan = tracked("a", json!({"labels": {"app": "a"}}), json!({}));
+    for (is_complete, adoptions) in [("False", 1), ("True", 0)] {
+        let job = object(json!({
+            "spec": {"selector": {"matchLabels": {"app": "a"}}},
+            "status": {"conditions": [{"type": "Complete", "status": is_complete}]},
+        }));
+        assert_eq!(claim(&job, vec![orphan.clone()]).plan.actions.len(), adoptions);
+    }
 }
