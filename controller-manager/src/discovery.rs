@@ -10,6 +10,8 @@ use kube::api::{Api, ApiResource, DynamicObject, PartialObjectMeta};
 use parking_lot::Mutex;
 use serde::Deserialize;
 
+use crate::requests;
+
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// One resource in the version its group prefers.
@@ -50,6 +52,11 @@ impl Resource {
         verbs.iter().all(|verb| self.verbs.iter().any(|v| v == verb))
     }
 
+    /// Whether a reference to `kind` means this resource. Upstream also accepts a kind in lower case.
+    pub fn has_kind(&self, kind: &str) -> bool {
+        self.kind == kind || self.kind.to_lowercase() == kind
+    }
+
     /// "apps/v1" or "v1".
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
@@ -87,6 +94,11 @@ impl Resource {
     }
 }
 
+/// The group of "apps/v1", which is empty for "v1".
+pub fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
 /// The result of discovery.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
@@ -98,6 +110,8 @@ pub struct Found {
 
 #[derive(Deserialize)]
 struct GroupList {
+    #[serde(default)]
+    kind: String,
     #[serde(default)]
     items: Vec<Group>,
 }
@@ -138,6 +152,7 @@ struct Listed {
 
 #[derive(Deserialize)]
 struct Kind {
+    #[serde(default)]
     kind: String,
 }
 
@@ -146,17 +161,17 @@ struct Kind {
 pub struct Cached(Mutex<Option<(Instant, Found)>>);
 
 impl Cached {
-    /// The first served resource that `is_wanted` accepts.
+    /// The first resource of `group` that `is_wanted` accepts. If the group's server is unavailable, that is an error
+    /// and not `None`.
     pub async fn find(
         &self,
         client: &Client,
+        group: &str,
         is_wanted: impl Fn(&Resource) -> bool,
     ) -> Result<Option<Resource>, kube::Error> {
         let search = |found: &Found| {
-            found
-                .resources
-                .iter()
-                .find(|resource| is_wanted(resource))
+            let mut all = found.resources.iter();
+            all.find(|resource| resource.group == group && is_wanted(resource))
                 .cloned()
         };
         if let Some((read_at, found)) = &*self.0.lock()
@@ -167,7 +182,17 @@ impl Cached {
         }
         let found = fetch(client).await?;
         let resource = search(&found);
+        let failed = found
+            .failed
+            .iter()
+            .find(|version| group_of(version) == group)
+            .cloned();
         *self.0.lock() = Some((Instant::now(), found));
+        if let (None, Some(version)) = (&resource, failed) {
+            let message = format!("unable to retrieve the complete list of server APIs: {version}");
+            let status = kube::core::Status::failure(&message, "ServiceUnavailable").with_code(503);
+            return Err(kube::Error::Api(status.boxed()));
+        }
         Ok(resource)
     }
 }
@@ -176,17 +201,11 @@ impl Cached {
 pub async fn fetch(client: &Client) -> Result<Found, kube::Error> {
     let mut found = Found::default();
     for root in ["/api", "/apis"] {
-        let request = http::Request::get(root)
-            .header(http::header::ACCEPT, AGGREGATED)
-            .body(Vec::new())
-            .map_err(kube::Error::HttpError)?;
-        let text = client.request_text(request).await?;
-        match serde_json::from_str::<GroupList>(&text) {
-            Ok(groups) if !groups.items.is_empty() || text.contains("APIGroupDiscoveryList") => {
-                groups.items.into_iter().for_each(|group| found.add(group));
-            }
-            _ => return unaggregated(client).await,
+        let groups: GroupList = requests::get(client, root, AGGREGATED).await?;
+        if groups.items.is_empty() && groups.kind != "APIGroupDiscoveryList" {
+            return unaggregated(client).await;
         }
+        groups.items.into_iter().for_each(|group| found.add(group));
     }
     Ok(found)
 }

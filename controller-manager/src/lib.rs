@@ -8,6 +8,9 @@
 //!
 //! The modules are layers, declared below from top to bottom. A module may use only those declared after it.
 
+#[cfg(test)]
+mod fault_tests;
+
 mod compat;
 
 // Start-up.
@@ -21,15 +24,18 @@ pub mod controllers;
 
 // What controllers share.
 mod trigger_time;
+mod unchanged;
 
 mod claims;
 mod clock;
 mod conditions;
 mod discovery;
 mod history;
+mod independent;
 mod pods;
 mod protection;
 mod removal;
+mod requests;
 mod revision;
 mod scaled;
 mod selector_text;

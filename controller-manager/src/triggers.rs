@@ -41,7 +41,23 @@ pub fn on_change<K: Object, Keys: IntoIterator<Item = Key>>(
     affected: impl Fn(&Event<K>) -> Keys + Send + Sync + 'static,
 ) {
     let queue = queue.clone();
-    informer.on(move |event| affected(event).into_iter().for_each(|key| queue.add(key)));
+    on_event(informer, move |event| {
+        affected(event).into_iter().for_each(|key| queue.add(key))
+    });
+}
+
+/// Like [`Informer::on`], but an object that was replaced while the watch was broken is deleted and then added.
+pub(crate) fn on_event<K: Object>(
+    informer: &Informer<K>,
+    handler: impl Fn(&Event<K>) + Send + Sync + 'static,
+) {
+    informer.on(move |event| match event {
+        Event::Modified { old, new } if old.meta().uid != new.meta().uid => {
+            handler(&Event::Deleted(old.clone()));
+            handler(&Event::Added(new.clone()));
+        }
+        event => handler(event),
+    });
 }
 
 /// The keys of these objects.

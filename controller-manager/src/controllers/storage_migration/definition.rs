@@ -6,7 +6,7 @@ use keelson_client::{Key, path_segment};
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::conditions;
+use crate::{conditions, requests};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CONDITION: &str = "StorageMigrating";
@@ -27,21 +27,14 @@ pub async fn record(
 ) -> Result<(), kube::Error> {
     let name = format!("{}.{}", resource.name, resource.namespace);
     let path = format!("{DEFINITIONS}/{}", path_segment(&name));
-    let request = http::Request::get(&path).body(Vec::new());
-    let definition: Value = match client.request(request.map_err(kube::Error::HttpError)?).await {
+    let definition: Value = match requests::get(client, &path, requests::JSON).await {
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
         definition => definition?,
     };
     let Some(patch) = status_patch(&definition, migration, phase, Timestamp::now()) else {
         return Ok(());
     };
-    let request = http::Request::patch(format!("{path}/status"))
-        .header(http::header::CONTENT_TYPE, "application/merge-patch+json")
-        .body(patch.to_string().into_bytes());
-    client
-        .request_text(request.map_err(kube::Error::HttpError)?)
-        .await
-        .map(drop)
+    requests::send(client, http::Method::PATCH, &format!("{path}/status"), &patch).await
 }
 
 /// Versions are pruned only if the definition is as it was when this migration started.

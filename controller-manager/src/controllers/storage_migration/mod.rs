@@ -40,6 +40,8 @@ pub fn start(context: &Context) {
     context.once_served::<StorageVersionMigration>(|context| {
         let (migrations, queue) = (context.informer(), Queue::default());
         triggers::on_change(&migrations, &queue, |event| [resource_key(event.object())]);
+        let all = migrations.clone();
+        queue.add_source(move || all.list().iter().map(|one| resource_key(one)).collect());
         let migrator = Arc::new(Migrator {
             migrations,
             client: context.client.clone(),
@@ -78,8 +80,12 @@ impl Migrator {
             }
             return Ok(None);
         };
-        let is_wanted = |one: &Resource| one.group == key.namespace && one.plural == key.name;
-        let state = match self.discovery.find(&self.client, is_wanted).await? {
+        let is_wanted = |one: &Resource| one.plural == key.name;
+        let state = match self
+            .discovery
+            .find(&self.client, &key.namespace, is_wanted)
+            .await?
+        {
             Some(resource) if resource.can(&["list", "patch"]) => self.advance(&migration, &resource).await?,
             Some(_) => State::Failed("the resource cannot be listed and patched".to_owned()),
             None if status::age_s(&migration, Timestamp::now()) < RESOURCE_WAIT_S => {

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use http::{Request, header};
+use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use keelson_client::path_segment;
 use kube::Client;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 
 use crate::discovery::Resource;
+use crate::requests;
 
 const PAGE_SIZE: usize = 500;
 /// Patches in flight for one migration.
@@ -19,8 +19,6 @@ const PATCHES_MAX: usize = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Characters of the server's message that are reported.
 const MESSAGE_MAX: usize = 1024;
-const METADATA_ONLY: &str =
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// A request failed.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +50,7 @@ pub struct Cursor {
 
 #[derive(Deserialize)]
 struct Page {
+    #[serde(default)]
     metadata: ListMeta,
     items: Option<Vec<Item>>,
 }
@@ -118,34 +117,29 @@ fn is_newer(version: &str, than: &str) -> bool {
 
 async fn list(client: &Client, resource: &Resource, limit: usize, token: &str) -> Result<Page, RewriteError> {
     let token: String = form_urlencoded::byte_serialize(token.as_bytes()).collect();
-    let request = Request::get(format!("{}?limit={limit}&continue={token}", resource.path(None)))
-        .header(header::ACCEPT, METADATA_ONLY)
-        .body(Vec::new());
-    send(client, request, format!("list {}", resource.plural)).await
+    let path = format!("{}?limit={limit}&continue={token}", resource.path(None));
+    let request = requests::get(client, &path, requests::METADATA_LIST);
+    finish(request, format!("list {}", resource.plural)).await
 }
 
 async fn rewrite(client: &Client, resource: &Resource, object: Identity) -> Result<(), RewriteError> {
     let collection = resource.path(Some(&path_segment(&object.namespace)));
     let patch = json!({"metadata": {"uid": object.uid, "resourceVersion": object.resource_version}});
-    let request = Request::patch(format!("{collection}/{}", path_segment(&object.name)))
-        .header(header::CONTENT_TYPE, "application/merge-patch+json")
-        .body(patch.to_string().into_bytes());
+    let path = format!("{collection}/{}", path_segment(&object.name));
     let name = format!("{}/{}", object.namespace, object.name);
     let action = format!("rewrite {}", name.trim_start_matches('/'));
-    match send::<IgnoredAny>(client, request, action).await {
+    match finish(requests::send(client, Method::PATCH, &path, &patch), action).await {
         // Another writer has rewritten or deleted it.
         Err(error) if matches!(error.code, 404 | 409) => Ok(()),
-        result => result.map(drop),
+        result => result,
     }
 }
 
-async fn send<T: DeserializeOwned>(
-    client: &Client,
-    request: http::Result<Request<Vec<u8>>>,
+async fn finish<T>(
+    request: impl Future<Output = kube::Result<T>>,
     action: String,
 ) -> Result<T, RewriteError> {
-    let response = async { client.request(request.map_err(kube::Error::HttpError)?).await };
-    let (code, message, continue_token) = match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
+    let (code, message, continue_token) = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
         Ok(Ok(response)) => return Ok(response),
         Ok(Err(kube::Error::Api(status))) => {
             let token = status.metadata.and_then(|list| list.continue_);
