@@ -19,6 +19,10 @@ pub struct History {
     recommendations: Vec<(Instant, i32)>,
     /// Pods added, or removed where negative.
     changes: Vec<(Instant, i32)>,
+    /// The last sync could not read the load.
+    is_interrupted: bool,
+    /// When readings resumed after a gap that was longer than the scale-down window.
+    resumed_at: Option<Instant>,
 }
 
 /// A condition's reason and message.
@@ -83,7 +87,25 @@ impl History {
             default_window_s: i32::try_from(default_window.as_secs()).unwrap_or(i32::MAX),
             recommendations: vec![(now, current)],
             changes: Vec::new(),
+            is_interrupted: false,
+            resumed_at: None,
         }
+    }
+
+    /// Records a sync that could not read the load.
+    pub fn interrupt(&mut self) {
+        self.is_interrupted = true;
+    }
+
+    /// Whether the scale-down window has yet to fill with readings after a gap. One low reading must not remove pods.
+    fn is_resuming(&mut self, down: &HPAScalingRules, now: Instant) -> bool {
+        let is_recent = |at: Instant| is_within(down.stabilization_window_seconds.unwrap_or(0), at, now);
+        if std::mem::take(&mut self.is_interrupted)
+            && !self.recommendations.iter().any(|(at, _)| is_recent(*at))
+        {
+            self.resumed_at = Some(now);
+        }
+        self.resumed_at.is_some_and(is_recent)
     }
 
     /// Records a scaling event.
@@ -101,7 +123,10 @@ impl History {
     ) -> Allowed {
         let behavior = spec.behavior.as_ref();
         let (up, down) = (up(behavior), down(behavior, self.default_window_s));
-        let (lowest, highest) = self.recent_range(&up, &down, desired, now);
+        let (lowest, mut highest) = self.recent_range(&up, &down, desired, now);
+        if self.is_resuming(&down, now) {
+            highest = highest.max(current);
+        }
         // Without a behavior, an earlier recommendation also drives a scale-up that the rate limit cut short.
         let stable = if behavior.is_some() {
             current.clamp(lowest, highest)
@@ -312,6 +337,17 @@ mod tests {
         assert_eq!(history.allow(&spec, 8, 1, at(400)).replicas, 5);
         let last = history.allow(&spec, 5, 1, at(900));
         assert_eq!((last.replicas, last.limited.1.0), (2, "TooFewReplicas"));
+    }
+
+    #[test]
+    fn time_without_metrics_does_not_count_towards_a_scale_down() {
+        let spec = spec(serde_json::json!({}));
+        let mut history = history(8);
+        history.interrupt();
+        assert_eq!(history.allow(&spec, 8, 2, at(1000)).replicas, 8);
+        history.interrupt();
+        assert_eq!(history.allow(&spec, 8, 2, at(1299)).replicas, 8);
+        assert_eq!(history.allow(&spec, 8, 2, at(1300)).replicas, 2);
     }
 
     #[test]

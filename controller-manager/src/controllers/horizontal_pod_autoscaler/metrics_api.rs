@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroup, LabelSelector, ObjectMeta};
 use keelson_client::path_segment;
 use keelson_machinery::labels::Selector;
@@ -15,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::api_message;
 use super::usage::{Sample, Subject};
-use crate::discovery;
+use crate::{discovery, requests};
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
@@ -31,39 +32,36 @@ struct List<T> {
 }
 
 /// The resource usage of one pod.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub struct PodMetrics {
     metadata: ObjectMeta,
     timestamp: Timestamp,
     window: String,
-    #[serde(default)]
     containers: Vec<ContainerMetrics>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct ContainerMetrics {
     name: String,
-    usage: BTreeMap<String, String>,
+    usage: BTreeMap<String, ApiQuantity>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+/// A value of the custom or the external metrics API. Taking a missing value for zero would remove pods, so it fails.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 struct MetricValue {
     described_object: Described,
     timestamp: Timestamp,
     window_seconds: Option<i64>,
-    value: String,
+    value: ApiQuantity,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Described {
-    #[serde(default)]
     name: String,
-}
-
-#[derive(Deserialize)]
-struct ExternalValue {
-    value: String,
 }
 
 impl PodMetrics {
@@ -73,9 +71,8 @@ impl PodMetrics {
         let counted =
             |container: &&ContainerMetrics| subject.container.is_none_or(|only| only == container.name);
         for container in self.containers.iter().filter(counted) {
-            milli += Quantity::parse(container.usage.get(subject.resource)?)
-                .ok()?
-                .milli_value();
+            let usage = Quantity::parse(&container.usage.get(subject.resource)?.0).ok()?;
+            milli = usage.milli_value().saturating_add(milli);
             is_measured = true;
         }
         if !is_measured {
@@ -140,8 +137,7 @@ pub async fn object(
     object: &CrossVersionObjectReference,
     metric: &MetricIdentifier,
 ) -> Result<i64, String> {
-    let version = object.api_version.as_deref().unwrap_or_default();
-    let group = version.split_once('/').map_or("", |(group, _)| group);
+    let group = discovery::group_of(object.api_version.as_deref().unwrap_or_default());
     let place = if (group, object.kind.as_str()) == ("", "Namespace") {
         // Only the autoscaler's own namespace can be described.
         format!("namespaces/{namespace}/metrics")
@@ -164,7 +160,7 @@ pub async fn object(
 pub async fn external(client: &Client, namespace: &str, metric: &MetricIdentifier) -> Result<i64, String> {
     let path = format!("{EXTERNAL}/namespaces/{namespace}/{}", path_segment(&metric.name));
     let selector = selector_text(metric.selector.as_ref())?;
-    let items: Vec<ExternalValue> = list(client, &path, &[("labelSelector", &selector)])
+    let items: Vec<MetricValue> = list(client, &path, &[("labelSelector", &selector)])
         .await
         .map_err(|error| format!("unable to fetch metrics from external metrics API: {error}"))?;
     let mut sum = 0i64;
@@ -195,8 +191,7 @@ async fn custom(
 
 /// The server's preferred version if it is supported, or else another supported one.
 async fn custom_version(client: &Client) -> Result<String, String> {
-    let request = http::Request::get(format!("/apis/{CUSTOM}")).body(Vec::new());
-    let group: APIGroup = match client.request(request.map_err(|e| e.to_string())?).await {
+    let group: APIGroup = match requests::get(client, &format!("/apis/{CUSTOM}"), requests::JSON).await {
         Ok(group) => group,
         Err(kube::Error::Api(status)) if status.code == 404 => {
             return Err(format!("no custom metrics API ({CUSTOM}) registered"));
@@ -223,7 +218,7 @@ async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, St
         .await
         .map_err(|error| api_message(&error))?;
     let mut resources = found.resources.into_iter();
-    let resource = resources.find(|resource| resource.group == group && resource.kind == kind);
+    let resource = resources.find(|resource| resource.group == group && resource.has_kind(kind));
     let plural = resource.map(|resource| resource.plural);
     let plural = plural.ok_or_else(|| {
         format!(
@@ -248,9 +243,7 @@ async fn list<T: DeserializeOwned>(
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(given)
         .finish();
-    let request = http::Request::get(format!("{path}?{query}")).body(Vec::new());
-    let request = request.map_err(|error| error.to_string())?;
-    let list: Result<List<T>, kube::Error> = client.request(request).await;
+    let list = requests::get::<List<T>>(client, &format!("{path}?{query}"), requests::JSON).await;
     list.map(|list| list.items).map_err(|error| api_message(&error))
 }
 
@@ -261,7 +254,7 @@ fn some<T>(items: Vec<T>, api: &str) -> Result<Vec<T>, String> {
     }
 }
 
-fn milli(value: &str) -> Result<i64, String> {
+fn milli(ApiQuantity(value): &ApiQuantity) -> Result<i64, String> {
     let quantity = Quantity::parse(value).map_err(|why| format!("invalid metric value {value:?}: {why}"))?;
     Ok(quantity.milli_value())
 }

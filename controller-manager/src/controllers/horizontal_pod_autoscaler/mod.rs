@@ -8,6 +8,7 @@ mod cached;
 mod metrics_api;
 mod read;
 mod reading;
+mod selectors;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -22,9 +23,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, HorizontalPodAutoscaler};
 use keelson_client::{Event, Informer, Key, path_segment};
-use keelson_controller::runtime::WorkError;
 use keelson_controller::{Executor, Note, Plan, Queue};
-use keelson_machinery::labels::Selector;
 use kube::Client;
 use parking_lot::Mutex;
 
@@ -32,11 +31,12 @@ use self::behavior::History;
 use self::cached::CachedAutoscaler;
 use self::read::ScaleTarget;
 use self::reading::Reading;
+use self::selectors::Selectors;
 use self::status::Outcome;
 use crate::clock::Now;
 use crate::context::Context;
-use crate::discovery;
 use crate::pod_cache::CachedPod;
+use crate::{discovery, requests};
 
 const NAME: &str = "horizontal-pod-autoscaler-controller";
 /// The source of events.
@@ -44,13 +44,16 @@ const SOURCE: &str = "horizontal-pod-autoscaler";
 
 const UNKNOWN_RESOURCE: &str = "the server could not find the requested resource";
 
-/// Built-in kinds with a scale: group, kind, resource.
-const SCALED: [(&str, &str, &str); 4] = [
-    ("apps", "Deployment", "deployments"),
-    ("apps", "ReplicaSet", "replicasets"),
-    ("apps", "StatefulSet", "statefulsets"),
-    ("", "ReplicationController", "replicationcontrollers"),
+/// Built-in kinds with a scale, which need no discovery: group, kind, path of the group version, resource.
+const SCALED: [(&str, &str, &str, &str); 4] = [
+    ("apps", "Deployment", "/apis/apps/v1", "deployments"),
+    ("apps", "ReplicaSet", "/apis/apps/v1", "replicasets"),
+    ("apps", "StatefulSet", "/apis/apps/v1", "statefulsets"),
+    ("", "ReplicationController", "/api/v1", "replicationcontrollers"),
 ];
+
+/// How often a scale is written before a conflict is reported.
+const SCALE_ATTEMPTS_MAX: usize = 5;
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -69,6 +72,7 @@ pub fn start(context: &Context) {
         client: context.client.clone(),
         executor: context.executor(SOURCE),
         histories: Mutex::default(),
+        selectors: Mutex::default(),
         settings: context.config.autoscaling,
         downscale_stabilization: context.downscale_stabilization,
         discovery: discovery::Cached::default(),
@@ -79,7 +83,7 @@ pub fn start(context: &Context) {
         context.config.concurrent.horizontal_pod_autoscaler_syncs,
         move |key: Key| {
             let autoscaler = autoscaler.clone();
-            async move { autoscaler.sync(&key).await }
+            async move { Ok(autoscaler.sync(&key).await) }
         },
     );
 }
@@ -94,22 +98,31 @@ struct Autoscaler {
     executor: Executor,
     /// An entry is removed with its autoscaler.
     histories: Mutex<HashMap<Key, Arc<Mutex<History>>>>,
+    selectors: Mutex<Selectors>,
 }
 
 impl Autoscaler {
-    async fn sync(&self, key: &Key) -> Result<Option<Duration>, WorkError> {
+    /// Returns the time until the next sync. Failures do not lengthen it, because the load changes all the same.
+    async fn sync(&self, key: &Key) -> Option<Duration> {
         let Some(cached) = self.scalers.get_key(key) else {
             self.histories.lock().remove(key);
-            return Ok(None);
+            self.selectors.lock().remove(key);
+            return None;
         };
         let scaler = &cached.object;
         let (outcome, notes) = match self.scale(&scaler.spec.scale_target_ref, &key.namespace).await {
             Ok((scale, path)) => self.evaluate(scaler, key, scale, path).await,
             Err(error) => {
+                self.selectors.lock().remove(key);
                 let note = Note::warning(scaler, "FailedGetScale", &error);
                 (Outcome::no_scale(error), vec![note])
             }
         };
+        if outcome.lacks_reading()
+            && let Some(history) = self.histories.lock().get(key)
+        {
+            history.lock().interrupt();
+        }
         let evaluated = outcome.condition_types(scaler);
         let is_scaling_pending = outcome.wants_zero && outcome.set.is_none();
         let mut plan = Plan {
@@ -117,12 +130,14 @@ impl Autoscaler {
             ..Plan::default()
         };
         plan.report.notes = notes;
-        self.executor.execute(plan).await?;
-        Ok(Some(if is_scaling_pending {
-            Duration::ZERO
-        } else {
-            self.settings.sync_period
-        }))
+        match self.executor.execute(plan).await {
+            Ok(()) if is_scaling_pending => return Some(Duration::ZERO),
+            Ok(()) => {}
+            Err(failure) => {
+                tracing::warn!(controller = NAME, %key, "cannot write the status: {}", failure.message);
+            }
+        }
+        Some(self.settings.sync_period)
     }
 
     /// The target's scale, and its path.
@@ -133,32 +148,26 @@ impl Autoscaler {
     ) -> Result<(Scale, String), String> {
         let collection = self.collection(target, namespace).await?;
         let path = format!("{collection}/{}/scale", path_segment(&target.name));
-        let request = http::Request::get(&path).body(Vec::new());
-        let request = request.map_err(|error| error.to_string())?;
-        let scale: Result<Scale, kube::Error> = self.client.request(request).await;
+        let scale = requests::get(&self.client, &path, requests::JSON).await;
         Ok((scale.map_err(|error| api_message(&error))?, path))
     }
 
-    /// The path of the target's collection. Only custom resources need discovery.
+    /// The path of the target's collection. The reference's version is ignored, because it may no longer be served.
     async fn collection(
         &self,
         target: &CrossVersionObjectReference,
         namespace: &str,
     ) -> Result<String, String> {
-        let version = target.api_version.as_deref().unwrap_or_default();
-        let group = version.split_once('/').map_or("", |(group, _)| group);
-        if let Some((.., plural)) = SCALED
+        let group = discovery::group_of(target.api_version.as_deref().unwrap_or_default());
+        if let Some((.., root, plural)) = SCALED
             .iter()
-            .find(|(g, kind, _)| *g == group && *kind == target.kind)
+            .find(|(g, kind, ..)| *g == group && *kind == target.kind)
         {
-            let root = if group.is_empty() { "/api" } else { "/apis" };
-            let version = Vec::from_iter(version.splitn(2, '/').map(path_segment)).join("/");
-            return Ok(format!("{root}/{version}/namespaces/{namespace}/{plural}"));
+            return Ok(format!("{root}/namespaces/{namespace}/{plural}"));
         }
-        let is_target = |resource: &discovery::Resource| {
-            resource.namespaced && resource.group == group && resource.kind == target.kind
-        };
-        let found = self.discovery.find(&self.client, is_target).await;
+        let is_target =
+            |resource: &discovery::Resource| resource.namespaced && resource.has_kind(&target.kind);
+        let found = self.discovery.find(&self.client, group, is_target).await;
         found
             .map_err(|error| api_message(&error))?
             .map(|resource| resource.path(Some(namespace)))
@@ -173,9 +182,9 @@ impl Autoscaler {
         scale: Scale,
         path: String,
     ) -> (Outcome, Vec<Note>) {
-        let (spec, now) = (&scaler.spec, Now::read());
-        let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
-        let history = self.history(key, current, now.monotonic);
+        let (spec, now) = (&scaler.spec, Now::monotonic());
+        let current = replicas_of(&scale);
+        let history = self.history(key, current, now);
         let (mut outcome, mut notes) = (Outcome::new(current), Vec::new());
         let (wanted, why) = match status::check_bounds(scaler, current) {
             Some(status::WithoutMetrics::Off) => {
@@ -184,26 +193,11 @@ impl Autoscaler {
             }
             Some(status::WithoutMetrics::Bound(bound, why)) => (bound, why.to_owned()),
             None => {
-                let status = scale.status.clone().unwrap_or_default();
-                let selector = status.selector.as_deref().unwrap_or_default();
-                let scale_target = ScaleTarget {
-                    namespace: &key.namespace,
-                    selector,
-                    pods: self.selected(&key.namespace, selector),
-                    replicas: (current, status.replicas),
-                    tolerances: status::tolerances(spec.behavior.as_ref(), self.settings.tolerance),
-                    now: now.wall,
+                let Some((desired, why)) = self.measure(scaler, &scale, &mut outcome, &mut notes).await
+                else {
+                    return (outcome, notes);
                 };
-                outcome.readings = read::all(&self.client, spec, &scale_target).await;
-                notes = failures(scaler, &outcome.readings);
-                let (desired, why) = match status::highest(&outcome.readings, current) {
-                    Ok(highest) => highest,
-                    Err(error) => {
-                        notes.push(Note::warning(scaler, "FailedComputeMetricsReplicas", error));
-                        return (outcome, notes);
-                    }
-                };
-                let allowed = history.lock().allow(spec, current, desired, now.monotonic);
+                let allowed = history.lock().allow(spec, current, desired, now);
                 outcome.allowed = Some(allowed);
                 (allowed.replicas, why)
             }
@@ -214,16 +208,54 @@ impl Autoscaler {
             return (outcome, notes);
         }
         let result = self.set(scale, &path, wanted).await;
+        let result = result.map_err(|error| api_message(&error));
         let message = format!("New size: {wanted}; reason: {why}");
         notes.push(match &result {
             Ok(()) => {
-                history.lock().changed(wanted - current, now.monotonic);
+                history.lock().changed(wanted - current, now);
                 Note::normal(scaler, "SuccessfulRescale", message)
             }
             Err(error) => Note::warning(scaler, "FailedRescale", format!("{message}; error: {error}")),
         });
         outcome.set = Some(result.map(|()| wanted));
         (outcome, notes)
+    }
+
+    /// The replicas that the metrics ask for, and why. Adds the readings to `outcome`, and failures to `notes`.
+    async fn measure(
+        &self,
+        scaler: &HorizontalPodAutoscaler,
+        scale: &Scale,
+        outcome: &mut Outcome,
+        notes: &mut Vec<Note>,
+    ) -> Option<(i32, String)> {
+        let (key, current) = (Key::of(scaler), replicas_of(scale));
+        let status = scale.status.clone().unwrap_or_default();
+        let selector = status.selector.as_deref().unwrap_or_default();
+        let pods = self.pods.list_namespace(&key.namespace);
+        let selected = self.selectors.lock().select(&key, selector, pods);
+        let highest = match selected {
+            Ok(pods) => {
+                let scale_target = ScaleTarget {
+                    namespace: &key.namespace,
+                    selector,
+                    pods,
+                    replicas: (current, status.replicas),
+                    tolerances: status::tolerances(scaler.spec.behavior.as_ref(), self.settings.tolerance),
+                    now: Timestamp::now(),
+                };
+                outcome.readings = read::all(&self.client, &scaler.spec, &scale_target).await;
+                notes.extend(failures(scaler, &outcome.readings));
+                status::highest(&outcome.readings, current)
+            }
+            Err(error) => {
+                notes.push(Note::warning(scaler, error.event_reason(), error.to_string()));
+                Err(outcome.bad_selector.insert(error).to_string())
+            }
+        };
+        highest
+            .map_err(|error| notes.push(Note::warning(scaler, "FailedComputeMetricsReplicas", error)))
+            .ok()
     }
 
     fn history(&self, key: &Key, current: i32, now: Instant) -> Arc<Mutex<History>> {
@@ -241,28 +273,29 @@ impl Autoscaler {
             .clone()
     }
 
-    async fn set(&self, mut scale: Scale, path: &str, replicas: i32) -> Result<(), String> {
-        scale.spec.get_or_insert_default().replicas = Some(replicas);
-        let body = serde_json::to_vec(&scale).map_err(|error| error.to_string())?;
-        let request = http::Request::put(path)
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(body)
-            .map_err(|error| error.to_string())?;
-        let set: Result<Scale, kube::Error> = self.client.request(request).await;
-        set.map(|_| ()).map_err(|error| api_message(&error))
+    /// Any change of the target, such as its status, causes a conflict. The write is repeated unless somebody else has
+    /// scaled or replaced the target, because the decision did not know of that.
+    async fn set(&self, mut scale: Scale, path: &str, replicas: i32) -> kube::Result<()> {
+        let basis = |scale: &Scale| (scale.metadata.uid.clone(), replicas_of(scale));
+        let (decided_on, mut attempts) = (basis(&scale), 0);
+        loop {
+            scale.spec.get_or_insert_default().replicas = Some(replicas);
+            let result =
+                requests::send(&self.client, http::Method::PUT, path, &serde_json::json!(scale)).await;
+            attempts += 1;
+            if attempts == SCALE_ATTEMPTS_MAX || result.as_ref().err().and_then(requests::code) != Some(409) {
+                return result;
+            }
+            scale = requests::get(&self.client, path, requests::JSON).await?;
+            if basis(&scale) != decided_on {
+                return result;
+            }
+        }
     }
+}
 
-    fn selected(&self, namespace: &str, selector: &str) -> Vec<Arc<CachedPod>> {
-        let Ok(selector) = Selector::parse(selector) else {
-            return Vec::new();
-        };
-        let mut pods = self.pods.list_namespace(namespace);
-        pods.retain(|pod| {
-            let labels = pod.labels();
-            selector.matches_by(|name| labels?.get(name).map(String::as_str))
-        });
-        pods
-    }
+fn replicas_of(scale: &Scale) -> i32 {
+    scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
 }
 
 /// An event for each metric that failed.

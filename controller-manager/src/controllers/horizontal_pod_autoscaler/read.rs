@@ -66,10 +66,6 @@ async fn proposal(
     resources: &Result<Vec<PodMetrics>, String>,
     scale_target: &ScaleTarget<'_>,
 ) -> Result<Proposal, String> {
-    // It would select all pods of the namespace.
-    if scale_target.selector.is_empty() {
-        return Err("selector is required: the target's scale has none".to_owned());
-    }
     let use_of = |subject, target, samples| {
         propose(
             scale_target.replicas.0,

@@ -12,6 +12,7 @@ use keelson_machinery::quantity::Quantity;
 
 use super::behavior::Allowed;
 use super::reading::Reading;
+use super::selectors::SelectorError;
 use super::usage::Tolerances;
 
 const SCALED_TO_ZERO: &str = "ScaledToZero";
@@ -117,6 +118,7 @@ pub struct Outcome {
     pub is_off: bool,
     /// The target has replicas and should have none.
     pub wants_zero: bool,
+    pub bad_selector: Option<SelectorError>,
     pub readings: Vec<Reading>,
     pub allowed: Option<Allowed>,
     /// The scale that was set, or why it could not be.
@@ -131,6 +133,7 @@ impl Outcome {
             replicas,
             is_off: false,
             wants_zero: false,
+            bad_selector: None,
             readings: Vec::new(),
             allowed: None,
             set: None,
@@ -143,6 +146,13 @@ impl Outcome {
             no_scale: Some(error),
             ..Self::new(0)
         }
+    }
+
+    /// Whether a failure kept this sync from learning the load.
+    pub fn lacks_reading(&self) -> bool {
+        self.no_scale.is_some()
+            || self.bad_selector.is_some()
+            || (self.allowed.is_none() && !self.readings.is_empty())
     }
 
     /// The types of the conditions that this sync sets.
@@ -185,6 +195,9 @@ impl Outcome {
         if self.is_off {
             let text = "scaling is disabled since the replica count of the target is zero";
             all.push(("ScalingActive", false, "ScalingDisabled", text.to_owned()));
+        }
+        if let Some((reason, text)) = self.bad_selector.as_ref().map(SelectorError::condition) {
+            all.push(("ScalingActive", false, reason, text));
         }
         let failed = self
             .readings
@@ -239,8 +252,7 @@ pub fn next(
     }
     let replicas = outcome.replicas;
     let set = outcome.set.as_ref().and_then(|set| set.as_ref().ok()).copied();
-    let has_failed =
-        matches!(outcome.set, Some(Err(_))) || (outcome.allowed.is_none() && !outcome.readings.is_empty());
+    let has_failed = matches!(outcome.set, Some(Err(_))) || outcome.lacks_reading();
     // A failed metric has an empty entry, because clients pair the entries with `spec.metrics` by position.
     let readings: Vec<MetricStatus> = outcome
         .readings

@@ -216,26 +216,17 @@ fn metrics_without_the_container_are_missing_not_zero() {
     assert_eq!((milli("c"), milli("other")), (Some(5), None));
 }
 
-#[tokio::test]
-async fn target_without_a_selector_is_not_scaled() {
-    let client = crate::testing::client(|_| async { json!({"items": []}) });
-    let spec =
-        crate::testing::object(json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu"}}]}));
-    let scale_target = ScaleTarget {
-        namespace: "ns",
-        selector: "",
-        pods: vec![pod("a", "Running", true)],
-        replicas: (1, 1),
-        tolerances: (0.1, 0.1),
-        now: Timestamp::UNIX_EPOCH,
-    };
-    let failure = read::all(&client, &spec, &scale_target)
-        .await
-        .remove(0)
-        .result
-        .err()
-        .unwrap();
-    assert!(failure.message.contains("selector is required"));
+#[test]
+fn target_without_a_valid_selector_is_not_scaled() {
+    for (selector, reason) in [("", "SelectorRequired"), ("a b", "InvalidSelector")] {
+        let selected =
+            Selectors::default().select(&Key::default(), selector, vec![pod("a", "Running", true)]);
+        let error = selected.unwrap_err();
+        assert_eq!(
+            (error.event_reason(), error.condition().0),
+            (reason, "InvalidSelector")
+        );
+    }
 }
 
 #[test]
