@@ -4,29 +4,30 @@
 //! resources, from the scale subresource. An admitted eviction stays in `disruptedPods` until the pod terminates, for at
 //! most two minutes.
 
+mod sizes;
 mod stale_condition;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::autoscaling::v1::Scale;
-use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use keelson_client::{Event, Informer, Key, path_segment};
+use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Note, Plan, Queue};
 use keelson_rules::selector;
+use parking_lot::Mutex;
 
+use self::sizes::Sizes;
+use crate::clock::{Now, time_left};
 use crate::context::Context;
 use crate::owner::Dependent;
 use crate::pod_cache::CachedPod;
 use crate::scaled::absolute;
 use crate::selector_text::selector_text;
-use crate::{discovery, owner, pods, triggers};
+use crate::{conditions, pods, triggers};
 
 const NAME: &str = "disruption-controller";
 /// Source of its events.
@@ -34,7 +35,8 @@ const SOURCE: &str = "controllermanager";
 /// Scale subresources cannot be watched, so they are read again at this interval.
 const SCALE_RESYNC: Duration = Duration::from_secs(30);
 /// How long an admitted eviction counts before its pod must be terminating.
-const EVICTION_WAIT_S: i64 = 120;
+const EVICTION_WAIT: Duration = Duration::from_secs(120);
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -42,68 +44,35 @@ pub fn start(context: &Context) {
     let pods = context.cached_pods();
     let queue = Queue::default();
     triggers::on_self(&budgets, &queue);
-    let (all, changed) = (budgets.clone(), queue.clone());
-    pods.on(move |event| {
-        let (before, after) = match event {
-            Event::Modified { old, new } => (Some(old), new),
-            Event::Added(pod) | Event::Deleted(pod) => (None, pod),
-        };
-        for budget in all.list_namespace(after.identity.namespace.as_deref().unwrap_or_default()) {
-            if selects(&budget, after) || before.is_some_and(|pod| selects(&budget, pod)) {
-                changed.add(Key::of(budget.as_ref()));
-            }
-        }
+    let all = budgets.clone();
+    triggers::on_change(&pods, &queue, move |event| {
+        let (before, after) = triggers::before_and_after(event);
+        let mut affected =
+            all.list_namespace(event.object().identity.namespace.as_deref().unwrap_or_default());
+        affected.retain(|budget| before.iter().chain(&after).any(|pod| selects(budget, pod)));
+        triggers::keys(&affected)
     });
-    let controller = Budgets {
-        client: context.client.clone(),
-        discovery: discovery::Cached::default(),
+    let controller = Arc::new(Budgets {
+        sizes: Sizes::follow(context, &budgets, &queue),
         budgets,
         pods,
-        sets: context.informer::<ReplicaSet>(),
-        deployments: context.informer::<Deployment>(),
-        stateful: context.informer::<StatefulSet>(),
-        replication: context.informer::<ReplicationController>(),
-    };
-    on_workload_scaled(&controller, &queue);
-    stale_condition::start(context);
-    let (controller, executor) = (Arc::new(controller), context.executor(SOURCE));
-    context.drive(
-        NAME,
-        queue,
-        context.config.concurrent.disruption_syncs,
-        move |key: Key| {
-            let (controller, executor) = (controller.clone(), executor.clone());
-            async move {
-                let plan = controller.plan(&key).await;
-                let again = plan.retry_after;
-                executor.execute(plan).await?;
-                Ok(again)
-            }
-        },
-    );
-}
-
-/// Queues a namespace's budgets when one of its workloads is scaled.
-fn on_workload_scaled(controller: &Budgets, queue: &Queue<Key>) {
-    let all = controller.budgets.clone();
-    let queue = queue.clone();
-    let in_namespace = move |namespace: Option<&String>| {
-        let budgets = all.list_namespace(namespace.map_or("", String::as_str));
-        budgets
-            .iter()
-            .for_each(|budget| queue.add(Key::of(budget.as_ref())));
-    };
-    let deployments = in_namespace.clone();
-    controller.deployments.on(move |event| {
-        let size = |d: &Deployment| d.spec.as_ref().and_then(|s| s.replicas);
-        if matches!(event, Event::Modified { old, new } if size(old) != size(new)) {
-            deployments(event.object().metadata.namespace.as_ref());
-        }
+        admitted: Mutex::default(),
     });
-    controller.stateful.on(move |event| {
-        let size = |s: &StatefulSet| s.spec.as_ref().and_then(|s| s.replicas);
-        if matches!(event, Event::Modified { old, new } if size(old) != size(new)) {
-            in_namespace(event.object().metadata.namespace.as_ref());
+    stale_condition::start(context);
+    let (executor, workers) = (
+        context.executor(SOURCE),
+        context.config.concurrent.disruption_syncs,
+    );
+    context.drive(NAME, queue.clone(), workers, move |key: Key| {
+        let (controller, executor, queue) = (controller.clone(), executor.clone(), queue.clone());
+        async move {
+            let plan = controller.plan(&key).await;
+            // This timer also runs while a refused status is backed off.
+            if let Some(pause) = plan.retry_after {
+                queue.add_after(key, pause);
+            }
+            executor.execute(plan).await?;
+            Ok(None)
         }
     });
 }
@@ -113,102 +82,58 @@ fn selects(budget: &PodDisruptionBudget, pod: &CachedPod) -> bool {
     selector.is_some_and(|s| selector::matches(s, pod.labels()))
 }
 
+/// For each entry of a budget's `disruptedPods`, its stored time and when this process first saw it.
+type Admitted = BTreeMap<String, (Time, Instant)>;
+
 struct Budgets {
-    client: kube::Client,
-    discovery: discovery::Cached,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<CachedPod>,
-    sets: Informer<ReplicaSet>,
-    deployments: Informer<Deployment>,
-    stateful: Informer<StatefulSet>,
-    replication: Informer<ReplicationController>,
+    sizes: Sizes,
+    admitted: Mutex<HashMap<Key, Admitted>>,
 }
 
 impl Budgets {
-    /// The UID and replica count of the workload that controls a pod.
-    fn size_of(&self, pod: &CachedPod) -> Option<(String, i32)> {
-        let owner = pod
-            .controller()
-            .filter(|owner| matches!(owner.api_version.as_str(), "v1" | "apps/v1"))?;
-        let namespace = pod.identity.namespace.as_deref().unwrap_or_default();
-        let size = match owner.kind.as_str() {
-            "ReplicaSet" => {
-                let set = self.sets.get(namespace, &owner.name)?;
-                let above = owner::controller_of(&set.metadata).filter(|o| o.kind == "Deployment");
-                if let Some(above) = above {
-                    let deployment = self.deployments.get(namespace, &above.name)?;
-                    return Some((above.uid.clone(), deployment.spec.as_ref()?.replicas.unwrap_or(1)));
-                }
-                set.spec.as_ref()?.replicas
-            }
-            "StatefulSet" => self.stateful.get(namespace, &owner.name)?.spec.as_ref()?.replicas,
-            "ReplicationController" => {
-                self.replication
-                    .get(namespace, &owner.name)?
-                    .spec
-                    .as_ref()?
-                    .replicas
-            }
-            _ => return None,
-        };
-        Some((owner.uid.clone(), size.unwrap_or(1)))
-    }
-
-    /// The replicas of any other controller, if it has a scale subresource.
-    async fn fetch_size(&self, namespace: &str, owner: &OwnerReference) -> Result<Option<i32>, kube::Error> {
-        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-        let Some(resource) = self
-            .discovery
-            .find(&self.client, |r| r.group == group && r.kind == owner.kind)
-            .await?
-        else {
-            return Ok(None);
-        };
-        let name = path_segment(&owner.name);
-        let request =
-            http::Request::get(format!("{}/{name}/scale", resource.path(Some(namespace)))).body(Vec::new());
-        let scale: Scale = self
-            .client
-            .request(request.map_err(kube::Error::HttpError)?)
-            .await?;
-        Ok((scale.metadata.uid.as_ref() == Some(&owner.uid))
-            .then(|| scale.spec.and_then(|spec| spec.replicas).unwrap_or(0)))
-    }
-
     async fn plan(&self, key: &Key) -> Plan {
+        let before = self.admitted.lock().remove(key).unwrap_or_default();
         let Some(budget) = self.budgets.get_key(key) else {
             return Plan::nothing();
         };
         let mut selected = self.pods.list_namespace(&key.namespace);
         selected.retain(|pod| selects(&budget, pod));
-        let min_available = budget.spec.as_ref().and_then(|spec| spec.min_available.as_ref());
-        let needs_sizes = !matches!(min_available, Some(IntOrString::Int(_)));
-        let mut fetched = HashMap::new();
-        for pod in &selected {
-            if needs_sizes
-                && let Some(owner) = pod.controller()
-                && !fetched.contains_key(&owner.uid)
-                && self.size_of(pod).is_none()
-            {
-                let size = self.fetch_size(&key.namespace, owner).await;
-                let size = size.unwrap_or_else(|error| {
-                    tracing::debug!(budget = %key, owner = owner.name, "cannot read the scale: {error}");
-                    None
-                });
-                fetched.insert(owner.uid.clone(), size);
-            }
-        }
+        let fetched = match budget.spec.as_ref().is_some_and(is_relative) {
+            true => self.sizes.fetch_uncached(key, &selected).await,
+            false => HashMap::new(),
+        };
         let size_of = |pod: &CachedPod| {
             let uid = &pod.controller()?.uid;
-            self.size_of(pod)
+            self.sizes
+                .cached(pod)
                 .or_else(|| Some((uid.clone(), (*fetched.get(uid)?)?)))
         };
-        let mut plan = reconcile(&budget, &selected, &size_of, Timestamp::now());
+        let now = Now::read();
+        let admitted = next_admitted(&budget, &before, now.monotonic);
+        let mut plan = reconcile(&budget, &selected, &size_of, &admitted, now);
+        if !admitted.is_empty() {
+            self.admitted.lock().insert(key.clone(), admitted);
+        }
         if !fetched.is_empty() {
             plan.again_after(SCALE_RESYNC);
         }
         plan
     }
+}
+
+/// The stored time is from the API server's clock, so it only tells one eviction of a pod from the next.
+fn next_admitted(budget: &PodDisruptionBudget, before: &Admitted, now: Instant) -> Admitted {
+    let stored = budget
+        .status
+        .iter()
+        .flat_map(|status| status.disrupted_pods.iter().flatten());
+    let entry = |(name, time): (&String, &Time)| {
+        let known = before.get(name).filter(|(known, _)| known == time);
+        (name.clone(), known.cloned().unwrap_or((time.clone(), now)))
+    };
+    stored.map(entry).collect()
 }
 
 type SizeOf<'a> = &'a dyn Fn(&CachedPod) -> Option<(String, i32)>;
@@ -217,7 +142,8 @@ fn reconcile(
     budget: &PodDisruptionBudget,
     selected: &[Arc<CachedPod>],
     size_of: SizeOf,
-    now: Timestamp,
+    admitted: &Admitted,
+    now: Now,
 ) -> Plan {
     let Some(spec) = &budget.spec else {
         return Plan::nothing();
@@ -229,20 +155,13 @@ fn reconcile(
     let status = match expected(spec, selected, size_of) {
         Ok((expected, desired)) => {
             plan.report.notes.extend(unmanaged_pods(budget, spec, selected));
-            let (disrupted, due) = still_disrupted(budget, selected, now);
-            if let Some(due_s) = due {
-                plan.again_after(Duration::from_secs(due_s.unsigned_abs()));
-            }
-            counted(budget, selected, expected, desired, disrupted, now)
+            let disrupted = still_disrupted(budget, selected, admitted, now.monotonic, &mut plan);
+            counted(budget, selected, expected, desired, disrupted, now.wall)
         }
-        Err(unmanaged) => {
-            let message = format!("Failed to calculate the number of expected pods: {unmanaged}");
-            plan.note(Note::warning(
-                budget,
-                "CalculateExpectedPodCountFailed",
-                message.clone(),
-            ));
-            failed(budget, message, now)
+        Err(why) => {
+            let message = format!("Failed to calculate the number of expected pods: {why}");
+            plan.note(Note::warning(budget, "CalculateExpectedPodCountFailed", message));
+            failed(budget, why, now.wall)
         }
     };
     if budget.status.as_ref() != Some(&status) {
@@ -253,16 +172,19 @@ fn reconcile(
     plan
 }
 
+/// Whether the budget refers to the sizes of its pods' workloads.
+fn is_relative(spec: &PodDisruptionBudgetSpec) -> bool {
+    spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
+}
+
 /// The warning for a budget that is relative to its workloads' sizes and selects pods without a controller.
 fn unmanaged_pods(
     budget: &PodDisruptionBudget,
     spec: &PodDisruptionBudgetSpec,
     selected: &[Arc<CachedPod>],
 ) -> Option<Note> {
-    let is_relative =
-        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
     let has_unmanaged = selected.iter().any(|pod| pod.controller().is_none());
-    (is_relative && has_unmanaged).then(|| {
+    (is_relative(spec) && has_unmanaged).then(|| {
         let message = format!(
             "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
              status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for \
@@ -282,6 +204,10 @@ fn expected(
     if let Some(IntOrString::Int(least)) = &spec.min_available {
         return Ok((selected.len() as i32, *least));
     }
+    // A budget without a limit expects no pods, and therefore allows no eviction.
+    if !is_relative(spec) {
+        return Ok((0, 0));
+    }
     let mut sizes: HashMap<String, i32> = HashMap::new();
     for pod in selected {
         if pod.controller().is_none() {
@@ -300,32 +226,33 @@ fn expected(
     Ok((total, absolute(spec.min_available.as_ref(), total, true)))
 }
 
-/// Admitted evictions whose pods are not terminating yet, and the seconds until the next one expires.
+/// The admitted evictions whose pods are not terminating yet. Adds their timer, or the event of their expiry, to `plan`.
 fn still_disrupted(
     budget: &PodDisruptionBudget,
     selected: &[Arc<CachedPod>],
-    now: Timestamp,
-) -> (BTreeMap<String, Time>, Option<i64>) {
-    let before = budget
-        .status
-        .as_ref()
-        .and_then(|s| s.disrupted_pods.clone())
-        .unwrap_or_default();
-    let mut due: Option<i64> = None;
-    let existing = before
-        .into_iter()
-        .filter(|(name, since)| {
-            let here = selected.iter().any(|pod| {
-                pod.identity.name.as_ref() == Some(name) && pod.identity.deletion_timestamp.is_none()
-            });
-            let left = since.0.as_second() + EVICTION_WAIT_S - now.as_second();
-            if here && left > 0 {
-                due = Some(due.map_or(left, |due| due.min(left)));
-            }
-            here && left > 0
-        })
-        .collect();
-    (existing, due)
+    admitted: &Admitted,
+    now: Instant,
+    plan: &mut Plan,
+) -> BTreeMap<String, Time> {
+    let mut disrupted = BTreeMap::new();
+    for pod in selected.iter().filter(|pod| !pods::is_terminating(pod)) {
+        let name = pod.identity.name.as_deref().unwrap_or_default();
+        let Some((time, since)) = admitted.get(name) else {
+            continue;
+        };
+        let left = time_left(EVICTION_WAIT, *since, now);
+        if left.is_zero() {
+            let text = format!(
+                "Pod was expected by PDB {} to be deleted but it wasn't",
+                Key::of(budget)
+            );
+            plan.note(Note::warning(pod.as_ref(), "NotDeleted", text));
+        } else {
+            plan.again_after(left);
+            disrupted.insert(name.to_owned(), time.clone());
+        }
+    }
+    disrupted
 }
 
 fn counted(
@@ -346,11 +273,19 @@ fn counted(
     } else {
         (healthy - desired).max(0)
     };
-    let (value, reason) = if allowed > 0 {
-        ("True", "SufficientPods")
+    let reason = if allowed > 0 {
+        "SufficientPods"
     } else {
-        ("False", "InsufficientPods")
+        "InsufficientPods"
     };
+    let condition = conditions::new(
+        &budget.metadata,
+        DISRUPTION_ALLOWED,
+        allowed > 0,
+        reason,
+        String::new(),
+        now,
+    );
     PodDisruptionBudgetStatus {
         observed_generation: budget.metadata.generation,
         current_healthy: Some(healthy),
@@ -358,46 +293,47 @@ fn counted(
         expected_pods: Some(expected),
         disruptions_allowed: Some(allowed),
         disrupted_pods: (!disrupted.is_empty()).then_some(disrupted),
-        conditions: Some(vec![condition(budget, value, reason, String::new(), now)]),
+        conditions: Some(with_condition(budget, condition)),
     }
 }
 
-/// After a failed sync, no disruption is allowed.
+/// After a failed sync, no disruption is allowed. The counts stay as they are, and so does their generation.
 fn failed(budget: &PodDisruptionBudget, message: String, now: Timestamp) -> PodDisruptionBudgetStatus {
+    let before = budget.status.clone().unwrap_or_default();
+    let condition = Condition {
+        observed_generation: before.observed_generation,
+        ..conditions::new(
+            &budget.metadata,
+            DISRUPTION_ALLOWED,
+            false,
+            "SyncFailed",
+            message,
+            now,
+        )
+    };
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
-        observed_generation: budget.metadata.generation,
-        conditions: Some(vec![condition(budget, "False", "SyncFailed", message, now)]),
-        ..budget.status.clone().unwrap_or_default()
+        conditions: Some(with_condition(budget, condition)),
+        ..before
     }
 }
 
-fn condition(
-    budget: &PodDisruptionBudget,
-    status: &str,
-    reason: &str,
-    message: String,
-    now: Timestamp,
-) -> Condition {
-    let conditions = budget.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    let existing = conditions
-        .into_iter()
-        .find(|c| c.type_ == "DisruptionAllowed" && c.status == status);
-    Condition {
-        type_: "DisruptionAllowed".to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message,
-        observed_generation: budget.metadata.generation,
-        last_transition_time: existing.map_or(Time(now), |c| c.last_transition_time.clone()),
-    }
+fn with_condition(budget: &PodDisruptionBudget, condition: Condition) -> Vec<Condition> {
+    let mut all = budget
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.clone())
+        .unwrap_or_default();
+    conditions::set(&mut all, condition);
+    all
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cached;
+    use crate::testing::{both_clocks, cached, instant};
     use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
     fn pod(name: &str, ready: bool) -> Arc<CachedPod> {
         let mut pod = Pod::default();
@@ -436,7 +372,7 @@ mod tests {
         size: Option<i32>,
     ) -> PodDisruptionBudgetStatus {
         let size_of = |_: &CachedPod| size.map(|size| ("u".to_owned(), size));
-        let plan = reconcile(budget, pods, &size_of, Timestamp::from_second(1000).unwrap());
+        let plan = reconcile(budget, pods, &size_of, &Admitted::new(), both_clocks(0));
         serde_json::from_value(plan.status.unwrap().body["status"].clone()).unwrap()
     }
 
@@ -479,12 +415,27 @@ mod tests {
             disrupted_pods: Some([("a".to_owned(), since(990)), ("b".to_owned(), since(10))].into()),
             ..PodDisruptionBudgetStatus::default()
         });
-        let status = allowed(&budget, &[pod("a", true), pod("b", true)], Some(2));
-        assert_eq!(
-            (status.current_healthy, status.disruptions_allowed),
-            (Some(1), Some(0))
+        let before =
+            [("a", 990), ("b", 5)].map(|(name, stored)| (name.to_owned(), (since(stored), instant(0))));
+        let admitted = next_admitted(&budget, &before.into(), instant(120));
+        let plan = reconcile(
+            &budget,
+            &[pod("a", true), pod("b", true)],
+            &|_| None,
+            &admitted,
+            both_clocks(120),
         );
-        assert_eq!(status.disrupted_pods.unwrap().len(), 1);
+        let status = &plan.status.unwrap().body["status"];
+        assert_eq!([&status["currentHealthy"], &status["disruptionsAllowed"]], [1, 0]);
+        assert_eq!(
+            status["disruptedPods"],
+            serde_json::json!({"b": since(10)}),
+            "b was evicted again"
+        );
+        assert_eq!(
+            (plan.report.notes[0].reason, plan.retry_after),
+            ("NotDeleted", Some(EVICTION_WAIT))
+        );
     }
 
     #[test]
@@ -498,7 +449,8 @@ mod tests {
                 &budget,
                 &[cached(Pod::default())],
                 &|_| None,
-                Timestamp::UNIX_EPOCH,
+                &Admitted::new(),
+                both_clocks(0),
             );
             let reasons: Vec<_> = plan.report.notes.iter().map(|note| note.reason).collect();
             assert_eq!(reasons, expected);

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_controller::{Action, Plan, Queue, Verb};
 use serde_json::json;
 
-use super::EVICTION_WAIT_S;
+use super::EVICTION_WAIT;
 use crate::context::Context;
 use crate::pod_cache::{CachedPod, Condition};
 use crate::{pods, triggers};
@@ -31,7 +31,7 @@ fn reconcile(pod: &CachedPod, now: Timestamp) -> Plan {
         .last_transition_time
         .as_ref()
         .map_or(0, |time| time.0.as_second());
-    if let Ok(left_s @ 1..) = u64::try_from(since_s + EVICTION_WAIT_S - now.as_second()) {
+    if let Ok(left_s @ 1..) = u64::try_from(since_s + EVICTION_WAIT.as_secs() as i64 - now.as_second()) {
         return Plan::after(Duration::from_secs(left_s));
     }
     let patch = json!({
