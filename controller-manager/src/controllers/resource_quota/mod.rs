@@ -2,7 +2,7 @@
 //!
 //! Admission charges what is created. This controller recounts when a quota changes, when usage may have dropped, and
 //! periodically. Pods come from the cache and other resources from live lists. A concurrent charge makes the status update
-//! conflict, and the count is repeated.
+//! conflict, and the count is repeated. A resource that cannot be listed keeps its usage and does not hold back the others.
 
 mod watches;
 
@@ -19,6 +19,7 @@ use keelson_rules::extended_resources::ExtendedResources;
 use keelson_rules::quota;
 use keelson_rules::resources::{self, ResourceList};
 
+use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
 use keelson_machinery::GroupResource;
 use keelson_machinery::quantity::Quantity;
@@ -29,7 +30,7 @@ use tokio::sync::Notify;
 
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
-use crate::{discovery, pods};
+use crate::{discovery, pods, requests, triggers};
 use watches::Recount;
 
 const NAME: &str = "resourcequota-controller";
@@ -39,6 +40,8 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 const BATCH_PER_POD: Duration = Duration::from_micros(500);
 const BATCH_MAX: Duration = Duration::from_secs(5);
 const PAGE_SIZE: usize = 500;
+/// Bounds how long a resource whose webhook hangs delays the count of the others.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const PODS: GroupResource = GroupResource::new("", "pods");
 const RESOURCE_CLAIMS: GroupResource = GroupResource::new("resource.k8s.io", "resourceclaims");
 
@@ -48,7 +51,7 @@ pub fn start(context: &Context) {
     let queue: Queue<Key> = Queue::default();
     let (changed, specs) = (queue.clone(), Arc::new(Notify::new()));
     let specs_changed = specs.clone();
-    quotas.on(move |event| {
+    triggers::on_event(&quotas, move |event| {
         // Admission changes only the status, and its charges need no recount.
         let changed_quota = match event {
             Event::Added(quota) => Some(quota),
@@ -71,15 +74,14 @@ pub fn start(context: &Context) {
     let executor = context.executor(NAME);
     let workers = context.config.concurrent.resource_quota_syncs;
     let resync = context.config.resource_quota_sync_period;
-    context.drive(NAME, queue, workers, move |key: Key| {
-        let (counter, executor) = (counter.clone(), executor.clone());
+    context.drive(NAME, queue.clone(), workers, move |key: Key| {
+        let (counter, executor, queue) = (counter.clone(), executor.clone(), queue.clone());
         async move {
             let Some(quota) = counter.quotas.get_key(&key) else {
                 return Ok(None);
             };
-            let objects = counter.objects(&quota).await?;
-            let devices = counter.extended_usage(&quota).await?;
-            let plan = reconcile(&quota, objects, devices, Timestamp::now());
+            let (count, error) = counter.count(&quota).await;
+            let plan = reconcile(&quota, count, Timestamp::now());
             let was_enforced = quota
                 .status
                 .as_ref()
@@ -89,8 +91,15 @@ pub fn start(context: &Context) {
             } else {
                 resync
             };
-            executor.execute(plan).await?;
-            Ok(Some(again))
+            let written = executor.execute(plan).await;
+            match error.or(written.err().map(WorkError::from)) {
+                None => Ok(Some(again)),
+                Some(error) => {
+                    // Caps the retry backoff.
+                    queue.add_after(key, again);
+                    Err(error)
+                }
+            }
         }
     });
 }
@@ -115,7 +124,7 @@ fn on_usage_decrease(
             .for_each(|quota| queue.add_after(Key::of(quota.as_ref()), batch));
     });
     let pods = recount.clone();
-    context.cached_pods().on(move |event| {
+    triggers::on_event(&context.cached_pods(), move |event| {
         let less = match event {
             Event::Added(_) => false,
             Event::Modified { old, new } => may_use_less(old, new),
@@ -126,7 +135,7 @@ fn on_usage_decrease(
         }
     });
     let services = recount.clone();
-    context.informer::<Service>().on(move |event| {
+    triggers::on_event(&context.informer::<Service>(), move |event| {
         let less = match event {
             Event::Added(_) => false,
             Event::Modified { old, new } => old.spec != new.spec,
@@ -171,25 +180,58 @@ struct Counter {
 /// Pods become JSON one at a time, because a namespace can have too many to hold in that form.
 type Objects = Box<dyn Iterator<Item = (GroupResource, Value)> + Send>;
 
+/// What was found in a quota's namespace.
+#[derive(Default)]
+struct Count {
+    /// The objects that may count against the quota.
+    objects: Vec<Objects>,
+    /// See [`Counter::extended_usage`].
+    devices: ResourceList,
+    /// The names in `spec.hard` whose usage could not be found.
+    unknown: Vec<String>,
+}
+
 impl Counter {
-    /// The objects in the quota's namespace that may count against it.
-    async fn objects(&self, quota: &ResourceQuota) -> Result<Objects, kube::Error> {
+    /// Counts what it can, and also returns the first error.
+    async fn count(&self, quota: &ResourceQuota) -> (Count, Option<WorkError>) {
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
-        let mut objects: Vec<Objects> = Vec::new();
+        let (mut count, mut first_error) = (Count::default(), None);
         for resource in counted(quota) {
-            objects.push(if resource == PODS {
-                let pods = self.pods.list_namespace(namespace);
-                Box::new(pods.into_iter().map(|pod| (PODS, serde_json::json!(*pod))))
-            } else {
-                let items = self.list(&resource, namespace).await?;
-                Box::new(items.into_iter().map(move |item| (resource.clone(), item)))
-            });
+            if resource == PODS {
+                let pods = self.pods.list_namespace(namespace).into_iter();
+                count
+                    .objects
+                    .push(Box::new(pods.map(|pod| (PODS, serde_json::json!(*pod)))));
+                continue;
+            }
+            match self.list(&resource, namespace).await {
+                Ok(items) => count.objects.push(Box::new(
+                    items.into_iter().map(move |item| (resource.clone(), item)),
+                )),
+                Err(error) => {
+                    count.unknown.extend(
+                        hard(quota)
+                            .into_keys()
+                            .filter(|name| quota::tracks(&resource, name)),
+                    );
+                    first_error.get_or_insert(error);
+                }
+            }
         }
-        Ok(Box::new(objects.into_iter().flatten()))
+        match self.extended_usage(quota).await {
+            Ok(devices) => count.devices = devices,
+            Err(error) => {
+                count
+                    .unknown
+                    .extend(hard(quota).into_keys().filter(|name| is_extended(name)));
+                first_error.get_or_insert(error);
+            }
+        }
+        (count, first_error)
     }
 
     /// What the namespace's ResourceClaims use of the extended resources that device classes provide.
-    async fn extended_usage(&self, quota: &ResourceQuota) -> Result<ResourceList, kube::Error> {
+    async fn extended_usage(&self, quota: &ResourceQuota) -> Result<ResourceList, WorkError> {
         let (mut total, namespace) = (ResourceList::new(), Key::of(quota).namespace);
         if !limits_extended_resources(quota) {
             return Ok(total);
@@ -221,19 +263,17 @@ impl Counter {
     }
 
     /// A resource that is not served in namespaces has no objects.
-    async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Value>, kube::Error> {
+    async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Value>, WorkError> {
         let served = self
             .discovery
-            .find(&self.client, |r| {
-                r.group == *resource.group && r.plural == *resource.resource
-            })
+            .find(&self.client, &resource.group, |r| r.plural == *resource.resource)
             .await?;
         let Some(served) = served.filter(|served| served.namespaced && served.can(&["list"])) else {
             return Ok(Vec::new());
         };
         let accept = match served.plural.as_str() {
-            "services" | "persistentvolumeclaims" | "resourceclaims" => "application/json",
-            _ => "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
+            "services" | "persistentvolumeclaims" | "resourceclaims" => requests::JSON,
+            _ => requests::METADATA_LIST,
         };
         let (mut items, mut token) = (Vec::new(), String::new());
         loop {
@@ -241,14 +281,12 @@ impl Counter {
                 "{}?limit={PAGE_SIZE}&continue={token}",
                 served.path(Some(namespace))
             );
-            let request = http::Request::get(url)
-                .header(http::header::ACCEPT, accept)
-                .body(Vec::new());
-            let mut page: Value = self
-                .client
-                .request(request.map_err(kube::Error::HttpError)?)
-                .await?;
-            if let Value::Array(more) = page["items"].take() {
+            let page = tokio::time::timeout(PAGE_TIMEOUT, requests::get(&self.client, &url, accept)).await;
+            let mut page: Value = page.map_err(|_| WorkError {
+                error: format!("listing {resource} timed out"),
+                expected: false,
+            })??;
+            if let Some(Value::Array(more)) = page.get_mut("items").map(Value::take) {
                 items.extend(more);
             }
             token = form_urlencoded::byte_serialize(
@@ -270,10 +308,12 @@ fn hard(quota: &ResourceQuota) -> BTreeMap<String, ApiQuantity> {
     spec.and_then(|spec| spec.hard.clone()).unwrap_or_default()
 }
 
+fn is_extended(name: &str) -> bool {
+    name.starts_with("requests.") && name.contains('/')
+}
+
 fn limits_extended_resources(quota: &ResourceQuota) -> bool {
-    hard(quota)
-        .keys()
-        .any(|name| name.starts_with("requests.") && name.contains('/'))
+    hard(quota).keys().any(|name| is_extended(name))
 }
 
 /// The resources whose objects may count against the quota.
@@ -297,15 +337,7 @@ fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
     all
 }
 
-fn reconcile(
-    quota: &ResourceQuota,
-    objects: impl IntoIterator<Item = (GroupResource, Value)>,
-    mut devices: ResourceList,
-    now: Timestamp,
-) -> Plan {
-    if quota.metadata.deletion_timestamp.is_some() {
-        return Plan::nothing();
-    }
+fn reconcile(quota: &ResourceQuota, mut count: Count, now: Timestamp) -> Plan {
     let hard = hard(quota);
     let Ok(value) = serde_json::to_value(quota) else {
         return Plan::nothing();
@@ -315,12 +347,14 @@ fn reconcile(
         .map(|name| {
             (
                 name.clone(),
-                devices.remove(name).unwrap_or(Quantity::from_i64(0)),
+                count.devices.remove(name).unwrap_or(Quantity::from_i64(0)),
             )
         })
         .collect();
-    let concerned = objects
+    let concerned = count
+        .objects
         .into_iter()
+        .flatten()
         .filter(|(resource, object)| quota::in_scopes(resource, &value, object));
     for (resource, object) in concerned {
         for (name, more) in quota::usage_at(&resource, &object, now) {
@@ -331,7 +365,13 @@ fn reconcile(
     }
     let used: BTreeMap<String, ApiQuantity> = used
         .into_iter()
-        .map(|(name, sum)| (name, ApiQuantity(sum.to_string())))
+        .filter_map(|(name, sum)| {
+            let amount = match count.unknown.contains(&name) {
+                true => quota.status.as_ref()?.used.as_ref()?.get(&name)?.clone(),
+                false => ApiQuantity(sum.to_string()),
+            };
+            Some((name, amount))
+        })
         .collect();
     let status = ResourceQuotaStatus {
         hard: (!hard.is_empty()).then_some(hard),
@@ -366,6 +406,14 @@ mod tests {
         (GroupResource::new("", "pods"), object)
     }
 
+    fn plan_for(quota: &ResourceQuota, objects: &[(GroupResource, Value)]) -> Plan {
+        let count = Count {
+            objects: vec![Box::new(Vec::from(objects).into_iter())],
+            ..Count::default()
+        };
+        reconcile(quota, count, Timestamp::UNIX_EPOCH)
+    }
+
     #[test]
     fn sums_usage() {
         let deployment = (
@@ -380,38 +428,20 @@ mod tests {
         ];
         let hard = json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "1", "secrets": "3"});
         let mut quota = quota(hard.clone(), json!([]));
-        let plan = reconcile(
-            &quota,
-            objects.clone(),
-            ResourceList::new(),
-            Timestamp::UNIX_EPOCH,
-        );
+        let plan = plan_for(&quota, &objects);
         let status = plan.actions[0].body["status"].clone();
         assert_eq!(status["hard"], hard);
         let used =
             json!({"pods": "2", "requests.cpu": "1250m", "count/deployments.apps": "1", "secrets": "0"});
         assert_eq!(status["used"], used);
         quota.status = serde_json::from_value(status).unwrap();
-        assert_eq!(
-            reconcile(
-                &quota,
-                objects.clone(),
-                ResourceList::new(),
-                Timestamp::UNIX_EPOCH
-            ),
-            Plan::nothing()
-        );
+        assert_eq!(plan_for(&quota, &objects), Plan::nothing());
     }
 
     #[test]
     fn scopes_narrow_what_counts() {
         let quota = quota(json!({"pods": "5"}), json!(["BestEffort"]));
-        let plan = reconcile(
-            &quota,
-            [pod("Running", Some("1")), pod("Running", None)],
-            ResourceList::new(),
-            Timestamp::UNIX_EPOCH,
-        );
+        let plan = plan_for(&quota, &[pod("Running", Some("1")), pod("Running", None)]);
         assert_eq!(plan.actions[0].body["status"]["used"], json!({"pods": "1"}));
     }
 
