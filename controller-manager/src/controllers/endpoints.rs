@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -12,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use kube::Api;
 use parking_lot::Mutex;
 
 use crate::context::Context;
@@ -19,13 +21,15 @@ use crate::controllers::endpointslice::{self, HEADLESS, backend};
 use crate::limits::ENDPOINTS_ADDRESSES_MAX;
 use crate::pod_cache::CachedPod;
 use crate::trigger_time::{self, TriggerTimes};
-use crate::{pods, triggers};
+use crate::{pods, requests, triggers};
 
 const NAME: &str = "endpoints-controller";
 /// Source of its events.
 const SOURCE: &str = "endpoint-controller";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+/// The pause after the API server has shown a Service that the cache lacks.
+const RECHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -33,16 +37,7 @@ pub fn start(context: &Context) {
     let pods = context.cached_pods();
     let endpoints = context.informer::<Endpoints>();
     let queue = Queue::default();
-    let gone = Arc::new(Mutex::new(HashSet::new()));
-    let deletion_observed = gone.clone();
-    // This handler must run before the one that queues the key.
-    services.on(move |event| {
-        let key = Key::of(event.object().as_ref());
-        match event {
-            Event::Deleted(_) => deletion_observed.lock().insert(key),
-            Event::Added(_) | Event::Modified { .. } => deletion_observed.lock().remove(&key),
-        };
-    });
+    start_cleanup(context, &services, &endpoints);
     triggers::on_self(&services, &queue);
     backend::on_pods(&services, &pods, &queue);
     triggers::on_self(&endpoints, &queue);
@@ -51,18 +46,60 @@ pub fn start(context: &Context) {
         services,
         pods,
         endpoints,
-        gone,
         trigger_times: TriggerTimes::default(),
     };
     context.run(Arc::new(controller), queue, SOURCE, workers);
+}
+
+/// Deletes Endpoints whose Service is gone. Users write Endpoints too, so a live read confirms that.
+fn start_cleanup(context: &Context, services: &Informer<Service>, endpoints: &Informer<Endpoints>) {
+    let queue = Queue::default();
+    // The deleted Services whose Endpoints may still exist.
+    let gone = Arc::new(Mutex::new(HashSet::new()));
+    let observed = gone.clone();
+    triggers::on_change(services, &queue, move |event| {
+        let key = Key::of(event.object().as_ref());
+        match event {
+            Event::Deleted(_) => observed.lock().insert(key.clone()),
+            Event::Added(_) | Event::Modified { .. } => observed.lock().remove(&key),
+        };
+        [key]
+    });
+    triggers::on_self(endpoints, &queue);
+    let (services, endpoints) = (services.clone(), endpoints.clone());
+    let (client, executor) = (context.client.clone(), context.executor(SOURCE));
+    let workers = context.config.concurrent.endpoint_syncs;
+    context.drive("endpoint_cleanup", queue, workers, move |key: Key| {
+        let current = endpoints
+            .get_key(&key)
+            .filter(|_| services.get_key(&key).is_none());
+        let deletion_observed = match current {
+            Some(_) => gone.lock().contains(&key),
+            None => gone.lock().remove(&key),
+        };
+        let plan = plan_without_service(current.as_deref(), deletion_observed);
+        let (client, executor) = (client.clone(), executor.clone());
+        async move {
+            if plan.actions.is_empty() {
+                return Ok(None);
+            }
+            let live = Api::<Service>::namespaced(client, &key.namespace)
+                .get(&key.name)
+                .await;
+            match live {
+                Ok(_) => return Ok(Some(RECHECK_AFTER)),
+                Err(error) if requests::code(&error) == Some(404) => executor.execute(plan).await?,
+                Err(error) => return Err(error.into()),
+            }
+            Ok(None)
+        }
+    });
 }
 
 struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<CachedPod>,
     endpoints: Informer<Endpoints>,
-    /// Deleted Services whose Endpoints still exist.
-    gone: Arc<Mutex<HashSet<Key>>>,
     trigger_times: TriggerTimes,
 }
 
@@ -75,12 +112,7 @@ impl Controller for EndpointsController {
         let current = self.endpoints.get_key(key);
         let Some(service) = self.services.get_key(key) else {
             self.trigger_times.forget(key);
-            let mut gone = self.gone.lock();
-            let deletion_observed = match current {
-                Some(_) => gone.contains(key),
-                None => gone.remove(key),
-            };
-            return plan_without_service(current.as_deref(), deletion_observed);
+            return Plan::nothing();
         };
         let mut pods = self.pods.list_namespace(&key.namespace);
         pods.retain(|pod| backend::selects(&service, pod));
@@ -95,7 +127,9 @@ impl Controller for EndpointsController {
 /// Deletes Endpoints without a Service if the Service's deletion was observed or this controller created them. Others
 /// may be leader election locks.
 fn plan_without_service(current: Option<&Endpoints>, deletion_observed: bool) -> Plan {
-    let stale = current.filter(|endpoints| deletion_observed || is_ours(endpoints));
+    let stale = current
+        .filter(|endpoints| endpoints.metadata.deletion_timestamp.is_none())
+        .filter(|endpoints| deletion_observed || is_ours(endpoints));
     Plan::of(stale.into_iter().map(Action::delete).collect())
 }
 
@@ -270,24 +304,30 @@ fn address(service: &Service, pod: &CachedPod, ip: String) -> EndpointAddress {
     }
 }
 
-/// Drops the addresses beyond the limit, unready ones first. Returns whether any were dropped.
+/// Drops the addresses beyond the limit, unready ones first, and from each subset in proportion to its size. Returns
+/// whether any were dropped.
 fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
     let mut left = ENDPOINTS_ADDRESSES_MAX;
     let mut cut = false;
-    let mut limit = |side: &mut Option<Vec<EndpointAddress>>| {
-        if let Some(addresses) = side {
-            cut |= addresses.len() > left;
-            addresses.truncate(left);
+    let mut limit = |sides: Vec<&mut Option<Vec<EndpointAddress>>>| {
+        let mut total: usize = sides.iter().flat_map(|side| side.iter()).map(Vec::len).sum();
+        cut |= total > left;
+        for side in sides {
+            let mut addresses = side.take().unwrap_or_default();
+            let share = (addresses.len() * left).div_ceil(total.max(1));
+            total -= addresses.len();
+            addresses.truncate(share);
             left -= addresses.len();
-        }
-        if side.as_ref().is_some_and(Vec::is_empty) {
-            *side = None;
+            *side = (!addresses.is_empty()).then_some(addresses);
         }
     };
-    subsets.iter_mut().for_each(|subset| limit(&mut subset.addresses));
-    subsets
-        .iter_mut()
-        .for_each(|subset| limit(&mut subset.not_ready_addresses));
+    limit(subsets.iter_mut().map(|subset| &mut subset.addresses).collect());
+    limit(
+        subsets
+            .iter_mut()
+            .map(|subset| &mut subset.not_ready_addresses)
+            .collect(),
+    );
     subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
     cut
 }
@@ -409,6 +449,17 @@ mod tests {
             endpoints.metadata.annotations.unwrap()[OVER_CAPACITY],
             "truncated"
         );
+    }
+
+    #[test]
+    fn truncation_leaves_each_subset_its_share() {
+        let subset = |count| EndpointSubset {
+            addresses: Some(vec![EndpointAddress::default(); count]),
+            ..EndpointSubset::default()
+        };
+        let mut subsets = vec![subset(1500), subset(500)];
+        assert!(truncate(&mut subsets));
+        assert_eq!(subsets, [subset(750), subset(250)]);
     }
 
     #[test]

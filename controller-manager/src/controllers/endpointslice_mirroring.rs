@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_controller::{Failure, Now, Plan, Planner, Queue};
 
 use crate::context::Context;
-use crate::controllers::endpointslice::{MANAGED_BY, SERVICE_NAME};
+use crate::controllers::endpointslice::writes::Changes;
+use crate::controllers::endpointslice::{self, MANAGED_BY, SERVICE_NAME};
 use crate::limits::MIRRORED_ADDRESSES_MAX;
 use crate::{owner, triggers};
 
@@ -45,25 +45,20 @@ pub fn start(context: &Context) {
     // A Service has the name of its Endpoints.
     triggers::on_self(&services, &queue);
     triggers::on_self(&endpoints, &queue);
-    triggers::on_owned(&slices, &queue, "Endpoints");
+    endpointslice::on_slices(&slices, &queue, MANAGER);
     let workers = context.config.concurrent.mirroring_syncs;
     let controller = Mirror {
         services,
         endpoints,
         slices,
     };
-    context.run(Arc::new(controller), queue, NAME, workers);
+    context.run_planner(controller, queue, NAME, workers);
 }
 
 fn mirrored(slice: &EndpointSlice) -> Vec<String> {
-    let meta = &slice.metadata;
-    let label = |name: &str| meta.labels.as_ref().and_then(|labels| labels.get(name));
-    let ours = label(MANAGED_BY).is_some_and(|manager| manager == MANAGER);
-    let namespace = meta.namespace.as_deref().unwrap_or_default();
-    label(SERVICE_NAME)
-        .filter(|_| ours)
-        .map(|service| format!("{namespace}/{service}"))
-        .into_iter()
+    endpointslice::service_of(slice, MANAGER)
+        .iter()
+        .map(Key::to_string)
         .collect()
 }
 
@@ -73,17 +68,17 @@ struct Mirror {
     slices: Informer<EndpointSlice>,
 }
 
-impl Controller for Mirror {
+impl Planner for Mirror {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, _: Now, _: &[Failure]) -> Vec<Plan> {
         let endpoints = self.endpoints.get_key(key);
         let existing = self.slices.by_index(INDEX, &key.to_string());
         let service = self.services.get_key(key);
         let wanted = endpoints.filter(|endpoints| is_mirrored(endpoints, service.as_deref()));
-        Plan::of(actions(wanted.as_deref(), existing))
+        reconcile(wanted.as_deref(), existing)
     }
 }
 
@@ -98,16 +93,17 @@ fn is_mirrored(endpoints: &Endpoints, service: Option<&Service>) -> bool {
 }
 
 /// The writes that turn the existing slices into those of `endpoints`.
-fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
-    let mut actions = Vec::new();
+fn reconcile(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>) -> Vec<Plan> {
+    let mut changes = Changes::default();
     for wanted in endpoints.map(slices_of).unwrap_or_default() {
         // An empty list of ports is stored as null.
         let found = existing.iter().position(|slice| {
-            slice.address_type == wanted.address_type
+            slice.metadata.deletion_timestamp.is_none()
+                && slice.address_type == wanted.address_type
                 && slice.ports.iter().flatten().eq(wanted.ports.iter().flatten())
         });
         let Some(slice) = found.map(|at| existing.swap_remove(at)) else {
-            actions.push(Action::create(&wanted));
+            changes.created.push(wanted);
             continue;
         };
         let same = slice.endpoints == wanted.endpoints
@@ -118,11 +114,12 @@ fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>)
             updated.endpoints = wanted.endpoints;
             updated.metadata.labels = wanted.metadata.labels;
             updated.metadata.annotations = wanted.metadata.annotations;
-            actions.push(Action::update(&updated));
+            changes.updated.push(updated);
         }
+        changes.kept.push(slice);
     }
-    actions.extend(existing.iter().map(|slice| Action::delete(slice.as_ref())));
-    actions
+    changes.obsolete = existing;
+    changes.into_plans(endpoints.map(|endpoints| &endpoints.metadata))
 }
 
 fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
@@ -362,14 +359,14 @@ mod tests {
     fn only_differences_are_written() {
         let existing: Vec<Arc<EndpointSlice>> =
             slices_of(&two_families()).into_iter().map(Arc::new).collect();
-        assert!(actions(Some(&two_families()), existing.clone()).is_empty());
+        assert!(reconcile(Some(&two_families()), existing.clone()).is_empty());
         let fewer = endpoints(json!([{"addresses": [{"ip": "10.0.0.9"}], "ports": [{"port": 5432}]}]));
-        let verbs = |actions: Vec<Action>| actions.iter().map(|action| action.verb).collect::<Vec<_>>();
+        let verbs = |plans: Vec<Plan>| plans.iter().map(|plan| plan.actions[0].verb).collect::<Vec<_>>();
         assert_eq!(
-            verbs(actions(Some(&fewer), existing.clone())),
+            verbs(reconcile(Some(&fewer), existing.clone())),
             [Verb::Update, Verb::Delete]
         );
-        assert_eq!(verbs(actions(None, existing)), [Verb::Delete, Verb::Delete]);
+        assert_eq!(verbs(reconcile(None, existing)), [Verb::Delete, Verb::Delete]);
     }
 
     #[test]
@@ -379,7 +376,7 @@ mod tests {
             ports: None,
             ..slices_of(&endpoints).remove(0)
         };
-        assert!(actions(Some(&endpoints), vec![Arc::new(stored)]).is_empty());
+        assert!(reconcile(Some(&endpoints), vec![Arc::new(stored)]).is_empty());
     }
 
     #[test]

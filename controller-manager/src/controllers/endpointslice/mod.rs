@@ -2,27 +2,29 @@
 //!
 //! Endpoints are grouped by the ports they resolve to. Existing slices keep their endpoints where they are; what is
 //! new fills slices that change anyway, then those with room, then new slices. An address family without endpoints
-//! keeps one empty slice.
+//! keeps one empty slice. A slice that the Service does not own, or that is being deleted, is replaced.
 
 pub(crate) mod backend;
 mod topology;
+pub(crate) mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Failure, Note, Now, Plan, Planner, Queue};
 use keelson_rules::selector;
 
+use self::writes::Changes;
 #[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::{address, hostname, on_pods, selects, target_port};
 use crate::context::Context;
+use crate::controllers::node_lifecycle::BY_NODE;
 use crate::limits::ENDPOINTS_PER_SLICE_MAX;
 use crate::pod_cache::CachedPod;
 use crate::trigger_time::{self, TriggerTimes};
@@ -53,15 +55,8 @@ pub fn start(context: &Context) {
     let queue = Queue::default();
     triggers::on_self(&services, &queue);
     backend::on_pods(&services, &pods, &queue);
-    let changed = queue.clone();
-    slices.on(move |event| {
-        if is_ours(event.object()) {
-            by_service(event.object())
-                .iter()
-                .filter_map(|v| v.split_once('/'))
-                .for_each(|(namespace, name)| changed.add(Key::new(namespace, name)));
-        }
-    });
+    on_slices(&slices, &queue, MANAGER);
+    on_zone_change(&nodes, &pods, &services, &queue);
     let all = services.clone();
     all.add_index(TOPOLOGY_AWARE, |service| {
         topology::is_enabled(service)
@@ -83,24 +78,59 @@ pub fn start(context: &Context) {
         nodes,
         trigger_times: TriggerTimes::default(),
     };
-    context.run(Arc::new(controller), queue, NAME, workers);
+    context.run_planner(controller, queue, NAME, workers);
+}
+
+/// Queues the Service that a slice of `manager` names, before and after a change.
+pub(crate) fn on_slices(slices: &Informer<EndpointSlice>, queue: &Queue<Key>, manager: &'static str) {
+    triggers::on_change(slices, queue, move |event| {
+        let (before, after) = triggers::before_and_after(event);
+        Vec::from_iter(
+            before
+                .into_iter()
+                .chain(after)
+                .filter_map(|slice| service_of(slice, manager)),
+        )
+    });
+}
+
+/// Queues the Services of a node's pods, because each endpoint names its zone.
+fn on_zone_change(
+    nodes: &Informer<Node>,
+    pods: &Informer<CachedPod>,
+    services: &Informer<Service>,
+    queue: &Queue<Key>,
+) {
+    pods.add_index(BY_NODE, pods::by_node);
+    let (pods, services) = (pods.clone(), services.clone());
+    triggers::on_change(nodes, queue, move |event| {
+        let (before, after) = triggers::before_and_after(event);
+        if before.and_then(|node| zone_of(node)) == after.and_then(|node| zone_of(node)) {
+            return Vec::new();
+        }
+        let on_node = pods
+            .by_index(BY_NODE, &Key::of(event.object().as_ref()).name)
+            .into_iter();
+        on_node
+            .flat_map(|pod| backend::affected_services(&services, &Event::Added(pod)))
+            .collect()
+    });
+}
+
+fn zone_of(node: &Node) -> Option<&String> {
+    node.metadata.labels.as_ref()?.get(ZONE)
+}
+
+/// The Service that a slice names, if `manager` manages the slice.
+pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
+    let labels = slice.metadata.labels.as_ref()?;
+    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+    let service = labels.get(SERVICE_NAME)?;
+    (labels.get(MANAGED_BY)? == manager).then(|| Key::new(namespace, service))
 }
 
 fn by_service(slice: &EndpointSlice) -> Vec<String> {
-    let labels = slice.metadata.labels.as_ref();
-    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-    labels
-        .and_then(|labels| labels.get(SERVICE_NAME))
-        .map(|service| format!("{namespace}/{service}"))
-        .into_iter()
-        .collect()
-}
-
-fn is_ours(slice: &EndpointSlice) -> bool {
-    let labels = slice.metadata.labels.as_ref();
-    labels
-        .and_then(|labels| labels.get(MANAGED_BY))
-        .is_some_and(|by| by == MANAGER)
+    service_of(slice, MANAGER).iter().map(Key::to_string).collect()
 }
 
 struct Slices {
@@ -111,35 +141,34 @@ struct Slices {
     trigger_times: TriggerTimes,
 }
 
-impl Controller for Slices {
+impl Planner for Slices {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, _: Now, _: &[Failure]) -> Vec<Plan> {
         let Some(service) = self.services.get_key(key) else {
             self.trigger_times.forget(key);
             // The garbage collector deletes the slices.
-            return Plan::nothing();
+            return Vec::new();
         };
 
         let pods = self.pods.list_namespace(&key.namespace);
-        let slices = self.slices.by_index(INDEX, &key.to_string());
         let seen = Observed {
             service: &service,
             pods: pods
                 .into_iter()
                 .filter(|pod| backend::selects(&service, pod))
                 .collect(),
-            slices: slices.into_iter().filter(|slice| is_ours(slice)).collect(),
+            slices: self.slices.by_index(INDEX, &key.to_string()),
             capacity: topology::is_enabled(&service).then(|| topology::capacity(&self.nodes.list())),
-            zone: &|node| {
-                let node = self.nodes.get("", node)?;
-                node.metadata.labels.as_ref()?.get(ZONE).cloned()
-            },
+            zone: &|node| zone_of(self.nodes.get("", node)?.as_ref()).cloned(),
         };
         let trigger = has_selector(&service).then(|| self.trigger_times.next(&service, &seen.pods));
-        trigger_time::annotate(reconcile(&seen), trigger.flatten())
+        let plans = reconcile(&seen).into_iter();
+        plans
+            .map(|plan| trigger_time::annotate(plan, trigger.flatten()))
+            .collect()
     }
 }
 
@@ -164,35 +193,30 @@ pub(crate) fn has_selector(service: &Service) -> bool {
     })
 }
 
-fn reconcile(seen: &Observed) -> Plan {
+fn reconcile(seen: &Observed) -> Vec<Plan> {
     if !has_selector(seen.service) {
-        return Plan::nothing();
+        return Vec::new();
     }
     let families = address_types(seen.service);
-    let mut actions = Vec::new();
-    for family in &families {
-        let existing: Vec<_> = seen
-            .slices
-            .iter()
-            .filter(|s| s.address_type == *family)
-            .cloned()
-            .collect();
-        actions.extend(family_actions(seen, family, existing));
+    let (usable, obsolete): (Vec<_>, _) = seen.slices.iter().cloned().partition(|slice| {
+        families.contains(&slice.address_type.as_str()) && writes::is_usable(slice, &seen.service.metadata)
+    });
+    let mut changes = Changes {
+        obsolete,
+        ..Changes::default()
+    };
+    for family in families {
+        let existing = usable.iter().filter(|slice| slice.address_type == family);
+        fit_family(seen, family, existing.cloned().collect(), &mut changes);
     }
-    let stale = seen
-        .slices
-        .iter()
-        .filter(|slice| !families.contains(&slice.address_type.as_str()));
-    actions.extend(stale.map(|slice| Action::delete(slice.as_ref())));
     let key = Key::of(seen.service);
     let message = format!("Error updating Endpoint Slices for Service {key}: {{error}}");
     let note = Note::warning(seen.service, "FailedToUpdateEndpointSlices", message);
-    Plan::of(
-        actions
-            .into_iter()
-            .map(|action| action.on_failure(note.clone()))
-            .collect(),
-    )
+    let mut plans = changes.into_plans(Some(&seen.service.metadata));
+    for action in plans.iter_mut().flat_map(|plan| &mut plan.actions) {
+        action.on_failure = Some(note.clone());
+    }
+    plans
 }
 
 fn address_types(service: &Service) -> Vec<&'static str> {
@@ -212,7 +236,7 @@ fn address_types(service: &Service) -> Vec<&'static str> {
 /// Endpoints by the ports they resolve to. Ports as JSON order and compare as a whole.
 type ByPorts = BTreeMap<String, (Vec<EndpointPort>, Vec<Endpoint>)>;
 
-fn family_actions(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
+fn fit_family(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>, changes: &mut Changes) {
     let mut wanted = wanted_endpoints(seen, family);
     if let Some(capacity) = &seen.capacity {
         topology::assign(wanted.values_mut().flat_map(|(_, endpoints)| endpoints), capacity);
@@ -225,25 +249,22 @@ fn family_actions(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice
         let key = ports_key(slice.ports.as_deref().unwrap_or_default());
         by_ports.entry(key).or_default().push(slice);
     }
-    let mut actions = Vec::new();
     for (key, (ports, endpoints)) in wanted {
         let slices = by_ports.remove(&key).unwrap_or_default();
-        actions.extend(ports_actions(seen.service, family, &ports, endpoints, slices));
+        fit_ports(seen.service, family, &ports, endpoints, slices, changes);
     }
-    for slice in by_ports.into_values().flatten() {
-        actions.push(Action::delete(slice.as_ref()));
-    }
-    actions
+    changes.obsolete.extend(by_ports.into_values().flatten());
 }
 
 /// Fits endpoints of one set of ports into slices: kept in place, then filled up, then new.
-fn ports_actions(
+fn fit_ports(
     service: &Service,
     family: &str,
     ports: &[EndpointPort],
     endpoints: Vec<Endpoint>,
     slices: Vec<Arc<EndpointSlice>>,
-) -> Vec<Action> {
+    changes: &mut Changes,
+) {
     let mut missing: BTreeMap<String, Endpoint> = endpoints
         .into_iter()
         .map(|endpoint| (identity(&endpoint), endpoint))
@@ -272,23 +293,24 @@ fn ports_actions(
             *changed = true;
         }
     }
-    let mut actions = Vec::new();
     let mut empty_left = keep_one;
     for (slice, endpoints, changed) in kept {
         if endpoints.is_empty() && !std::mem::take(&mut empty_left) {
-            actions.push(Action::delete(slice.as_ref()));
-        } else if changed {
+            changes.obsolete.push(slice);
+            continue;
+        }
+        if changed {
             let mut updated = slice.as_ref().clone();
             updated.metadata.labels = labels_of(service);
             updated.endpoints = Some(endpoints);
-            actions.push(Action::update(&updated));
+            changes.updated.push(updated);
         }
+        changes.kept.push(slice);
     }
     let placeholder = empty_left.then(|| new_slice(service, family, ports, Vec::new()));
     let chunks = missing.chunks(ENDPOINTS_PER_SLICE_MAX);
     let created = chunks.map(|chunk| new_slice(service, family, ports, chunk.to_vec()));
-    actions.extend(created.chain(placeholder).map(|slice| Action::create(&slice)));
-    actions
+    changes.created.extend(created.chain(placeholder));
 }
 
 fn new_slice(
@@ -445,12 +467,13 @@ fn hints(
         return None;
     }
     let name = str::to_owned;
-    Some(EndpointHints {
+    let hints = EndpointHints {
         for_zones: zone.map(|zone| vec![ForZone { name: name(zone) }]),
         for_nodes: node
             .filter(|_| distribution == Some("PreferSameNode"))
             .map(|node| vec![ForNode { name: name(node) }]),
-    })
+    };
+    (hints != EndpointHints::default()).then_some(hints)
 }
 
 #[cfg(test)]

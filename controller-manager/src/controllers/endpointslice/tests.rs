@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::testing::cached;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodIP, PodSpec, PodStatus, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_controller::Verb;
@@ -56,13 +57,14 @@ fn service() -> Service {
 }
 
 fn decide(service: &Service, pods: Vec<Arc<CachedPod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
-    reconcile(&Observed {
+    let plans = reconcile(&Observed {
         service,
         pods,
         slices,
         capacity: None,
         zone: &|_| Some("z1".into()),
-    })
+    });
+    Plan::of(plans.into_iter().flat_map(|plan| plan.actions).collect())
 }
 
 fn made(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
@@ -128,6 +130,17 @@ fn a_service_without_pods_keeps_one_empty_slice() {
     let mut none = service();
     none.spec.as_mut().unwrap().selector = None;
     assert!(decide(&none, vec![], vec![]).actions.is_empty());
+}
+
+#[test]
+fn slice_is_reused_when_its_ports_change() {
+    let slices = made(&decide(&service(), vec![pod(1, true)], vec![]));
+    let plan = decide(&service(), vec![], slices);
+    assert_eq!(
+        Vec::from_iter(plan.actions.iter().map(|action| action.verb)),
+        [Verb::Update]
+    );
+    assert!(decide(&service(), vec![], made(&plan)).actions.is_empty());
 }
 
 #[test]
