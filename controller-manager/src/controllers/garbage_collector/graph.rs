@@ -8,6 +8,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use crate::discovery::group_of;
 use crate::limits::GC_ABSENT_OWNERS_MAX;
 
 /// An object's uid.
@@ -36,10 +37,6 @@ pub struct Place {
     pub kind: Arc<str>,
     pub namespace: String,
     pub name: String,
-}
-
-fn group_of(api_version: &str) -> &str {
-    api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
 impl Place {
@@ -107,6 +104,9 @@ pub struct Graph {
     /// For each deleted or missing owner, the location at which it is known to be absent.
     absent: HashMap<Uid, Place>,
     absent_order: VecDeque<Uid>,
+    /// For each owner in foreground deletion, the dependents that have not been checked since that began. Once its
+    /// finalizer is removed, an owner that something else holds would keep them.
+    unchecked: HashMap<Uid, BTreeSet<Uid>>,
 }
 
 impl Graph {
@@ -206,6 +206,9 @@ impl Graph {
         }
         if node.foreground && !was_foreground {
             work.delete.extend(node.dependents.iter().cloned());
+            if !node.dependents.is_empty() {
+                self.unchecked.insert(seen.uid.clone(), node.dependents.clone());
+            }
             work.delete.push(seen.uid);
         }
         work
@@ -217,6 +220,7 @@ impl Graph {
         let Some((uid, node)) = self.nodes.remove_entry(uid) else {
             return work;
         };
+        self.unchecked.remove(&uid);
         if !node.dependents.is_empty() {
             self.note_absent(&uid, node.place);
         }
@@ -227,13 +231,15 @@ impl Graph {
         work
     }
 
-    /// Drops an object whose resource is no longer served. It may still exist, so its dependents stay.
+    /// Drops an object that a list lacks or whose resource is no longer served. It may still exist, so its dependents
+    /// stay.
     pub(super) fn forget(&mut self, uid: &Uid) -> Work {
         let mut work = Work::default();
         let Some(node) = self.nodes.get_mut(uid) else {
             return work;
         };
         let owners = std::mem::take(&mut node.owners);
+        self.unchecked.remove(uid);
         (node.virtual_, node.deleting, node.foreground, node.orphaning) = (true, false, false, false);
         if node.dependents.is_empty() {
             self.nodes.remove(uid);
@@ -254,6 +260,50 @@ impl Graph {
             node.is_some_and(|n| n.owners.iter().any(|o| &*o.uid == uid && o.blocks))
         };
         node.dependents.iter().filter(blocks).cloned().collect()
+    }
+
+    /// Whether the foreground deletion of `owner` waits for the first check of a dependent.
+    pub(super) fn awaits_checks(&self, owner: &Uid) -> bool {
+        self.unchecked.contains_key(owner)
+    }
+
+    /// The owners that wait for a check of `dependent`.
+    pub(super) fn awaiting(&self, dependent: &Uid) -> Vec<Uid> {
+        let owners = self.get(dependent).into_iter().flat_map(|node| &node.owners);
+        let waits = |owner: &Uid| {
+            self.unchecked
+                .get(owner)
+                .is_some_and(|left| left.contains(dependent))
+        };
+        owners.map(|owner| owner.uid.clone()).filter(waits).collect()
+    }
+
+    /// Records that `dependent` was checked, with any result. Returns whether `owner` waited for that last.
+    pub(super) fn note_checked(&mut self, owner: &Uid, dependent: &Uid) -> bool {
+        let left = self.unchecked.get_mut(owner);
+        let is_last = left.is_some_and(|left| left.remove(dependent) && left.is_empty());
+        is_last && self.unchecked.remove(owner).is_some()
+    }
+
+    /// The work that the graph calls for, whatever events have been handled. It is empty once the collector has settled.
+    pub(super) fn pending(&self) -> Work {
+        let mut work = Work::default();
+        for (uid, node) in &self.nodes {
+            // A cluster-scoped object may name a namespaced owner, and is then never collected.
+            let is_gone = |owner: &Owner| {
+                !self.nodes.contains_key(&owner.uid)
+                    && (!node.place.namespace.is_empty()
+                        || self.is_absent(&owner.uid, &owner.place(&node.place)))
+            };
+            if node.orphaning {
+                work.orphan.push(uid.clone());
+            }
+            let is_released = node.foreground && self.blocking(uid).is_empty();
+            if is_released || (!node.deleting && node.owners.iter().any(is_gone)) {
+                work.delete.push(uid.clone());
+            }
+        }
+        work
     }
 
     /// Whether one of its dependents is waiting for its own dependents, which may be a cycle.
@@ -302,6 +352,7 @@ impl Graph {
     }
 
     fn unlink(&mut self, owner: &Uid, dependent: &Uid, work: &mut Work) {
+        self.note_checked(owner, dependent);
         let Some(node) = self.nodes.get_mut(owner) else {
             return;
         };
@@ -424,6 +475,18 @@ mod tests {
         assert_eq!(graph.apply(seen("late", &["r"])), Work::default());
         assert_eq!(names(&graph.remove("p").delete), ["r"]);
         assert_eq!(names(&graph.blocking("r")), ["late"]);
+    }
+
+    #[test]
+    fn slow_pass_finds_only_unfinished_work() {
+        let mut graph = Graph::default();
+        graph.apply(deleting(seen("r", &[]), true, false));
+        graph.apply(seen("p", &["r", "unseen"]));
+        assert_eq!(graph.pending(), Work::default());
+        graph.remove("r");
+        graph.apply(deleting(seen("o", &[]), false, true));
+        let work = graph.pending();
+        assert_eq!((names(&work.delete), names(&work.orphan)), (vec!["p"], vec!["o"]));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! read live before a write, writes carry uid and resourceVersion preconditions, and unseen owners are looked up.
 
 pub mod graph;
+mod live;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -12,21 +13,25 @@ mod watches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder, path_segment};
 use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::Client;
 use parking_lot::{Mutex, RwLock};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use tokio::sync::Notify;
 
 use self::graph::{FOREGROUND, Graph, ORPHAN, Place, Uid, Work};
+use self::live::{LiveMeta, LiveOwner};
 use self::verdict::{Fate, OwnerState};
 use crate::context::Context;
 use crate::discovery::Resource;
+use crate::requests;
 
 const NAME: &str = "garbage-collector-controller";
+/// How many dependents of one owner are orphaned at once.
+const ORPHANINGS_MAX: usize = 8;
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -37,7 +42,16 @@ pub fn start(context: &Context) {
         resources: RwLock::default(),
         deletions: Queue::default(),
         orphans: Queue::default(),
+        rediscover: Notify::new(),
     });
+    let own = collector.clone();
+    collector
+        .deletions
+        .add_source(move || own.graph.lock().pending().delete);
+    let own = collector.clone();
+    collector
+        .orphans
+        .add_source(move || own.graph.lock().pending().orphan);
     let watching = watches::run(
         collector.clone(),
         context.watch_client(),
@@ -53,7 +67,7 @@ pub fn start(context: &Context) {
         async move {
             // Before the initial lists, every owner would seem absent and be looked up.
             let _ = filled.wait_for(|filled| *filled).await;
-            worker.try_delete(&uid).await
+            worker.check(&uid).await
         }
     });
     let worker = collector.clone();
@@ -81,48 +95,8 @@ struct Collector {
     resources: RwLock<Vec<Arc<Resource>>>,
     deletions: Queue<Uid>,
     orphans: Queue<Uid>,
-}
-
-/// An object's metadata from a live read.
-#[derive(Debug, Default, Deserialize)]
-struct Live {
-    #[serde(default)]
-    metadata: LiveMeta,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct LiveMeta {
-    uid: String,
-    resource_version: String,
-    deletion_timestamp: Option<String>,
-    finalizers: Vec<String>,
-    owner_references: Vec<LiveOwner>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, serde::Serialize)]
-#[serde(rename_all = "camelCase", default)]
-struct LiveOwner {
-    api_version: String,
-    kind: String,
-    name: String,
-    uid: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    controller: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    block_owner_deletion: Option<bool>,
-}
-
-impl LiveOwner {
-    /// Where the reference points when `dependent` holds it.
-    fn place(&self, dependent: &Place) -> Place {
-        Place {
-            api_version: self.api_version.as_str().into(),
-            kind: self.kind.as_str().into(),
-            namespace: dependent.namespace.clone(),
-            name: self.name.clone(),
-        }
-    }
+    /// Notified when `resources` may be incomplete.
+    rediscover: Notify,
 }
 
 impl Collector {
@@ -136,23 +110,42 @@ impl Collector {
         self.enqueue(work);
     }
 
+    /// A list from a lagging or restarted server may lack an object that exists, so its dependents go by a live read.
+    fn unlisted(&self, uid: Uid) {
+        let work = self.graph.lock().forget(&uid);
+        self.enqueue(work);
+        self.deletions.add(uid);
+    }
+
     fn path(&self, place: &Place) -> Option<String> {
         path(&self.resources.read(), place)
     }
 
-    /// Reads the object live; `None` if it does not exist.
-    async fn fetch(&self, path: &str) -> Result<Option<Live>, kube::Error> {
-        let request = http::Request::get(path)
-            .header(
-                http::header::ACCEPT,
-                "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json",
-            )
-            .body(Vec::new())
-            .map_err(kube::Error::HttpError)?;
-        match self.client.request::<Live>(request).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-            answer => answer.map(Some),
+    /// Reads the object at `place` live; `None` if there is none with this UID.
+    async fn fetch(&self, path: &str, place: &Place, uid: &str) -> Result<Option<LiveMeta>, WorkError> {
+        match live::get(&self.client, path).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                // A resource that has stopped being served gives 404 too, but does not name the object.
+                if status.details.is_none_or(|details| details.name != place.name) {
+                    let resource = resource_of(&self.resources.read(), place).cloned();
+                    let resource =
+                        resource.filter(|resource| path.starts_with(&resource.path(Some(&place.namespace))));
+                    let resource = resource.ok_or_else(|| self.unmapped(place))?;
+                    self.require_served(&resource, &resource.version, place).await?;
+                }
+                Ok(None)
+            }
+            answer => Ok(Some(answer?).filter(|live| live.uid == uid)),
         }
+    }
+
+    /// Tries to delete an object, and wakes the owners whose foreground deletion waited for that.
+    async fn check(&self, uid: &Uid) -> Result<Option<Duration>, WorkError> {
+        let mut owners = self.graph.lock().awaiting(uid);
+        let outcome = self.try_delete(uid).await;
+        owners.retain(|owner| self.graph.lock().note_checked(owner, uid));
+        owners.into_iter().for_each(|owner| self.deletions.add(owner));
+        outcome
     }
 
     async fn try_delete(&self, uid: &Uid) -> Result<Option<Duration>, WorkError> {
@@ -168,22 +161,15 @@ impl Collector {
         let Some(path) = self.path(&node.place) else {
             return Ok(None);
         };
-        let live = self
-            .fetch(&path)
-            .await?
-            .filter(|live| *live.metadata.uid == **uid);
-        let Some(live) = live else {
+        let Some(live) = self.fetch(&path, &node.place, uid).await? else {
             self.gone(uid);
             return Ok(None);
         };
         if node.foreground {
-            return self
-                .foreground_step(uid, &path, &live.metadata)
-                .await
-                .map(|()| None);
+            return self.foreground_step(uid, &path, &live).await.map(|()| None);
         }
-        let mut standings = Vec::with_capacity(live.metadata.owner_references.len());
-        for owner in &live.metadata.owner_references {
+        let mut standings = Vec::with_capacity(live.owner_references.len());
+        for owner in &live.owner_references {
             let Some(owner_state) = self.owner_state(uid, &node.place, owner).await? else {
                 return Ok(None);
             };
@@ -196,15 +182,15 @@ impl Collector {
             !node.dependents.is_empty(),
             self.graph.lock().has_waiting_dependent(uid),
         );
-        let held = &live.metadata.finalizers;
+        let held = &live.finalizers;
         match verdict::fate(&standings, dependents, held) {
             Fate::Keep => {}
-            Fate::Unown(uids) => self.remove_owner_references(&path, &live.metadata, &uids).await?,
+            Fate::Unown(uids) => live.remove_owners(&self.client, &path, &uids).await?,
             Fate::Delete(policy) => {
                 if policy == "Foreground" && dependents && circular {
-                    self.unblock(&path, &live.metadata).await?;
+                    live.unblock(&self.client, &path).await?;
                 }
-                self.delete(&path, &live.metadata, policy).await?;
+                live.delete(&self.client, &path, policy).await?;
             }
         }
         Ok(None)
@@ -213,10 +199,7 @@ impl Collector {
     /// Looks for an owner known only from a reference. That reference may be wrong, so a miss makes each dependent check its own.
     async fn look_up_owner(&self, uid: &Uid, node: &graph::Node) -> Result<Option<Duration>, WorkError> {
         if let Some(path) = self.path(&node.place)
-            && self
-                .fetch(&path)
-                .await?
-                .is_some_and(|live| *live.metadata.uid == **uid)
+            && self.fetch(&path, &node.place, uid).await?.is_some()
         {
             // Its watch should deliver it, unless it is deleted first.
             return Ok(Some(Duration::from_secs(5)));
@@ -256,9 +239,8 @@ impl Collector {
                 return Ok(Some(OwnerState::Gone));
             }
         }
-        let path = self.path(&place).ok_or_else(|| unmapped(&place))?;
-        let live = self.fetch(&path).await?.map(|live| live.metadata);
-        let Some(live) = live.filter(|live| live.uid == owner.uid) else {
+        let path = self.path(&place).ok_or_else(|| self.unmapped(&place))?;
+        let Some(live) = self.fetch(&path, &place, &owner.uid).await? else {
             self.graph.lock().note_absent(&owner.uid.as_str().into(), place);
             return Ok(Some(OwnerState::Gone));
         };
@@ -278,19 +260,40 @@ impl Collector {
         let Some(preferred) = preferred.filter(|resource| resource.version != version) else {
             return Ok(());
         };
-        // The core group has one version.
-        if preferred.group.is_empty() {
-            return Err(unmapped(owner));
-        }
-        let group_version = format!("{}/{}", preferred.group, path_segment(version));
-        let listed = match self.client.list_api_group_resources(&group_version).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
-            answer => answer?.resources,
+        self.require_served(&preferred, version, owner).await
+    }
+
+    /// Asks the API server whether it serves `resource`, of which `place` is an object, in `version`.
+    async fn require_served(
+        &self,
+        resource: &Resource,
+        version: &str,
+        place: &Place,
+    ) -> Result<(), WorkError> {
+        let listed = match resource.group.as_str() {
+            // The core group has one version, which cannot be removed.
+            "" if version == resource.version => return Ok(()),
+            "" => Vec::new(),
+            group => match self
+                .client
+                .list_api_group_resources(&format!("{group}/{}", path_segment(version)))
+                .await
+            {
+                Err(error) if requests::code(&error) == Some(404) => Vec::new(),
+                answer => answer?.resources,
+            },
         };
-        if listed.iter().any(|resource| resource.name == preferred.plural) {
-            Ok(())
-        } else {
-            Err(unmapped(owner))
+        match listed.iter().any(|other| other.name == resource.plural) {
+            true => Ok(()),
+            false => Err(self.unmapped(place)),
+        }
+    }
+
+    fn unmapped(&self, place: &Place) -> WorkError {
+        self.rediscover.notify_one();
+        WorkError {
+            error: format!("no resource is served for {} {}", place.api_version, place.kind),
+            expected: true,
         }
     }
 
@@ -315,8 +318,8 @@ impl Collector {
     /// Removes an owner's foreground finalizer if no dependent blocks it, and otherwise queues those that do.
     async fn foreground_step(&self, uid: &Uid, path: &str, live: &LiveMeta) -> Result<(), WorkError> {
         let blocking = self.graph.lock().blocking(uid);
-        if blocking.is_empty() {
-            return self.drop_finalizer(path, live, FOREGROUND).await;
+        if blocking.is_empty() && !self.graph.lock().awaits_checks(uid) {
+            return Ok(live.drop_finalizer(&self.client, path, FOREGROUND).await?);
         }
         let graph = self.graph.lock();
         for dependent in blocking {
@@ -327,117 +330,50 @@ impl Collector {
         Ok(())
     }
 
+    /// Releases every dependent that it can, and the owner only if none is left.
     async fn orphan(&self, uid: &Uid) -> Result<Option<Duration>, WorkError> {
         let Some(node) = self.graph.lock().get(uid).cloned() else {
             return Ok(None);
         };
-        for dependent in &node.dependents {
-            let place = self.graph.lock().get(dependent).map(|d| d.place.clone());
-            let Some(path) = place.and_then(|place| self.path(&place)) else {
-                continue;
-            };
-            let live = self
-                .fetch(&path)
-                .await?
-                .filter(|live| *live.metadata.uid == **dependent);
-            if let Some(live) = live {
-                self.remove_owner_references(&path, &live.metadata, &[uid.to_string()])
-                    .await?;
-            }
+        let releases = Vec::from_iter(
+            node.dependents
+                .iter()
+                .map(|dependent| self.release(dependent, uid)),
+        );
+        let outcomes: Vec<_> = stream::iter(releases)
+            .buffer_unordered(ORPHANINGS_MAX)
+            .collect()
+            .await;
+        outcomes.into_iter().collect::<Result<(), _>>()?;
+        let has_new_dependents = |now: &graph::Node| !now.dependents.is_subset(&node.dependents);
+        if self.graph.lock().get(uid).is_some_and(has_new_dependents) {
+            return Ok(Some(Duration::ZERO));
         }
-        let Some(path) = self.path(&node.place) else {
-            return Ok(None);
-        };
-        if let Some(live) = self
-            .fetch(&path)
-            .await?
-            .filter(|live| *live.metadata.uid == **uid)
+        if let Some(path) = self.path(&node.place)
+            && let Some(live) = self.fetch(&path, &node.place, uid).await?
         {
-            self.drop_finalizer(&path, &live.metadata, ORPHAN).await?;
+            live.drop_finalizer(&self.client, &path, ORPHAN).await?;
         }
         Ok(None)
     }
 
-    async fn remove_owner_references(
-        &self,
-        path: &str,
-        live: &LiveMeta,
-        uids: &[String],
-    ) -> Result<(), WorkError> {
-        let kept: Vec<&LiveOwner> = live
-            .owner_references
-            .iter()
-            .filter(|owner| !uids.contains(&owner.uid))
-            .collect();
-        if kept.len() == live.owner_references.len() {
-            return Ok(());
+    async fn release(&self, dependent: &Uid, owner: &Uid) -> Result<(), WorkError> {
+        let place = self.graph.lock().get(dependent).map(|node| node.place.clone());
+        if let Some(place) = place
+            && let Some(path) = self.path(&place)
+            && let Some(live) = self.fetch(&path, &place, dependent).await?
+        {
+            live.remove_owners(&self.client, &path, &[owner.to_string()])
+                .await?;
         }
-        self.patch(path, live, json!({ "ownerReferences": kept })).await
-    }
-
-    async fn unblock(&self, path: &str, live: &LiveMeta) -> Result<(), WorkError> {
-        let mut owners = live.owner_references.clone();
-        owners
-            .iter_mut()
-            .for_each(|owner| owner.block_owner_deletion = Some(false));
-        self.patch(path, live, json!({ "ownerReferences": owners })).await
-    }
-
-    async fn drop_finalizer(&self, path: &str, live: &LiveMeta, finalizer: &str) -> Result<(), WorkError> {
-        let kept: Vec<&String> = live.finalizers.iter().filter(|f| *f != finalizer).collect();
-        if kept.len() == live.finalizers.len() {
-            return Ok(());
-        }
-        self.patch(path, live, json!({ "finalizers": kept })).await
-    }
-
-    /// A merge patch of metadata that fails when the object has changed since `live`.
-    async fn patch(&self, path: &str, live: &LiveMeta, mut metadata: Value) -> Result<(), WorkError> {
-        metadata["uid"] = json!(live.uid);
-        metadata["resourceVersion"] = json!(live.resource_version);
-        let body = json!({ "metadata": metadata });
-        let request = http::Request::patch(path)
-            .header(http::header::CONTENT_TYPE, "application/merge-patch+json")
-            .body(body.to_string().into_bytes())
-            .map_err(kube::Error::HttpError)?;
-        self.sent(request).await
-    }
-
-    async fn delete(&self, path: &str, live: &LiveMeta, policy: &str) -> Result<(), WorkError> {
-        let body = json!({
-            "kind": "DeleteOptions",
-            "apiVersion": "v1",
-            "propagationPolicy": policy,
-            "preconditions": { "uid": live.uid, "resourceVersion": live.resource_version },
-        });
-        let request = http::Request::delete(path)
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(body.to_string().into_bytes())
-            .map_err(kube::Error::HttpError)?;
-        self.sent(request).await
-    }
-
-    async fn sent(&self, request: http::Request<Vec<u8>>) -> Result<(), WorkError> {
-        match self.client.request_text(request).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            outcome => Ok(outcome.map(|_| ())?),
-        }
+        Ok(())
     }
 }
 
-fn unmapped(place: &Place) -> WorkError {
-    WorkError {
-        error: format!("no resource is served for {} {}", place.api_version, place.kind),
-        expected: true,
-    }
-}
-
-/// Upstream also accepts a kind in lower case.
 fn resource_of<'a>(resources: &'a [Arc<Resource>], place: &Place) -> Option<&'a Arc<Resource>> {
-    let in_group = || resources.iter().filter(|r| r.group == place.group());
-    in_group()
-        .find(|r| *r.kind == *place.kind)
-        .or_else(|| in_group().find(|r| *r.kind.to_lowercase() == *place.kind))
+    resources
+        .iter()
+        .find(|r| r.group == place.group() && r.has_kind(&place.kind))
 }
 
 /// The URL path of an object, if it can have one. It uses the version served now: in a removed version every object is missing.

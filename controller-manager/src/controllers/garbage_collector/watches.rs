@@ -1,6 +1,8 @@
 //! Feeds the graph: a metadata-only watch for every resource that can be listed, watched and deleted.
 //!
 //! Discovery is read at startup, and again when a watch reports a change of a CustomResourceDefinition or APIService.
+//! It is repeated after a pause if it may have been incomplete: after such a change, while a group fails, and when a
+//! reference names an unknown kind.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -21,6 +23,7 @@ use tokio::task::JoinSet;
 use super::Collector;
 use super::graph::{FOREGROUND, ORPHAN, Owner, Place, Seen, Uid};
 use crate::discovery::{self, Found, Resource};
+use crate::limits::DISCOVERY_PERIOD;
 
 /// How long the first lists may take before work starts without the missing ones.
 const FIRST_LISTS_WAIT: Duration = Duration::from_secs(30);
@@ -54,6 +57,9 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
     loop {
         match discovery::fetch(&client).await {
             Ok(found) => {
+                if !found.failed.is_empty() {
+                    collector.rediscover.notify_one();
+                }
                 let before = collector.resources.read().clone();
                 let resources = next_resources(&before, found);
                 *collector.resources.write() = resources.clone();
@@ -106,10 +112,21 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                 let _ = changed.try_send(());
             }
         }
-        if changes.recv().await.is_none() {
-            return;
+        wait_for_next_discovery(&collector, &mut changes).await;
+    }
+}
+
+async fn wait_for_next_discovery(collector: &Collector, changes: &mut mpsc::Receiver<()>) {
+    let repetition = async {
+        tokio::time::sleep(DISCOVERY_PERIOD).await;
+        collector.rediscover.notified().await;
+    };
+    tokio::select! {
+        _ = changes.recv() => {
+            collector.rediscover.notify_one();
+            tokio::time::sleep(DISCOVERY_DELAY).await;
         }
-        tokio::time::sleep(DISCOVERY_DELAY).await;
+        () = repetition => {}
     }
 }
 
@@ -181,7 +198,7 @@ async fn feed(
                 let gone = std::mem::take(&mut known)
                     .into_iter()
                     .filter(|uid| fresh.binary_search(uid).is_err());
-                gone.for_each(|uid| collector.gone(&uid));
+                gone.for_each(|uid| collector.unlisted(uid));
                 fresh = Vec::new();
                 if let Some(listed) = listed.take() {
                     // The receiver may have stopped waiting.
