@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -18,10 +19,13 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde::Deserialize;
+use serde_json::json;
 
+use crate::clock::Now;
 use crate::context::Context;
 use crate::discovery::{self, Found, Resource};
 use crate::limits::{DISCOVERY_PERIOD, NAMESPACE_DELETIONS_MAX};
+use crate::{requests, triggers};
 
 const NAME: &str = "namespace-controller";
 const FINALIZER: &str = "kubernetes";
@@ -36,6 +40,9 @@ const LATE_CREATION_WAIT: Duration = Duration::from_secs(5);
 /// A namespace that terminates for longer may wait once more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
+/// After this many failed deletions in a row, the other objects of a resource wait for the next attempt.
+const FAILURES_MAX: usize = 16;
+
 /// Starts the controller.
 pub fn start(context: &Context) {
     let namespaces = context.informer::<Namespace>();
@@ -46,6 +53,13 @@ pub fn start(context: &Context) {
         if namespace.metadata.deletion_timestamp.is_some() {
             changed.add(Key::of(namespace.as_ref()));
         }
+    });
+    triggers::on_slow_pass(&namespaces, &queue, |namespace| {
+        let mut finalizers = namespace
+            .spec
+            .iter()
+            .flat_map(|spec| spec.finalizers.iter().flatten());
+        namespace.metadata.deletion_timestamp.is_some() && finalizers.any(|one| one == FINALIZER)
     });
     let (emptier, all) = (queue.clone(), namespaces.clone());
     context.cached_pods().on(move |event| {
@@ -134,7 +148,7 @@ impl Worker {
             return Ok(None);
         }
         let uid = live.metadata.uid.clone().unwrap_or_default();
-        let wait = wait_left(&mut self.first_seen.lock(), uid, Instant::now());
+        let wait = wait_left(&mut self.first_seen.lock(), uid, Now::monotonic());
         let live = terminating(&api, live).await?;
         let (remains, used) = match self.discovered().await {
             Ok(found) => (self.delete_content(&key.name, &found).await, found),
@@ -146,7 +160,21 @@ impl Worker {
                 (remains, Arc::default())
             }
         };
-        let live = self.record(&api, live, &remains).await?;
+        // The conditions only inform, so the deletion does not depend on them.
+        let live = match self.record(&api, live.clone(), &remains).await {
+            Ok(updated) => updated,
+            Err(error) if matches!(requests::code(&error), Some(404 | 409)) => return Err(error.into()),
+            Err(error) => {
+                let error = keelson_base::error::chain(&error);
+                tracing::warn!(
+                    controller = NAME,
+                    namespace = key.name,
+                    error,
+                    "cannot write the conditions"
+                );
+                live
+            }
+        };
         if remains.failures.is_empty() && remains.undiscovered.is_empty() && remains.objects.is_empty() {
             if !wait.is_zero() {
                 return Ok(Some(wait));
@@ -255,14 +283,10 @@ impl Worker {
         if let Some(finalizers) = namespace.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
             finalizers.retain(|finalizer| finalizer != FINALIZER);
         }
-        let body = serde_json::to_vec(&namespace).map_err(kube::Error::SerdeError)?;
-        let request = http::Request::put(format!("/api/v1/namespaces/{name}/finalize"))
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(body)
-            .map_err(kube::Error::HttpError)?;
-        match self.client.request_text(request).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            outcome => Ok(outcome.map(|_| ())?),
+        let path = format!("/api/v1/namespaces/{name}/finalize");
+        match requests::send(&self.client, Method::PUT, &path, &json!(namespace)).await {
+            Err(error) if requests::code(&error) == Some(404) => Ok(()),
+            outcome => Ok(outcome?),
         }
     }
 }
@@ -334,27 +358,36 @@ async fn delete_collection(
         if undeleted.is_empty() {
             return Ok(left);
         }
-        if !resource.can(&["deletecollection"]) || !delete(client, &collection).await? {
-            for object in undeleted {
-                let path = format!("{collection}/{}", path_segment(&object.metadata.name));
-                delete(client, &path).await?;
-            }
+        // The deletion of a collection ends at the first object that is refused.
+        if !resource.can(&["deletecollection"]) || !delete(client, &collection).await.unwrap_or(false) {
+            delete_each(client, &collection, &undeleted).await?;
         }
         Ok(list(client, resource, namespace).await?.unwrap_or_default())
     };
     (name, missing_is_empty(outcome.await))
 }
 
+/// Goes on after a failure, and returns the first one.
+async fn delete_each(client: &Client, collection: &str, objects: &[&Partial]) -> Result<(), kube::Error> {
+    let (mut outcome, mut failures) = (Ok(()), 0);
+    for object in objects {
+        let path = format!("{collection}/{}", path_segment(&object.metadata.name));
+        let deleted = delete(client, &path).await;
+        failures = if deleted.is_ok() { 0 } else { failures + 1 };
+        outcome = outcome.and(deleted.map(drop));
+        if failures == FAILURES_MAX {
+            break;
+        }
+    }
+    outcome
+}
+
 /// Returns false if the path does not exist or does not support deletion.
 async fn delete(client: &Client, path: &str) -> Result<bool, kube::Error> {
-    let options = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
-    let request = http::Request::delete(path)
-        .header(http::header::CONTENT_TYPE, "application/json")
-        .body(options.to_vec())
-        .map_err(kube::Error::HttpError)?;
-    match client.request_text(request).await {
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(false),
-        outcome => outcome.map(|_| true),
+    let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
+    match requests::send(client, Method::DELETE, path, &options).await {
+        Err(error) if matches!(requests::code(&error), Some(404 | 405)) => Ok(false),
+        outcome => outcome.map(|()| true),
     }
 }
 
@@ -367,14 +400,8 @@ async fn list(
     if !resource.can(&["list"]) {
         return Ok(None);
     }
-    let request = http::Request::get(resource.path(Some(namespace)))
-        .header(
-            http::header::ACCEPT,
-            "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
-        )
-        .body(Vec::new())
-        .map_err(kube::Error::HttpError)?;
-    match client.request::<Partials>(request).await {
+    let path = resource.path(Some(namespace));
+    match requests::get::<Partials>(client, &path, requests::METADATA_LIST).await {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(None),
         outcome => outcome.map(|list| Some(list.items.unwrap_or_default())),
     }
