@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Failure, Note, Now, Plan, Planner, Queue};
 
 use crate::context::Context;
+use crate::independent::independent;
 use crate::pod_cache::{CachedPod, ClaimVolume};
-use crate::{claims, owner};
+use crate::{claims, owner, triggers};
 
 const NAME: &str = "ephemeral-volume-controller";
 
@@ -19,22 +19,14 @@ pub fn start(context: &Context) {
     let pods = context.cached_pods();
     let claims = context.informer::<PersistentVolumeClaim>();
     let queue = Queue::default();
-    let own = queue.clone();
-    pods.on(move |event| {
-        let pod = event.object();
-        if pod
-            .spec
-            .claims
-            .iter()
-            .any(|volume| matches!(volume, ClaimVolume::Ephemeral { .. }))
-        {
-            own.add(Key::of(pod.as_ref()));
-        }
+    triggers::on_self_if(&pods, &queue, |pod| {
+        let mut volumes = pod.spec.claims.iter();
+        volumes.any(|volume| matches!(volume, ClaimVolume::Ephemeral { .. }))
     });
     let own = queue.clone();
     claims::on_deleted(&claims, &pods, move |pod| own.add(Key::of(pod)));
     let workers = context.config.concurrent.ephemeralvolume_syncs;
-    context.run(Arc::new(EphemeralVolumes { pods, claims }), queue, NAME, workers);
+    context.run_planner(EphemeralVolumes { pods, claims }, queue, NAME, workers);
 }
 
 struct EphemeralVolumes {
@@ -42,15 +34,15 @@ struct EphemeralVolumes {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-impl Controller for EphemeralVolumes {
+impl Planner for EphemeralVolumes {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plans(&self, key: &Key, _: Now, _: &[Failure]) -> Vec<Plan> {
         let find = |name: &str| self.claims.get(&key.namespace, name);
         let pod = self.pods.get_key(key);
-        pod.map_or_else(Plan::nothing, |pod| reconcile(&pod.to_pod(), find))
+        pod.map_or_else(Vec::new, |pod| independent(reconcile(&pod.to_pod(), find)))
     }
 }
 
@@ -144,7 +136,7 @@ mod tests {
                 .starts_with("ephemeral volume v: ")
         );
         pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-            Timestamp::UNIX_EPOCH,
+            jiff::Timestamp::UNIX_EPOCH,
         ));
         assert_eq!(reconcile(&pod, |_| None), Plan::nothing());
     }

@@ -40,9 +40,17 @@ pub fn start(context: &Context) {
             .collect()
     });
     let queue = Queue::default();
-    triggers::on_self(&claims, &queue);
+    triggers::on_change(&claims, &queue, |event| [Key::of(event.object().as_ref())]);
+    // A claim without the condition would be work in every pass if the API server refuses to store it.
+    triggers::on_slow_pass(&claims, &queue, |claim| {
+        let mut all = claim
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
+        claim.metadata.deletion_timestamp.is_some() || all.any(|one| one.type_ == UNUSED)
+    });
     let own = queue.clone();
-    pods.on(move |event| {
+    triggers::on_event(&pods, move |event| {
         let pod = event.object();
         if !matches!(event, Event::Modified { .. }) || crate::pods::is_finished(pod) || is_shut_down(pod) {
             claims::of_pod(pod).into_iter().for_each(|claim| own.add(claim));
@@ -57,8 +65,7 @@ pub fn start(context: &Context) {
     context.drive(NAME, queue, 1, move |key: Key| {
         let (protection, executor) = (protection.clone(), executor.clone());
         async move {
-            let plan = protection.decide(&key).await?;
-            executor.execute(plan).await?;
+            executor.execute_all(protection.decide(&key).await?).await?;
             Ok(None)
         }
     });
@@ -71,9 +78,9 @@ struct Protection {
 }
 
 impl Protection {
-    async fn decide(&self, key: &Key) -> Result<Plan, kube::Error> {
+    async fn decide(&self, key: &Key) -> Result<Vec<Plan>, kube::Error> {
         let Some(claim) = self.claims.get_key(key) else {
-            return Ok(Plan::nothing());
+            return Ok(Vec::new());
         };
         let known = self.pods.by_index(claims::INDEX, &key.to_string());
         let plan = protection::reconcile(
@@ -84,10 +91,10 @@ impl Protection {
         if plan.actions.is_empty() {
             let is_unused = known.iter().all(|pod| crate::pods::is_finished(pod));
             let status = report_use(&claim, is_unused, Timestamp::now());
-            return Ok(Plan { status, ..plan });
+            return Ok(vec![Plan { status, ..plan }]);
         }
         if claim.metadata.deletion_timestamp.is_none() {
-            return Ok(plan);
+            return Ok(vec![plan]);
         }
         let mut unused: HashMap<Key, _> = self
             .claims
@@ -103,15 +110,12 @@ impl Protection {
                 }
             }
         }
-        // This key's claim goes first, so that another claim's failure cannot hold it back.
         let releases = unused
-            .remove(key)
-            .into_iter()
-            .chain(unused.into_values())
+            .into_values()
             .flat_map(|claim| protection::reconcile(claim.as_ref(), FINALIZER, false).actions);
-        Ok(Plan::of(
-            releases.map(|release| release.tolerating(&[404, 409])).collect(),
-        ))
+        Ok(releases
+            .map(|release| Plan::of(vec![release.tolerating(&[404, 409])]))
+            .collect())
     }
 }
 

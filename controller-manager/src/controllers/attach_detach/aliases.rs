@@ -61,6 +61,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::decide::reconcile;
+    use super::super::decide::tests::merged;
     use super::*;
     use crate::testing::{both_clocks, object};
 
@@ -90,7 +91,7 @@ mod tests {
             former_nodes: Vec::new(),
             forces: true,
         };
-        let actions = reconcile(&seen, both_clocks(0)).actions;
+        let actions = merged(reconcile(&seen, both_clocks(0))).actions;
         assert_eq!(actions.len(), 1);
         assert_eq!(actions[0].body["spec"]["source"]["persistentVolumeName"], "b");
     }
@@ -107,7 +108,10 @@ mod tests {
                 forces: true,
             };
             assert!(lacks_attachment(&seen));
-            assert!(reconcile(&seen, both_clocks(0)).actions.is_empty(), "{node}");
+            assert!(
+                merged(reconcile(&seen, both_clocks(0))).actions.is_empty(),
+                "{node}"
+            );
         }
     }
 }

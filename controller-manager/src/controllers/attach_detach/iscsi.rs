@@ -89,11 +89,11 @@ pub fn next_holders(seen: &Observed, before: &[Holder], now: Instant) -> Vec<Hol
 }
 
 /// Detaches the volume from nodes that have released it, and attaches it where its access modes allow.
-pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Plan {
-    let mut plan = Plan::nothing();
+pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Vec<Plan> {
+    let mut plans = Vec::new();
     for holder in holders {
         let Some(since) = holder.idle_since else { continue };
-        let left = decide::unmount_wait_left(since, now);
+        let (left, mut plan) = (decide::unmount_wait_left(since, now), Plan::nothing());
         if holder.is_deleted {
             plan.again_after(left.unwrap_or_default());
         } else if decide::may_detach(
@@ -107,6 +107,7 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Plan {
             names.retain(|name| *name != seen.name);
             plan.actions.push(decide::write(&holder.node, names));
         }
+        plans.push(plan);
     }
     let exclusive = seen.volumes.iter().find(|volume| decide::is_exclusive(volume));
     let mut owners: Vec<&str> = holders.iter().map(|holder| decide::name(&holder.node)).collect();
@@ -116,20 +117,20 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Plan {
             continue;
         }
         match exclusive.filter(|_| owners.iter().any(|owner| *owner != node)) {
-            Some(volume) => decide::refuse(Some(volume), wanted, &seen.wanted, &owners, &mut plan),
+            Some(volume) => plans.push(decide::refuse(Some(volume), wanted, &seen.wanted, &owners)),
             None => {
                 owners.push(node);
                 names.push(seen.name.clone());
-                plan.actions.push(decide::write(&wanted.node, names));
+                plans.push(Plan::of(vec![decide::write(&wanted.node, names)]));
             }
         }
     }
-    plan
+    plans
 }
 
 #[cfg(test)]
 mod tests {
-    use super::decide::tests::{events, node, read, wanted};
+    use super::decide::tests::{events, merged, node, read, wanted};
     use super::*;
     use crate::testing::instant;
 
@@ -150,7 +151,7 @@ mod tests {
 
     fn after(seconds: i64, seen: &Observed, before: &[Holder]) -> Vec<String> {
         let (first, now) = (next_holders(seen, before, instant(0)), instant(seconds));
-        events(&reconcile(seen, &next_holders(seen, &first, now), now))
+        events(&merged(reconcile(seen, &next_holders(seen, &first, now), now)))
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod names;
 mod refusal;
 mod users;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -70,6 +70,7 @@ pub fn start(context: &Context) {
     attacher.wake(&queue);
     attacher.wake_recreated(&queue);
     attacher.wake_iscsi(&queue);
+    attacher.add_slow_pass(&queue);
     context.run_planner(attacher, queue, SOURCE, WORKERS);
 }
 
@@ -106,9 +107,9 @@ struct Attacher {
 
 impl Attacher {
     fn wake(&self, queue: &Queue<Key>) {
-        triggers::on_self(&self.volumes, queue);
+        triggers::on_change(&self.volumes, queue, |event| [Key::of(event.object().as_ref())]);
         let own = queue.clone();
-        self.volumes.on(move |event| {
+        triggers::on_event(&self.volumes, move |event| {
             if let Event::Deleted(volume) = event {
                 queue_disk(&own, volume);
             }
@@ -121,7 +122,7 @@ impl Attacher {
             }
         };
         let (own, of_node, all) = (queue.clone(), of_claim.clone(), self.pods.clone());
-        self.nodes.on(move |event| {
+        triggers::on_event(&self.nodes, move |event| {
             let node = event.object();
             let was_managed = matches!(event, Event::Modified { old, .. } if decide::is_managed(old));
             if !was_managed && decide::is_managed(node) {
@@ -133,10 +134,12 @@ impl Attacher {
             }
         });
         let of_pod = of_claim.clone();
-        (self.pods).on(move |event| claims::of_pod(event.object()).iter().for_each(&of_pod));
+        triggers::on_event(&self.pods, move |event| {
+            claims::of_pod(event.object()).iter().for_each(&of_pod)
+        });
         (self.claims).on(move |event| of_claim(&Key::of(event.object().as_ref())));
         let own = queue.clone();
-        self.attachments.on(move |event| {
+        triggers::on_event(&self.attachments, move |event| {
             let attachment = event.object();
             if let Some(volume) = volume_of(attachment) {
                 own.add(Key::new("", volume));
@@ -152,7 +155,7 @@ impl Attacher {
             }
         });
         let (own, attachments) = (queue.clone(), self.attachments.clone());
-        self.nodes.on(move |event| {
+        triggers::on_event(&self.nodes, move |event| {
             if matches!(event, Event::Modified { old, new } if relevant_fields(old) == relevant_fields(new)) {
                 return;
             }
@@ -174,7 +177,7 @@ impl Attacher {
     /// A volume may be waiting for the attachment of an earlier PersistentVolume of its disk.
     fn wake_recreated(&self, queue: &Queue<Key>) {
         let (own, volumes) = (queue.clone(), self.volumes.clone());
-        self.attachments.on(move |event| {
+        triggers::on_event(&self.attachments, move |event| {
             let Event::Deleted(attachment) = event else { return };
             let named = volume_of(attachment).and_then(|name| volumes.get("", name));
             if named.is_some_and(|volume| names::is_of_disk(attachment, &volume)) {
@@ -193,13 +196,15 @@ impl Attacher {
         self.pods.add_index(iscsi::INDEX, iscsi::of_pod);
         self.nodes.add_index(iscsi::INDEX, iscsi::of_node);
         let own = queue.clone();
-        self.volumes
-            .on(move |event| queue_iscsi(&own, iscsi::of_volume(event.object())));
+        triggers::on_event(&self.volumes, move |event| {
+            queue_iscsi(&own, iscsi::of_volume(event.object()))
+        });
         let own = queue.clone();
-        self.pods
-            .on(move |event| queue_iscsi(&own, iscsi::of_pod(event.object())));
+        triggers::on_event(&self.pods, move |event| {
+            queue_iscsi(&own, iscsi::of_pod(event.object()))
+        });
         let own = queue.clone();
-        self.nodes.on(move |event| {
+        triggers::on_event(&self.nodes, move |event| {
             match event {
                 Event::Modified { old, new } if relevant_fields(old) == relevant_fields(new) => return,
                 Event::Modified { old, .. } => queue_iscsi(&own, iscsi::of_node(old)),
@@ -218,7 +223,44 @@ impl Attacher {
         });
     }
 
-    fn plan_iscsi(&self, name: &str, now: Instant) -> Plan {
+    /// Offers disks directly, because a volume's key would only queue its disk as if it had changed.
+    fn add_slow_pass(&self, queue: &Queue<Key>) {
+        let (volumes, drivers) = (self.volumes.clone(), self.drivers.clone());
+        let (attachments, nodes) = (self.attachments.clone(), self.nodes.clone());
+        queue.add_source(move || {
+            let mut keys = BTreeSet::new();
+            for volume in volumes.list() {
+                let disks = aliases::of_volume(&volume)
+                    .into_iter()
+                    .filter(|_| attaches(&drivers, &volume));
+                keys.extend(disks.map(|disk| Key::new(aliases::INDEX, &disk)));
+                keys.extend(
+                    iscsi::of_volume(&volume)
+                        .iter()
+                        .map(|name| Key::new(iscsi::INDEX, name)),
+                );
+            }
+            for attachment in attachments.list() {
+                let is_left = |name: &&str| volumes.get("", name).is_none_or(|it| !attaches(&drivers, &it));
+                keys.extend(
+                    volume_of(&attachment)
+                        .filter(is_left)
+                        .map(|name| Key::new("", name)),
+                );
+            }
+            for node in nodes.list() {
+                keys.insert(Key::new(NODE, decide::name(&node)));
+                keys.extend(
+                    iscsi::of_node(&node)
+                        .iter()
+                        .map(|name| Key::new(iscsi::INDEX, name)),
+                );
+            }
+            Vec::from_iter(keys)
+        });
+    }
+
+    fn plan_iscsi(&self, name: &str, now: Instant) -> Vec<Plan> {
         let volumes = self.volumes.by_index(iscsi::INDEX, name);
         let mut pods = self.pods.by_index(iscsi::INDEX, name);
         pods.extend(
@@ -241,30 +283,30 @@ impl Attacher {
         }
         self.stop_timers(&seen, &mut holders);
         let mut holders = iscsi::next_holders(&seen, &holders, now);
-        let plan = iscsi::reconcile(&seen, &holders, now);
+        let plans = iscsi::reconcile(&seen, &holders, now);
         // The plan has counted from now. So will the next one.
         self.stop_timers(&seen, &mut holders);
         if !holders.is_empty() {
             self.holders.lock().insert(name.into(), holders);
         }
-        plan
+        plans
     }
 
     /// A volume that needs attachment is planned with its disk. Any other only loses its attachments.
-    fn plan_volume(&self, name: &str, now: Now) -> Plan {
+    fn plan_volume(&self, name: &str, now: Now) -> Vec<Plan> {
         let volume = self.volumes.get("", name);
-        if let Some(volume) = volume.as_deref().filter(|volume| self.attaches(volume)) {
+        if let Some(volume) = volume.as_deref().filter(|volume| attaches(&self.drivers, volume)) {
             queue_disk(&self.queue, volume);
-            return Plan::nothing();
+            return Vec::new();
         }
         let attachments = self.attachments.by_index(BY_VOLUME, name);
         decide::reconcile(&self.observe(volume, Vec::new(), attachments, now.monotonic), now)
     }
 
-    fn plan_disk(&self, disk: &str, now: Now) -> Plan {
+    fn plan_disk(&self, disk: &str, now: Now) -> Vec<Plan> {
         let (mut all, mut attachments) = (Vec::new(), Vec::new());
         for volume in self.volumes.by_index(aliases::INDEX, disk) {
-            if self.attaches(&volume) {
+            if attaches(&self.drivers, &volume) {
                 let name = volume.metadata.name.as_deref().unwrap_or_default();
                 attachments.extend(self.attachments.by_index(BY_VOLUME, name));
                 let wanted = self.wanted(&volume);
@@ -385,12 +427,6 @@ impl Attacher {
         }
     }
 
-    /// Whether the volume's driver requires attachment, which is the default.
-    fn attaches(&self, volume: &PersistentVolume) -> bool {
-        let driver = driver_of(volume).map(|driver| self.drivers.get("", driver));
-        driver.is_some_and(|driver| driver.is_none_or(|driver| driver.spec.attach_required != Some(false)))
-    }
-
     /// The nodes with pods that use the volume by its claim.
     fn wanted(&self, volume: &PersistentVolume) -> Vec<Wanted> {
         let claim = binder::claim_of(volume).and_then(|key| self.claims.get_key(&key));
@@ -440,22 +476,24 @@ impl Planner for Attacher {
     }
 
     fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
-        vec![self.plan(key, now)]
-    }
-}
-
-impl Attacher {
-    fn plan(&self, key: &Key, now: Now) -> Plan {
         match key.namespace.as_str() {
             iscsi::INDEX => self.plan_iscsi(&key.name, now.monotonic),
-            ATTACHMENT_CHANGED => self.record_on_pods(&key.name),
-            NODE => self.nodes.get("", &key.name).map_or_else(Plan::nothing, |node| {
-                decide::prune(&node, |name| self.attachments.get("", name).is_some())
-            }),
+            ATTACHMENT_CHANGED => vec![self.record_on_pods(&key.name)],
+            NODE => Vec::from_iter(
+                self.nodes
+                    .get("", &key.name)
+                    .map(|node| decide::prune(&node, |name| self.attachments.get("", name).is_some())),
+            ),
             aliases::INDEX => self.plan_disk(&key.name, now),
             _ => self.plan_volume(&key.name, now),
         }
     }
+}
+
+/// Whether the volume's driver requires attachment, which is the default.
+fn attaches(drivers: &Informer<CSIDriver>, volume: &PersistentVolume) -> bool {
+    let driver = driver_of(volume).map(|driver| drivers.get("", driver));
+    driver.is_some_and(|driver| driver.is_none_or(|driver| driver.spec.attach_required != Some(false)))
 }
 
 fn driver_of(volume: &PersistentVolume) -> Option<&str> {

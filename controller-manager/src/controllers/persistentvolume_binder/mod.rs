@@ -16,8 +16,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::quantity::Quantity;
 use keelson_rules::volumes::{self as matching, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use parking_lot::Mutex;
 
@@ -34,6 +36,8 @@ const WORKERS: usize = 4;
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Names the CSI driver that reclaims an in-tree volume.
 const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
+/// The size of a volume's file system while an expansion is unfinished.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 const PROVISIONERS: [&str; 2] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/storage-provisioner",
@@ -124,7 +128,7 @@ fn add_triggers(
 ) {
     triggers::on_self(volumes, queue);
     let own = queue.clone();
-    volumes.on(move |event| match claim_of(event.object()) {
+    triggers::on_event(volumes, move |event| match claim_of(event.object()) {
         Some(claim) => own.add(claim),
         None => own.add_after(
             Key::new(CLASS, matching::volume_class(event.object())),
@@ -397,11 +401,24 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
         status.access_modes = spec.and_then(|spec| spec.access_modes.clone());
         // A later expansion is reported by the resizer, once the file system has grown.
         if before != Some("Bound") {
-            status.capacity = spec.and_then(|spec| spec.capacity.clone());
+            status.capacity = usable_capacity(volume);
             status.current_volume_attributes_class_name =
                 spec.and_then(|spec| spec.volume_attributes_class_name.clone());
         }
     })
+}
+
+/// A kubelet expands the file system only if the claim's status is smaller than the volume.
+fn usable_capacity(volume: &PersistentVolume) -> Option<BTreeMap<String, ApiQuantity>> {
+    let annotation = volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(PRE_RESIZE_CAPACITY));
+    match annotation.and_then(|text| Quantity::parse(text).ok()) {
+        Some(size) => Some([("storage".to_owned(), ApiQuantity(size.to_string()))].into()),
+        None => volume.spec.as_ref()?.capacity.clone(),
+    }
 }
 
 /// Updates the claim's status if it differs.

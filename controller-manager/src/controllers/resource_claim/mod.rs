@@ -7,16 +7,18 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use keelson_client::Key;
-use keelson_controller::{Action, Note, Plan, Queue, Verb};
+use keelson_client::{Informer, Key};
+use keelson_controller::{Action, Failure, Note, Now, Plan, Planner, Queue, Verb};
 use keelson_rules::devices::{self, ClaimName};
 use serde_json::json;
 
 pub(super) use self::release::{BY_CONSUMER, by_consumer};
 use crate::context::Context;
+use crate::independent::independent;
 use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
+const NAME: &str = "resource_claim";
 /// On a generated claim: its name within the pod's spec.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 /// Index of pods by the claims and templates they name.
@@ -41,11 +43,39 @@ pub fn start(context: &Context) {
     });
     release::start(context, &pods, &claims);
     let workers = context.config.concurrent.resourceclaim_syncs;
-    context.run_each("resource_claim", &pods, queue, workers, move |pod, _| {
-        if !pods::is_active(pod) {
-            return Plan::nothing();
-        }
-        let is_bound = !pods::node_name(pod).is_empty();
+    context.run_planner(
+        PodClaims {
+            pods,
+            claims,
+            templates,
+        },
+        queue,
+        NAME,
+        workers,
+    );
+}
+
+struct PodClaims {
+    pods: Informer<CachedPod>,
+    claims: Informer<ResourceClaim>,
+    templates: Informer<ResourceClaimTemplate>,
+}
+
+impl Planner for PodClaims {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn plans(&self, key: &Key, _: Now, _: &[Failure]) -> Vec<Plan> {
+        let Self {
+            pods,
+            claims,
+            templates,
+        } = self;
+        let Some(pod) = pods.get_key(key).filter(|pod| pods::is_active(pod)) else {
+            return Vec::new();
+        };
+        let is_bound = !pods::node_name(&pod).is_empty();
         let pod = &pod.to_pod();
         let namespace = Key::of(pod).namespace;
         let owned = claims.by_index(owner::INDEX, pod.metadata.uid.as_deref().unwrap_or_default());
@@ -58,8 +88,8 @@ pub fn start(context: &Context) {
             plan.actions
                 .extend(named.chain(owned).filter_map(|claim| reserve(&claim, pod)));
         }
-        plan
-    });
+        independent(plan)
+    }
 }
 
 fn sources(pod: &CachedPod) -> Vec<String> {

@@ -72,7 +72,12 @@ fn reconcile(claim: &ResourceClaim, cached_pod: impl Fn(&Key) -> Option<Arc<Cach
         return Plan::nothing();
     }
     if claim.metadata.deletion_timestamp.is_some() {
-        return protection::reconcile(claim, FINALIZER, false);
+        let release = protection::reconcile(claim, FINALIZER, false);
+        // Another finalizer may hold the claim, so its devices are freed first.
+        return match release.actions.is_empty() || devices::allocation(claim).is_none() {
+            true => release,
+            false => Plan::of(vec![unreserve(claim, "")]),
+        };
     }
     let is_generated = pod_claim_name(claim).is_some() || extended_resources::pod_of(claim).is_some();
     let generated_for = owner::controller_of(&claim.metadata).filter(|_| is_generated);
