@@ -1,8 +1,9 @@
 //! Node IPAM controller: allocates a pod CIDR to each node.
 //!
-//! Allocations are read from the nodes, so there is no other state. One worker, which waits for the cache to reflect each
-//! write, keeps them unique.
+//! Allocations are read from the nodes. A range also counts as taken from the decision until the cache shows its
+//! result. The range of a deleted Node is used last, because its machine may still run pods, and may register again.
 
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_hostnet::ranges::Claims;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::Context;
@@ -18,6 +20,8 @@ use crate::triggers;
 
 const NAME: &str = "node-ipam-controller";
 const SOURCE: &str = "cidrAllocator";
+/// The most deleted Nodes whose ranges are remembered.
+const RELEASED_MAX: usize = 1024;
 
 /// Starts the controller; without --allocate-node-cidrs there is nothing to do.
 pub fn start(context: &Context) {
@@ -29,7 +33,10 @@ pub fn start(context: &Context) {
     let queue = Queue::default();
     triggers::on_self(&nodes, &queue);
     let (freed, all) = (queue.clone(), nodes.clone());
-    nodes.on(move |event| {
+    let memory: Arc<Mutex<Memory>> = Arc::default();
+    let observer = memory.clone();
+    triggers::on_event(&nodes, move |event| {
+        observer.lock().observe(event);
         // A CIDR was released, so nodes without one are retried.
         if let Event::Deleted(_) = event {
             let waiting = all.list().into_iter().filter(|node| ranges_of(node).is_empty());
@@ -38,14 +45,51 @@ pub fn start(context: &Context) {
     });
     let controller = Allocator {
         nodes,
+        memory,
         ranges: context.config.node_ranges.clone(),
         reserved: context.config.service_ranges.clone(),
     };
     context.run(Arc::new(controller), queue, SOURCE, 1);
 }
 
+/// The ranges that no cached Node shows.
+#[derive(Default)]
+struct Memory {
+    /// Those that a patch may have given to a Node.
+    pending: HashMap<Key, Vec<IpNet>>,
+    /// Those of deleted Nodes, oldest first.
+    released: VecDeque<(Key, Vec<IpNet>)>,
+}
+
+impl Memory {
+    fn observe(&mut self, event: &Event<Node>) {
+        let (key, stored) = (Key::of(event.object().as_ref()), ranges_of(event.object()));
+        let is_deleted = matches!(event, Event::Deleted(_));
+        if is_deleted || !stored.is_empty() {
+            self.pending.remove(&key);
+        }
+        if is_deleted && !stored.is_empty() {
+            self.released.retain(|(node, _)| *node != key);
+            if self.released.len() == RELEASED_MAX {
+                self.released.pop_front();
+            }
+            self.released.push_back((key, stored));
+        }
+    }
+}
+
+/// What an allocation considers. `used` has the oldest Node's ranges first.
+struct Occupancy<'a> {
+    reserved: &'a [IpNet],
+    used: Vec<IpNet>,
+    /// The earlier ranges of the Node, which it gets again if they are free.
+    own: Vec<IpNet>,
+    released: Vec<IpNet>,
+}
+
 struct Allocator {
     nodes: Informer<Node>,
+    memory: Arc<Mutex<Memory>>,
     ranges: Vec<(IpNet, u8)>,
     reserved: Vec<IpNet>,
 }
@@ -69,8 +113,34 @@ impl Controller for Allocator {
                 node.metadata.name.clone(),
             )
         });
-        let used: Vec<IpNet> = nodes.iter().flat_map(|node| ranges_of(node)).collect();
-        reconcile(&node, &self.ranges, &self.reserved, &used)
+        let mut memory = self.memory.lock();
+        let former = memory
+            .released
+            .iter()
+            .find(|(node, _)| node == key)
+            .map(|(_, ranges)| ranges.clone());
+        let own = memory.pending.remove(key).or(former).unwrap_or_default();
+        let stored = nodes.iter().flat_map(|node| ranges_of(node));
+        let occupancy = Occupancy {
+            reserved: &self.reserved,
+            used: stored.chain(memory.pending.values().flatten().copied()).collect(),
+            own,
+            released: memory
+                .released
+                .iter()
+                .flat_map(|(_, ranges)| ranges)
+                .copied()
+                .collect(),
+        };
+        let free: Option<Vec<IpNet>> = self
+            .ranges
+            .iter()
+            .map(|(range, size)| allocate(range, *size, &occupancy))
+            .collect();
+        memory
+            .pending
+            .extend(free.clone().map(|ranges| (key.clone(), ranges)));
+        plan_assignment(&node, free)
     }
 }
 
@@ -82,29 +152,37 @@ fn ranges_of(node: &Node) -> Vec<IpNet> {
     all.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// `used` has the oldest Node's ranges first.
-fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &[IpNet]) -> Plan {
-    let allocate = |(range, size): &(IpNet, u8)| {
-        // An invalid range becomes valid when the older Node goes, so it is avoided for as long as possible.
-        first_free(range, *size, reserved, used)
-            .or_else(|| first_free(range, *size, reserved, &valid_ranges(range, used)))
-    };
-    let free: Option<Vec<String>> = ranges
+fn allocate(range: &IpNet, size: u8, occupancy: &Occupancy) -> Option<IpNet> {
+    let Occupancy {
+        reserved,
+        used,
+        own,
+        released,
+    } = occupancy;
+    let mut former = own
         .iter()
-        .map(|range| Some(allocate(range)?.to_string()))
-        .collect();
-    let Some(parts) = free else {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        .filter(|own| range.contains(*own) && own.prefix_len() == size);
+    former
+        .find_map(|own| first_free(own, size, reserved, used))
+        .or_else(|| first_free(range, size, reserved, &[used.as_slice(), released].concat()))
+        .or_else(|| first_free(range, size, reserved, used))
+        // An invalid range becomes valid when the older Node goes, so it is avoided for as long as possible.
+        .or_else(|| first_free(range, size, reserved, &valid_ranges(range, used)))
+}
+
+fn plan_assignment(node: &Node, free: Option<Vec<IpNet>>) -> Plan {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let note = |reason| Note::normal(node, reason, format!("Node {name} status is now: {reason}"));
+    let Some(free) = free else {
         let mut plan = Plan::waiting("no pod CIDR is available");
-        plan.note(Note::normal(
-            node,
-            "CIDRNotAvailable",
-            format!("Node {name} status is now: CIDRNotAvailable"),
-        ));
+        plan.note(note("CIDRNotAvailable"));
         return plan;
     };
+    let parts = Vec::from_iter(free.iter().map(IpNet::to_string));
     let patch = json!({ "spec": { "podCIDR": parts[0], "podCIDRs": parts } });
-    Plan::of(vec![Action::patch(Verb::StrategicPatch, node, patch)])
+    Plan::of(vec![
+        Action::patch(Verb::StrategicPatch, node, patch).on_failure(note("CIDRAssignmentFailed")),
+    ])
 }
 
 /// The ranges that the pod network routes. A kubelet can register its Node with any other.
@@ -131,7 +209,6 @@ mod tests {
     #[test]
     fn allocates_the_lowest_free_cidr() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
-        let ranges = [(net("10.244.0.0/22"), 24)];
         let table: [(&[&str], &[&str], Option<&str>); 9] = [
             (&["0.0.0.0/0"], &[], Some("10.244.0.0/24")),
             (&["10.244.0.0/24", "10.244.0.0/22"], &[], Some("10.244.1.0/24")),
@@ -146,7 +223,16 @@ mod tests {
         for (used, reserved, expected) in table {
             let used: Vec<IpNet> = used.iter().map(|t| net(t)).collect();
             let reserved: Vec<IpNet> = reserved.iter().map(|t| net(t)).collect();
-            let plan = reconcile(&Node::default(), &ranges, &reserved, &used);
+            // The range of a deleted Node is taken if there is no other.
+            let released = vec![net("10.244.0.0/22")];
+            let occupancy = Occupancy {
+                reserved: &reserved,
+                used,
+                released,
+                own: Vec::new(),
+            };
+            let free = allocate(&net("10.244.0.0/22"), 24, &occupancy);
+            let plan = plan_assignment(&Node::default(), free.map(|range| vec![range]));
             let given = plan
                 .actions
                 .first()
