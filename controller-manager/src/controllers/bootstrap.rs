@@ -128,18 +128,29 @@ fn sign(map: &ConfigMap, tokens: &[Arc<Secret>], now: Timestamp) -> Plan {
             detached_jws(&content, &id, &key),
         );
     }
-    if Some(&data) == map.data.as_ref() {
-        return Plan::nothing();
+    let mut plan = Plan::nothing();
+    // A signature expires with its token, also if no cleaner deletes that.
+    for expires in tokens.iter().filter_map(|secret| expires_s(secret)) {
+        if let Ok(left_s @ 1..) = u64::try_from(expires.saturating_sub(now.as_second())) {
+            plan.again_after(Duration::from_secs(left_s));
+        }
     }
-    let mut updated = map.clone();
-    updated.data = Some(data);
-    Plan::of(vec![Action::update(&updated)])
+    if Some(&data) != map.data.as_ref() {
+        let mut updated = map.clone();
+        updated.data = Some(data);
+        plan.actions.push(Action::update(&updated));
+    }
+    plan
 }
 
 fn clean(secret: &Secret, now: Timestamp) -> Plan {
-    match expires_s(secret) {
+    match expires_s(secret).filter(|_| secret.metadata.deletion_timestamp.is_none()) {
         None => Plan::nothing(),
-        Some(expires) if expires <= now.as_second() => Plan::of(vec![Action::delete(secret)]),
+        Some(expires) if expires <= now.as_second() => {
+            // The token may have been extended since the cache last changed.
+            let version = secret.metadata.resource_version.as_deref();
+            Plan::of(vec![Action::delete(secret).at_version(version)])
+        }
         Some(expires) => {
             let mut plan = Plan::nothing();
             plan.again_after(Duration::from_secs((expires - now.as_second()).unsigned_abs()));
@@ -224,6 +235,7 @@ mod tests {
             token("expire", "2020-01-01T00:00:00Z"),
         ];
         let plan = sign(&map, &tokens, at("2026-01-01T00:00:00Z"));
+        assert_eq!(plan.retry_after, Some(Duration::from_secs(1461 * 24 * 3600)));
         let signed: ConfigMap = serde_json::from_value(plan.actions[0].body.clone()).unwrap();
         let keys: Vec<&str> = signed.data.as_ref().unwrap().keys().map(String::as_str).collect();
         assert_eq!(keys, ["jws-kubeconfig-abcdef", "kubeconfig"]);

@@ -1,16 +1,17 @@
-//! Deletes PodCertificateRequests 15 minutes after their creation, whether or not they were answered.
+//! Deletes PodCertificateRequests 15 minutes after their last change, whether or not they were answered.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use keelson_controller::{Action, Plan, Queue};
 use keelson_rules::kinds::{PodCertificateRequest, PodCertificateRequestSpec};
 
+use crate::clock::Now;
 use crate::context::Context;
 use crate::triggers;
+use crate::unchanged::Unchanged;
 
 const NAME: &str = "podcertificaterequest-cleaner-controller";
-const KEPT_S: i64 = 15 * 60;
+const KEPT: Duration = Duration::from_secs(15 * 60);
 
 /// Starts the controller once the kind is served.
 pub fn start(context: &Context) {
@@ -21,18 +22,17 @@ pub fn start(context: &Context) {
         });
         let queue = Queue::default();
         triggers::on_self(&requests, &queue);
-        context.run_each(NAME, &requests, queue, 1, reconcile);
+        let unchanged = Unchanged::follow(&requests);
+        context.run_each(NAME, &requests, queue, 1, move |request, _| {
+            reconcile(request, &unchanged, Now::monotonic())
+        });
     });
 }
 
-fn reconcile(request: &PodCertificateRequest, now: Timestamp) -> Plan {
-    let meta = &request.metadata;
-    let (Some(created), None) = (&meta.creation_timestamp, &meta.deletion_timestamp) else {
-        return Plan::nothing();
-    };
-    match created.0.as_second() + KEPT_S - now.as_second() {
-        ..=0 => Plan::of(vec![Action::delete(request)]),
-        left_s => Plan::after(Duration::from_secs(left_s.unsigned_abs())),
+fn reconcile(request: &PodCertificateRequest, unchanged: &Unchanged, now: Instant) -> Plan {
+    match request.metadata.deletion_timestamp {
+        Some(_) => Plan::nothing(),
+        None => unchanged.delay(request, KEPT, Plan::of(vec![Action::delete(request)]), now),
     }
 }
 
@@ -41,12 +41,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{at, object};
+    use crate::testing::{at, instant, object};
 
     #[test]
-    fn deletes_a_request_after_fifteen_minutes() {
-        let request = object(json!({"metadata": {"name": "r", "creationTimestamp": at(100)}}));
-        assert_eq!(reconcile(&request, at(999)), Plan::after(Duration::from_secs(1)));
-        assert_eq!(reconcile(&request, at(1000)).actions, [Action::delete(&request)]);
+    fn waits_fifteen_minutes_whatever_the_creation_time() {
+        let request = object(json!({"metadata": {"name": "r", "creationTimestamp": at(0)}}));
+        assert_eq!(
+            reconcile(&request, &Unchanged::default(), instant(0)),
+            Plan::after(KEPT)
+        );
     }
 }

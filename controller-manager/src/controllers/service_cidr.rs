@@ -12,13 +12,15 @@ use keelson_controller::{Action, Plan, Queue};
 use kube::Api;
 use kube::runtime::watcher;
 
+use crate::clock::Now;
 use crate::context::Context;
+use crate::unchanged::Unchanged;
 use crate::{protection, triggers};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const ALLOCATED_TO_SERVICES: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
 /// Time for all API servers to stop allocating from a deleted range.
-const DELETION_GRACE_S: i64 = 10;
+const DELETION_GRACE: Duration = Duration::from_secs(10);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -29,9 +31,14 @@ pub fn start(context: &Context) {
     triggers::on_change(&ranges, &queue, move |_| triggers::keys(&all.list()));
     let all = ranges.clone();
     triggers::on_change(&addresses, &queue, move |_| triggers::keys(&all.list()));
-    let all = ranges.clone();
+    triggers::on_slow_pass(&ranges, &queue, |_| true);
+    let (all, unchanged) = (ranges.clone(), Unchanged::follow(&ranges));
     context.run_each("service-cidr-controller", &ranges, queue, 1, move |range, now| {
-        reconcile(range, || is_needed(range, &all.list(), &addresses.list()), now)
+        if range.metadata.deletion_timestamp.is_none() || is_needed(range, &all.list(), &addresses.list()) {
+            return plan_staying(range, now);
+        }
+        let release = protection::reconcile(range, FINALIZER, false);
+        unchanged.delay(range, DELETION_GRACE, release, Now::monotonic())
     });
 }
 
@@ -55,22 +62,18 @@ fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPA
     ips.any(|ip| covers(&own, ip) && !covers(&staying, ip))
 }
 
-fn reconcile(range: &ServiceCIDR, is_needed: impl Fn() -> bool, now: Timestamp) -> Plan {
-    let finalizer = protection::reconcile(range, FINALIZER, false);
-    match &range.metadata.deletion_timestamp {
-        None if finalizer.actions.is_empty() => {
+/// For a range that is live, or deleted but still needed.
+fn plan_staying(range: &ServiceCIDR, now: Timestamp) -> Plan {
+    if range.metadata.deletion_timestamp.is_some() {
+        let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or \
+            create a new ServiceCIDR";
+        return set_ready(range, "False", "Terminating", message, now);
+    }
+    match protection::reconcile(range, FINALIZER, true) {
+        finalizer if finalizer.actions.is_empty() => {
             set_ready(range, "True", "", "Kubernetes Service CIDR is ready", now)
         }
-        None => finalizer,
-        Some(_) if is_needed() => {
-            let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or \
-                create a new ServiceCIDR";
-            set_ready(range, "False", "Terminating", message, now)
-        }
-        Some(deleted) => match u64::try_from(deleted.0.as_second() + DELETION_GRACE_S - now.as_second()) {
-            Ok(left_s @ 1..) => Plan::after(Duration::from_secs(left_s)),
-            _ => finalizer,
-        },
+        finalizer => finalizer,
     }
 }
 
@@ -111,15 +114,9 @@ mod tests {
         let range = object(json!({"metadata": metadata, "spec": {"cidrs": ["10.1.0.0/24"]}}));
         let addresses = [Arc::new(object(json!({"metadata": {"name": "10.1.0.5"}})))];
         let wider = [Arc::new(object(json!({"spec": {"cidrs": ["10.1.0.0/16"]}})))];
-        let plan = |others: &[_], now| reconcile(&range, || is_needed(&range, others, &addresses), at(now));
-        assert_eq!(
-            plan(&[], 60).actions[0].body["status"]["conditions"][0]["reason"],
-            "Terminating"
-        );
-        assert_eq!(plan(&wider, 4), Plan::after(Duration::from_secs(6)));
-        assert_eq!(
-            plan(&wider, 10).actions[0].body["metadata"]["finalizers"],
-            json!([])
-        );
+        assert!(is_needed(&range, &[], &addresses));
+        assert!(!is_needed(&range, &wider, &addresses));
+        let status = &plan_staying(&range, at(60)).actions[0].body["status"];
+        assert_eq!(status["conditions"][0]["reason"], "Terminating");
     }
 }

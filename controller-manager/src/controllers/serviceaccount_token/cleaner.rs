@@ -13,8 +13,10 @@ use kube::runtime::watcher;
 use serde_json::{Value, json};
 
 use super::{account_key, belongs_to, token_secrets};
+use crate::clock::Now;
 use crate::context::Context;
 use crate::triggers;
+use crate::unchanged::Unchanged;
 
 const NAME: &str = "legacy-serviceaccount-token-cleaner-controller";
 /// The ConfigMap in which the API server records since when it tracks the use of tokens.
@@ -22,6 +24,8 @@ const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// For how long a Secret must have been seen unchanged, whatever its dates say.
+const UNCHANGED_MIN: Duration = Duration::from_secs(60 * 60);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -36,6 +40,7 @@ pub fn start(context: &Context) {
         _ => None,
     });
     let period = context.config.legacy_token_clean_up_period;
+    let unchanged = Unchanged::follow(&secrets);
     context.run_each(NAME, &secrets, queue, 1, move |secret, now| {
         let (key, name) = (account_key(secret), secret.metadata.name.as_deref());
         let account = accounts
@@ -52,17 +57,18 @@ pub fn start(context: &Context) {
             .get("kube-system", TRACKING)
             .and_then(|map| map.data.as_ref()?.get("since")?.parse().ok());
         let action = tracked_since
-            .filter(|_| is_generated)
+            .filter(|_| is_generated && secret.metadata.deletion_timestamp.is_none())
             .and_then(|since| next_step(secret, since, period, now));
         let is_mounted = || {
             pods.list_namespace(&key.namespace)
                 .iter()
                 .any(|pod| mentions(&json!(pod.to_pod().spec), name))
         };
-        Plan {
+        let plan = Plan {
             actions: action.into_iter().filter(|_| !is_mounted()).collect(),
             ..Plan::after(DAY)
-        }
+        };
+        unchanged.delay(secret, UNCHANGED_MIN, plan, Now::monotonic())
     });
 }
 
@@ -95,7 +101,8 @@ fn next_step(secret: &Secret, tracked_since: Date, period: Duration, now: Timest
         None => Some(Action::patch(
             Verb::MergePatch,
             secret,
-            json!({"metadata": {"labels": {INVALID_SINCE: date(now).to_string()}}}),
+            json!({"metadata": {"resourceVersion": meta.resource_version,
+                "labels": {INVALID_SINCE: date(now).to_string()}}}),
         )),
     }
 }

@@ -51,14 +51,20 @@ pub fn start(context: &Context) {
     let workers = context.config.concurrent.serviceaccount_token_syncs;
     context.drive(NAME, queue, workers, move |key: Key| {
         let ((client, executor, config, signing_key), secret) = (shared.clone(), secrets.get_key(&key));
+        let accounts = accounts.clone();
         async move {
-            let Some(secret) = secret else {
+            let Some(secret) = secret.filter(|secret| secret.metadata.deletion_timestamp.is_none()) else {
                 return Ok(None);
             };
-            // Read live: the account is usually created together with the Secret.
-            let api: Api<ServiceAccount> = Api::namespaced(client, &key.namespace);
-            let name = path_segment(annotation(&secret, ACCOUNT_NAME));
-            let account = api.get_opt(&name).await?;
+            let account = match accounts.get_key(&account_key(&secret)) {
+                Some(account) if belongs_to(&secret, &account) => Some(account.as_ref().clone()),
+                // The account is usually created together with the Secret, so the cache may not have it yet.
+                _ => {
+                    let api: Api<ServiceAccount> = Api::namespaced(client, &key.namespace);
+                    api.get_opt(&path_segment(annotation(&secret, ACCOUNT_NAME)))
+                        .await?
+                }
+            };
             let plan = reconcile(
                 &secret,
                 account.as_ref(),
@@ -144,7 +150,8 @@ fn reconcile(
     key: &PrivateKey,
 ) -> Result<Plan, KeyError> {
     let Some(account) = account.filter(|account| belongs_to(secret, account)) else {
-        return Ok(Plan::of(vec![Action::delete(secret)]));
+        let version = secret.metadata.resource_version.as_deref();
+        return Ok(Plan::of(vec![Action::delete(secret).at_version(version)]));
     };
     let Key { namespace, name } = Key::of(account);
     let uid = account.metadata.uid.clone().unwrap_or_default();
