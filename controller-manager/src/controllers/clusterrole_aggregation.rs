@@ -11,6 +11,7 @@ use kube::Client;
 use serde_json::json;
 
 use crate::context::Context;
+use crate::triggers;
 
 const NAME: &str = "clusterrole-aggregation-controller";
 
@@ -26,6 +27,7 @@ pub fn start(context: &Context) {
             .filter(|role| role.aggregation_rule.is_some());
         aggregated.for_each(|role| changed.add(Key::of(role.as_ref())));
     });
+    triggers::on_slow_pass(&roles, &queue, |role| role.aggregation_rule.is_some());
     let client = context.client.clone();
     context.drive(NAME, queue, 5, move |key: Key| {
         let request = roles.get_key(&key).and_then(|role| {

@@ -30,6 +30,7 @@ pub fn start(context: &Context) {
         let bundles = context.filtered(Api::all(context.watch_client()), of_signer);
         let queue = Queue::default();
         queue.add(Key::new("", SIGNER));
+        queue.add_source(|| vec![Key::new("", SIGNER)]);
         triggers::on_change(&bundles, &queue, |_| [Key::new("", SIGNER)]);
         context.run(Arc::new(Publisher { bundles, wanted }), queue, NAME, 1);
     });
@@ -83,6 +84,7 @@ fn reconcile(wanted: &ClusterTrustBundle, existing: &[Arc<ClusterTrustBundle>]) 
         }
         Some(_) => others
             .iter()
+            .filter(|other| other.metadata.deletion_timestamp.is_none())
             .map(|other| Action::delete(other.as_ref()))
             .collect(),
     })

@@ -21,18 +21,19 @@ const TIERS: [(usize, usize, &str); 5] = [
     (1800, usize::MAX, "300"),
 ];
 
-/// Starts the controller. After a change of tier each node is annotated at its next update, which spreads the writes.
+/// Starts the controller.
 pub fn start(context: &Context) {
     let (nodes, queue) = (context.nodes(), Queue::default());
     let tier = Arc::new(AtomicUsize::new(0));
     let (all, current) = (nodes.clone(), tier.clone());
     triggers::on_change(&nodes, &queue, move |event| {
-        current.store(
-            next_tier(current.load(Ordering::Relaxed), all.len()),
-            Ordering::Relaxed,
-        );
-        [Key::of(event.object().as_ref())]
+        let next = next_tier(current.load(Ordering::Relaxed), all.len());
+        match current.swap(next, Ordering::Relaxed) == next {
+            true => vec![Key::of(event.object().as_ref())],
+            false => triggers::keys(&all.list()),
+        }
     });
+    triggers::on_slow_pass(&nodes, &queue, |_| true);
     context.run_each("ttl-controller", &nodes, queue, 5, move |node, _| {
         reconcile(node, TIERS[tier.load(Ordering::Relaxed)].2)
     });

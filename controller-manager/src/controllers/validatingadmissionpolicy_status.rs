@@ -12,18 +12,15 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use crate::context::Context;
+use crate::triggers;
 
 const NAME: &str = "validatingadmissionpolicy-status";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
     let policies = context.informer::<ValidatingAdmissionPolicy>();
-    let (all, queue) = (policies.clone(), Queue::default());
-    let changed = queue.clone();
-    policies.on(move |_| {
-        let unseen = all.list().into_iter().filter(|policy| !is_checked(policy));
-        unseen.for_each(|policy| changed.add(Key::of(policy.as_ref())));
-    });
+    let queue = Queue::default();
+    triggers::on_self_if(&policies, &queue, |policy| !is_checked(policy));
     let client = context.client.clone();
     context.drive(NAME, queue, 1, move |key: Key| {
         let (policy, client) = (policies.get_key(&key), client.clone());
