@@ -61,9 +61,8 @@ mod tests {
     use serde_json::json;
 
     use super::super::decide::reconcile;
-    use super::super::decide::tests::merged;
     use super::*;
-    use crate::testing::{both_clocks, object};
+    use crate::testing::{both_clocks, merged, object};
 
     fn alias(name: &str, nodes: &[&str]) -> (Arc<PersistentVolume>, Vec<Wanted>) {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "h"}});

@@ -130,9 +130,9 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Instant) -> Vec<Plan>
 
 #[cfg(test)]
 mod tests {
-    use super::decide::tests::{events, merged, node, read, wanted};
+    use super::decide::tests::{events, node, read, wanted};
     use super::*;
-    use crate::testing::instant;
+    use crate::testing::{instant, merged};
 
     const DISK: &str = "kubernetes.io/iscsi/p:iqn.x:1";
 

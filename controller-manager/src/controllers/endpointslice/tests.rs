@@ -1,7 +1,7 @@
 //! Distribution of endpoints over slices.
 
 use super::*;
-use crate::testing::cached;
+use crate::testing::{cached, merged};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodIP, PodSpec, PodStatus, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -57,14 +57,13 @@ fn service() -> Service {
 }
 
 fn decide(service: &Service, pods: Vec<Arc<CachedPod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
-    let plans = reconcile(&Observed {
+    merged(reconcile(&Observed {
         service,
         pods,
         slices,
         capacity: None,
         zone: &|_| Some("z1".into()),
-    });
-    Plan::of(plans.into_iter().flat_map(|plan| plan.actions).collect())
+    }))
 }
 
 fn made(plan: &Plan) -> Vec<Arc<EndpointSlice>> {

@@ -1,10 +1,9 @@
 //! Attachments and detachments of one volume.
 
-use keelson_controller::Report;
 use serde_json::Value;
 
 use super::*;
-use crate::testing::{at, both_clocks, instant};
+use crate::testing::{at, both_clocks, instant, merged};
 
 const VOLUME: &str = "kubernetes.io/csi/d^h";
 
@@ -59,18 +58,6 @@ fn plan(mode: &str, wanted: Vec<Wanted>, attachments: Vec<Attachment>, seconds: 
         ..observed(mode)
     };
     merged(reconcile(&seen, both_clocks(seconds)))
-}
-
-pub fn merged(plans: Vec<Plan>) -> Plan {
-    Plan {
-        actions: plans.iter().flat_map(|plan| plan.actions.clone()).collect(),
-        retry_after: plans.iter().filter_map(|plan| plan.retry_after).min(),
-        report: Report {
-            notes: plans.into_iter().flat_map(|plan| plan.report.notes).collect(),
-            waiting: None,
-        },
-        status: None,
-    }
 }
 
 /// The verb and target of each action; for nodes, also the number of attached volumes.
