@@ -18,10 +18,16 @@ use crate::requests::Objects;
 /// The pods with a reservation. Each has a place on a node, so the nodes' capacity bounds their number.
 #[derive(Default)]
 pub(crate) struct Waits {
-    pods: HashMap<Uid, (Vec<ObjectKey>, Arc<Signals>)>,
+    pods: HashMap<Uid, Wait>,
     /// PersistentVolumeClaims and ResourceClaims. A name that both kinds use only causes an extra read.
     /// Chosen PersistentVolumes are here too, under the empty namespace.
     by_claim: HashMap<ObjectKey, HashSet<Uid>>,
+}
+
+struct Wait {
+    node: Box<str>,
+    claims: Vec<ObjectKey>,
+    signals: Arc<Signals>,
 }
 
 /// A signal that is sent before the pod waits is kept.
@@ -66,17 +72,21 @@ impl Waits {
                 .insert(pod.uid.clone());
         }
         let waiter = Waiter::new(permits);
-        self.pods
-            .insert(pod.uid.clone(), (claims, waiter.signals.clone()));
+        let wait = Wait {
+            node: reservation.node.clone(),
+            claims,
+            signals: waiter.signals.clone(),
+        };
+        self.pods.insert(pod.uid.clone(), wait);
         waiter
     }
 
     /// Returns whether the pod was there.
     pub(crate) fn remove(&mut self, uid: &Uid) -> bool {
-        let Some((claims, _)) = self.pods.remove(uid) else {
+        let Some(wait) = self.pods.remove(uid) else {
             return false;
         };
-        for claim in claims {
+        for claim in wait.claims {
             if let Some(pods) = self.by_claim.get_mut(&claim)
                 && pods.remove(uid)
                 && pods.is_empty()
@@ -89,14 +99,14 @@ impl Waits {
 
     /// Keeps a waiting pod from being bound. Returns false if it does not wait, or its binding has begun.
     pub(crate) fn cancel(&self, uid: &Uid) -> bool {
-        let signals = self.pods.get(uid).map(|(_, signals)| signals);
+        let signals = self.pods.get(uid).map(|wait| &wait.signals);
         let ended = signals.filter(|signals| signals.end_wait());
         ended.inspect(|signals| signals.cancelled.notify_one()).is_some()
     }
 
     /// Wakes the pods that an event concerns.
     pub(crate) fn observe(&self, event: &Observed) {
-        let signals = |uid: &Uid| self.pods.get(uid).map(|(_, signals)| signals);
+        let signals = |uid: &Uid| self.pods.get(uid).map(|wait| &wait.signals);
         if let Observed::Object(ObjectChange::Devices(DeviceChange::Claim(_, Some(claim)))) = event
             && let Some(pod) = extended_resources::pod_of(claim).and_then(|uid| signals(&Uid(uid.into())))
         {
@@ -104,6 +114,13 @@ impl Waits {
         }
         match event {
             Observed::PodGone(uid) => _ = self.cancel(uid),
+            Observed::Pod(pod) if pod.metadata.deletion_timestamp.is_some() => {
+                self.cancel(&Uid(pod.uid().unwrap_or_default().into()));
+            }
+            Observed::NodeGone(name) => {
+                let on_node = self.pods.iter().filter(|(_, wait)| wait.node == *name);
+                on_node.for_each(|(uid, _)| _ = self.cancel(uid));
+            }
             Observed::Object(
                 ObjectChange::Claim(key, _) | ObjectChange::Devices(DeviceChange::Claim(key, _)),
             ) => self.wake(key),
@@ -114,8 +131,8 @@ impl Waits {
 
     fn wake(&self, key: &ObjectKey) {
         let uids = self.by_claim.get(key).into_iter().flatten();
-        for (_, signals) in uids.filter_map(|uid| self.pods.get(uid)) {
-            signals.claim_changed.notify_one();
+        for wait in uids.filter_map(|uid| self.pods.get(uid)) {
+            wait.signals.claim_changed.notify_one();
         }
     }
 }
@@ -240,6 +257,30 @@ mod tests {
             [false, true, false]
         );
         assert!(!waiting.signals.end_wait());
+    }
+
+    #[test]
+    fn wait_ends_when_the_node_is_deleted_or_the_pod_terminates() {
+        let pod = |deleted: Option<&str>| {
+            Observed::Pod(object(
+                json!({"metadata": {"uid": "a", "deletionTimestamp": deleted}}),
+            ))
+        };
+        for (event, ends) in [
+            (Observed::NodeGone("other".into()), false),
+            (Observed::NodeGone("node".into()), true),
+            (pod(None), false),
+            (pod(Some("2026-01-01T00:00:00Z")), true),
+        ] {
+            let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
+            let waiter = add(&mut waits, "a", "data", &permits);
+            waits.observe(&event);
+            assert_eq!(
+                is_ready(pin!(waiter.signals.cancelled.notified())),
+                ends,
+                "{event:?}"
+            );
+        }
     }
 
     #[test]
