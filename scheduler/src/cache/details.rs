@@ -9,7 +9,7 @@ use super::objects::Objects;
 use super::set;
 use crate::model::ObjectKey;
 use crate::model::hint::Change;
-use crate::model::pod::Uid;
+use crate::model::pod::{Pod, Uid};
 
 /// A watch event; `None` is a deletion.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub(crate) struct Details {
     pub claim_controllers: HashMap<ObjectKey, Box<str>>,
     pub attachments: Attachments,
     /// The victims of preemption. Those of this scheduler count from the decision on, unless their deletion fails.
-    pub preempted: HashSet<Uid>,
+    pub preempted: HashMap<Uid, Arc<Pod>>,
 }
 
 impl Detail {

@@ -4,12 +4,13 @@
 //! The watch shows a deletion late, so the victims count as preempted from the decision on (`Details::preempted`).
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1 as api;
 
 use crate::cache::cluster::NodeIndex;
-use crate::cache::objects::{Budget, ObjectKey};
+use crate::cache::objects::ObjectKey;
 use crate::decision::diagnosis::{Diagnosis, histogram};
 use crate::decision::evaluate::{Input, full_check, shift_all};
 use crate::framework::plugins::{Cycle, NodeView, PluginSet, Reason};
@@ -59,6 +60,7 @@ pub(crate) fn choose(
     for enabled in &input.profile.cluster_filters {
         enabled.filter.prepare(&mut cycle, &pod.class);
     }
+    let allowances = Allowances::after_unseen_deletions(input);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     let start = if helpable.is_empty() {
         0
@@ -66,7 +68,7 @@ pub(crate) fn choose(
         input.tie_break as usize % helpable.len()
     };
     for node in helpable.iter().cycle().skip(start).take(helpable.len()) {
-        match try_node(input, &mut cycle, pod, *node, refused_by) {
+        match try_node(input, &mut cycle, pod, *node, &allowances, refused_by) {
             Ok(candidate) => candidates.push(candidate),
             Err(why) => reasons.extend(why),
         }
@@ -105,7 +107,7 @@ fn waits_for_victims(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> bool {
     nominated.is_some_and(|index| {
         let mut pods = input.cluster.node(index).pods.iter();
         diagnosis.helpable().contains(&index)
-            && pods.any(|p| p.class.priority < pod.class.priority && preempted.contains(&p.uid))
+            && pods.any(|p| p.class.priority < pod.class.priority && preempted.contains_key(&p.uid))
     })
 }
 
@@ -115,6 +117,7 @@ fn try_node(
     cycle: &mut Cycle,
     pod: &Pod,
     index: NodeIndex,
+    allowances: &Allowances,
     refused_by: &mut PluginSet,
 ) -> Result<Candidate, Vec<Reason>> {
     let mut node: Node = input.cluster.node(index).clone();
@@ -144,7 +147,7 @@ fn try_node(
     let result = if verdict.fits() {
         let mut victims = Vec::new();
         let mut violations = 0;
-        for (one, violates) in reprieve_order(input, &lower) {
+        for (one, violates) in reprieve_order(input, allowances.clone(), &lower) {
             if !put_back(input, cycle, pod, &mut node, index, &one) {
                 violations += usize::from(violates);
                 victims.push(one);
@@ -197,28 +200,52 @@ fn importance(pod: &Pod) -> (Reverse<i32>, i64) {
 /// The order in which pods are spared, and whether the deletion of each would violate a disruption budget.
 ///
 /// Violating pods come first. Pods that are already preempted come last, because sparing them saves nothing.
-fn reprieve_order(input: Input, by_importance: &[Arc<Pod>]) -> Vec<(Arc<Pod>, bool)> {
-    let mut left: Vec<(ObjectKey, i32)> = Vec::new();
+fn reprieve_order(
+    input: Input,
+    mut allowances: Allowances,
+    by_importance: &[Arc<Pod>],
+) -> Vec<(Arc<Pod>, bool)> {
+    let preempted = &input.cluster.details.preempted;
     let mut order = Vec::from_iter(by_importance.iter().map(|pod| {
-        let mut violates = false;
-        for (key, budget) in input.cluster.objects.budgets_of(pod) {
-            if !budget.disrupted.contains(&pod.name) {
-                violates |= take(&mut left, key, budget) < 0;
-            }
-        }
-        (pod.clone(), violates)
+        let is_counted = preempted.get(&pod.uid).is_some_and(|victim| !victim.deleting);
+        (pod.clone(), !is_counted && allowances.take(input, pod))
     }));
-    order.sort_by_key(|(pod, violates)| (input.cluster.details.preempted.contains(&pod.uid), !violates));
+    order.sort_by_key(|(pod, violates)| (preempted.contains_key(&pod.uid), !violates));
     order
 }
 
-fn take(left: &mut Vec<(ObjectKey, i32)>, key: &ObjectKey, budget: &Budget) -> i32 {
-    let at = left.iter().position(|(k, _)| k == key).unwrap_or_else(|| {
-        left.push((key.clone(), budget.allowed));
-        left.len() - 1
-    });
-    left[at].1 -= 1;
-    left[at].1
+/// The disruptions that budgets still allow, where that is fewer than their status says.
+#[derive(Clone, Default)]
+struct Allowances(HashMap<ObjectKey, i32>);
+
+impl Allowances {
+    /// A budget's status does not have the victims whose deletion the watch has not even shown.
+    fn after_unseen_deletions(input: Input) -> Self {
+        let mut allowances = Self::default();
+        for victim in input
+            .cluster
+            .details
+            .preempted
+            .values()
+            .filter(|pod| !pod.deleting)
+        {
+            allowances.take(input, victim);
+        }
+        allowances
+    }
+
+    /// Counts the disruption of a pod, and returns whether it violates a budget.
+    fn take(&mut self, input: Input, pod: &Pod) -> bool {
+        let mut violates = false;
+        for (key, budget) in input.cluster.objects.budgets_of(pod) {
+            if !budget.disrupted.contains(&pod.name) {
+                let left = self.0.entry(key.clone()).or_insert(budget.allowed);
+                *left -= 1;
+                violates |= *left < 0;
+            }
+        }
+        violates
+    }
 }
 
 /// Upstream's order of preference, smallest first: violated budgets, highest victim's priority, sum of priorities,

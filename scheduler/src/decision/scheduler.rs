@@ -186,7 +186,10 @@ impl Scheduler {
         let is_preempted = preemption::is_preempted(pod);
         let pod = Arc::new(Pod::new(pod, &mut self.classes));
         if is_preempted {
-            self.cluster.details.preempted.insert(pod.uid.clone());
+            self.cluster
+                .details
+                .preempted
+                .insert(pod.uid.clone(), pod.clone());
         }
         let wanted = pod
             .class
@@ -489,7 +492,13 @@ impl Scheduler {
     /// Marks the victims of an earlier decision as deleting, so that only one deletion of a pod is under way.
     fn assume_preempted(&mut self, mut victims: Vec<Arc<Pod>>) -> Vec<Arc<Pod>> {
         for victim in victims.iter_mut().filter(|victim| !victim.deleting) {
-            if !self.cluster.details.preempted.insert(victim.uid.clone()) {
+            if self
+                .cluster
+                .details
+                .preempted
+                .insert(victim.uid.clone(), victim.clone())
+                .is_some()
+            {
                 Arc::make_mut(victim).deleting = true;
             }
         }

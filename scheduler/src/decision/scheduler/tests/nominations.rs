@@ -38,7 +38,7 @@ fn preemptor_waits_only_for_preempted_pods() {
                 .cluster
                 .details
                 .preempted
-                .iter()
+                .keys()
                 .map(|uid| &*uid.0),
         );
         assert_eq!(preempted, if waits { vec![] } else { vec!["running"] });

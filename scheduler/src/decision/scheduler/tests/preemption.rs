@@ -173,3 +173,32 @@ fn victim_whose_binding_is_cancelled_no_longer_counts_as_preempted() {
     assert!(world.scheduler.cluster.details.preempted.is_empty());
     assert!(world.scheduler.queue.get(&victim.uid).is_some());
 }
+
+#[test]
+fn victims_count_against_their_budget_before_the_watch_shows_them() {
+    let mut world = World::new(&["a", "b", "c"].map(|name| node(name, "{}")));
+    for (node, app, priority) in [("a", "db", 0), ("b", "db", 1), ("c", "web", 2)] {
+        let spec = with(
+            with(cpu("4"), "nodeName", json!(node)),
+            "priority",
+            json!(priority),
+        );
+        world.pod(&format!("{app}-{node}"), json!({"app": app}), spec);
+    }
+    let budget = Budget {
+        selector: Selector::from_map(Some(&object(json!({"app": "db"})))),
+        allowed: 1,
+        disrupted: Vec::new(),
+    };
+    world.see(Observed::Object(ObjectChange::Budget(
+        ("default".into(), "db".into()),
+        Some(budget),
+    )));
+    world.preemptor("first", "4", None);
+    world.preemptor("second", "4", None);
+    let victims = world.deletions();
+    assert_eq!(
+        Vec::from_iter(victims.iter().map(|pod| &*pod.name)),
+        ["db-a", "web-c"]
+    );
+}
