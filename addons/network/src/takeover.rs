@@ -134,7 +134,10 @@ fn obstacle(conf: &Value, dirs: &[PathBuf]) -> Option<String> {
         return Some("it names no plugin; remove the file".to_owned());
     }
     missing_plugin(conf, dirs).map(|plugin| {
-        format!("its plugin {plugin:?} is not in {dirs:?}, where the runtime looks; link the plugin there or remove the file")
+        format!(
+            "its plugin {plugin:?} is not in {dirs:?}, where the runtime looks; \
+             link the plugin there or remove the file"
+        )
     })
 }
 

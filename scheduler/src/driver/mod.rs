@@ -354,7 +354,8 @@ async fn bind_reserved(
         () = signals.cancelled.notified() => None,
     };
     let Some(prepared) = prepared.filter(|_| signals.end_wait()) else {
-        let note = "the pod was deleted or preempted while its volumes and devices were being prepared, or its node was deleted";
+        let note = "the pod was deleted or preempted while its volumes and devices were being prepared, \
+                    or its node was deleted";
         record_failure(context, pod, note.to_owned());
         write_status(context, pod, Some(writes::nomination_patch(pod, None))).await;
         return false;

@@ -9,7 +9,8 @@ fn on(node: &str, spec: Value) -> Value {
 }
 
 fn spread(cores: &str, selector: Value) -> Value {
-    let constraint = json!({"maxSkew": 1, "topologyKey": ZONE, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector});
+    let constraint = json!({"maxSkew": 1, "topologyKey": ZONE, "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": selector});
     with(cpu(cores), "topologySpreadConstraints", json!([constraint]))
 }
 
