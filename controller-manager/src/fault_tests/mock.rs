@@ -244,7 +244,7 @@ fn discovery<'a>(objects: impl Iterator<Item = &'a Value>) -> Value {
 
 /// Discovery in which the server of `example.com/v1` does not answer.
 pub fn stale_discovery(request: &Request) -> Option<Response> {
-    let group =
-        json!({"metadata": {"name": "example.com"}, "versions": [{"version": "v1", "freshness": "Stale"}]});
+    let group = json!({"metadata": {"name": "example.com"},
+        "versions": [{"version": "v1", "freshness": "Stale"}]});
     (request.line == "GET /apis").then(|| (200, json!({"items": [group]})))
 }

@@ -15,7 +15,8 @@ fn service(name: &str) -> Value {
 
 /// A slice of the Service `web`, with the endpoints of these pods and addresses.
 fn slice(name: &str, pods: &[(&str, &str)]) -> Value {
-    let labels = json!({endpointslice::SERVICE_NAME: "web", endpointslice::MANAGED_BY: "endpointslice-controller.k8s.io"});
+    let labels = json!({endpointslice::SERVICE_NAME: "web",
+        endpointslice::MANAGED_BY: "endpointslice-controller.k8s.io"});
     let endpoints = pods
         .iter()
         .map(|(pod, ip)| json!({"addresses": [ip], "targetRef": {"uid": pod}}));

@@ -30,7 +30,8 @@ async fn attaches_a_shared_volume_although_one_node_is_refused() {
             json!({"metadata": {"annotations": annotations}}),
         ));
         let mut user = pod(name, "10.0.0.1");
-        user["spec"] = json!({"nodeName": name, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
+        user["spec"] = json!({"nodeName": name,
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
         objects.push(user);
     }
     let mut api = Mock::new(&objects, &[], refusing(r#""nodeName":"a""#)).running(attach_detach::start);
