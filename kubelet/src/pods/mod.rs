@@ -1,6 +1,7 @@
 //! The table of pod workers: admits pods, starts their workers and routes updates to them.
 
 mod classes;
+mod late_node;
 pub(crate) mod manifests;
 mod mirrors;
 mod orphans;
@@ -69,6 +70,8 @@ pub struct Pods {
     classes: Classes,
     /// The watch of the API server's pods.
     watched: OnceLock<Informer<Pod>>,
+    /// Taken before the table's lock.
+    late_node: Mutex<late_node::Waiting>,
 }
 
 impl Pods {
@@ -88,6 +91,7 @@ impl Pods {
             unread: Mutex::new(unread),
             listed_at: Arc::new(Mutex::new(Instant::now())),
             watched: OnceLock::new(),
+            late_node: Mutex::default(),
             placements: Arc::new(placements),
             adopted: found.keys().cloned().collect(),
         })
@@ -150,6 +154,7 @@ impl Pods {
 
     fn apply(self: &Arc<Self>, event: &Event<Pod>) {
         match event {
+            _ if self.holds_back(event) => {}
             Event::Added(pod) | Event::Modified { new: pod, .. } => self.put(pod),
             Event::Deleted(pod) => self.gone(pod),
         }

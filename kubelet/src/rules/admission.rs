@@ -43,22 +43,7 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
     }
     check_platform(pod, node)?;
     check_resources(pod, others, node)?;
-    if !node_affinity::matches_labels(pod::spec(pod), node.name, Some(node.labels)) {
-        return Err(predicate(
-            "NodeAffinity",
-            "node(s) didn't match Pod's node affinity/selector",
-        ));
-    }
-    let mut evicting = node
-        .taints
-        .iter()
-        .filter(|taint| taint.effect == taints::NO_EXECUTE);
-    if !pod::is_static(pod) && evicting.any(|taint| !tolerates(pod, taint)) {
-        return Err(predicate(
-            "TaintToleration",
-            "node(s) had taints that the pod didn't tolerate",
-        ));
-    }
+    check_node(pod, node.name, Some(node.labels), node.taints)?;
     let taken: Vec<_> = others.iter().flat_map(|p| host_ports(p)).collect();
     if host_ports(pod)
         .iter()
@@ -67,6 +52,31 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
         return Err(predicate(
             "NodePorts",
             "node(s) didn't have free ports for the requested pod ports",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the pod against the labels and taints of the Node object.
+pub(crate) fn check_node(
+    pod: &Pod,
+    name: &str,
+    labels: Option<&BTreeMap<String, String>>,
+    node_taints: &[Taint],
+) -> Result<(), Refusal> {
+    if !node_affinity::matches_labels(pod::spec(pod), name, labels) {
+        return Err(predicate(
+            "NodeAffinity",
+            "node(s) didn't match Pod's node affinity/selector",
+        ));
+    }
+    let mut evicting = node_taints
+        .iter()
+        .filter(|taint| taint.effect == taints::NO_EXECUTE);
+    if !pod::is_static(pod) && evicting.any(|taint| !tolerates(pod, taint)) {
+        return Err(predicate(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
         ));
     }
     Ok(())
