@@ -70,7 +70,7 @@ pub struct Worker {
     sandbox_limits: resources::PodLimits,
     /// Whether this process set up the pod's cgroup. An earlier one may have accepted a resize without applying it.
     created_sandbox: bool,
-    /// A limit of the pod's cgroup remains to be lowered.
+    /// The pod's cgroup may lack its final limits, or the runtime has not been told of them.
     cgroup_is_outdated: bool,
     resync: resync::Resync,
     /// A resync is due, and has not yet checked the pod's files.

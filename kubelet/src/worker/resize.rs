@@ -107,13 +107,13 @@ impl Worker {
 
     /// Creates the pod's cgroup or raises its limits.
     pub(super) async fn widen_cgroup(&mut self) -> std::io::Result<()> {
-        self.cgroup_is_outdated |= self.change_cgroup(Cgroups::widen_pod).await?;
+        self.cgroup_is_outdated |= self.change_cgroup(Cgroups::widen_pod).await? || self.has_new_limits();
         Ok(())
     }
 
     /// Gives the pod's cgroup its final limits once no container has outdated ones. A failure is reported and retried.
     pub(super) async fn settle_cgroup(&mut self, now: Timestamp) {
-        let is_due = (self.cgroup_is_outdated || self.has_new_limits())
+        let is_due = self.cgroup_is_outdated
             && self.seen.runtime.ready_sandbox().is_some()
             && self.seen.pod_resize_retry_at.is_none_or(|at| at <= now)
             && !plan::is_resizing(&self.pod, &self.seen);
@@ -214,6 +214,7 @@ impl Worker {
     pub(super) fn note_resize_progress(&mut self) {
         if plan::is_resizing(&self.pod, &self.seen) {
             self.begin_resize();
+            self.cgroup_is_outdated = true;
             self.resize_began.get_or_insert_with(std::time::Instant::now);
         } else if !self.cgroup_is_outdated {
             self.known.resize_failed = None;

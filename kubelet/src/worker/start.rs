@@ -149,6 +149,7 @@ impl Worker {
             self.widen_cgroup()
                 .await
                 .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+            self.settle_cgroup(Timestamp::now()).await;
         }
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
