@@ -85,7 +85,7 @@ impl Pods {
     }
 
     fn preempt(&self, victim: &Handle) -> oneshot::Receiver<()> {
-        let (reason, message) = ("Preempting", "Preempted in order to admit critical pod");
+        let (reason, message) = (preemption::REASON, "Preempted in order to admit critical pod");
         self.host
             .pod_event(&victim.requested, EventType::Warning, reason, message);
         let (held, gone) = oneshot::channel();

@@ -5,6 +5,9 @@ use crate::rules::pod;
 use crate::rules::runtime::resources::{self, Qos};
 use k8s_openapi::api::core::v1::Pod;
 
+/// The reason in a victim's event and status.
+pub(crate) const REASON: &str = "Preempting";
+
 /// A minimal set of victims, or `None` if `pod` may not preempt or lacks anything but resources.
 pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], node: &NodeView<'_>) -> Option<Vec<&'a Pod>> {
     if !pod::is_critical(pod) {

@@ -33,7 +33,7 @@ use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
 use crate::rules::runtime::resources;
-use crate::rules::status::{DEADLINE_EXCEEDED, Known};
+use crate::rules::status::Known;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use keelson_proto::cri::v1::PodSandboxConfig;
@@ -329,7 +329,7 @@ impl Worker {
         }
         if self.deadline().is_some_and(|at| at <= now) {
             return self.fail(
-                DEADLINE_EXCEEDED,
+                "DeadlineExceeded",
                 "Pod was active on the node longer than the specified deadline",
             );
         }

@@ -226,7 +226,7 @@ shutdown_stops_pods_in_order() {
     systemctl daemon-reload
     {
         pod regular "trap 'until [ -e /out/proceed ]; do sleep 1; done; echo regular >> /out/order; exit' TERM" 'terminationGracePeriodSeconds: 600'
-        pod critical "trap 'echo critical >> /out/order; exit 1' TERM" 'priorityClassName: system-node-critical'
+        pod critical "trap 'echo critical >> /out/order; exit' TERM" 'priorityClassName: system-node-critical'
     } | create
     reports regular
     reports critical

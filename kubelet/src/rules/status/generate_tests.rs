@@ -506,11 +506,11 @@ fn removed_init_container_succeeded_without_an_earlier_status() {
 }
 
 #[test]
-fn clean_exit_succeeds_unless_the_deadline_has_passed() {
+fn clean_exit_succeeds_after_a_preemption_only() {
     for (reason, exit_code, expected) in [
         ("Preempting", 0, ("Succeeded", None)),
         ("Preempting", 143, ("Failed", Some("Preempting"))),
-        ("Evicted", 0, ("Succeeded", None)),
+        ("Evicted", 0, ("Failed", Some("Evicted"))),
         ("DeadlineExceeded", 0, ("Failed", Some("DeadlineExceeded"))),
     ] {
         let pod = pod(json!({"containers": [{"name": "c"}]}));

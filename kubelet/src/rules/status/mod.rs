@@ -8,4 +8,3 @@ mod phase;
 mod totals;
 
 pub use generate::{Known, generate};
-pub(crate) use phase::DEADLINE_EXCEEDED;

@@ -2,11 +2,8 @@
 
 use super::generate::Known;
 use crate::rules::plan::restart;
-use crate::rules::pod;
+use crate::rules::{pod, preemption};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
-
-/// The reason of a pod that has outlasted `activeDeadlineSeconds`.
-pub(crate) const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 
 /// How many containers are in which state.
 #[derive(Default)]
@@ -22,9 +19,9 @@ pub(super) fn of(pod: &Pod, status: &PodStatus, known: &Known) -> String {
     if let Some((reason, _)) = &known.failed {
         return match known.stopped {
             false => pod::phase(pod),
-            true if reason == DEADLINE_EXCEEDED || pod::is_static(pod) => "Failed",
-            // As upstream, a pod that is evicted, preempted or shut down succeeds if its containers exit with 0.
-            true => terminal(status),
+            // As upstream, a preempted pod succeeds if its containers exit with 0. A static one is meant to return.
+            true if reason == preemption::REASON && !pod::is_static(pod) => terminal(status),
+            true => "Failed",
         }
         .into();
     }
