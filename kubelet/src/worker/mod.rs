@@ -73,8 +73,6 @@ pub struct Worker {
     /// The pod's cgroup may lack its final limits, or the runtime has not been told of them.
     cgroup_is_outdated: bool,
     resync: resync::Resync,
-    /// A resync is due, and has not yet checked the pod's files.
-    must_repair: bool,
     volumes: VolumeState,
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
@@ -148,7 +146,6 @@ impl Worker {
             created_sandbox: false,
             cgroup_is_outdated: crate::rules::allocation::is_in_progress(&pod),
             resync: resync::Resync::new(),
-            must_repair: false,
             is_stale: false,
             host,
             mailbox,
@@ -310,13 +307,14 @@ impl Worker {
         !verdicts.is_empty()
     }
 
-    /// Waits for mail, for `until` or for the next resync, whichever comes first.
-    async fn wait(&mut self, until: Option<Timestamp>) {
-        let left = until.map_or(Duration::MAX, |until| {
-            Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default()
-        });
-        let _ = tokio::time::timeout(left.min(self.resync.left()), self.mailbox.arrived()).await;
-        self.must_repair |= self.resync.take_due();
+    async fn wait(&self, until: Option<Timestamp>) {
+        let Some(until) = until else {
+            return self.mailbox.arrived().await;
+        };
+        let left = until.duration_since(Timestamp::now()).max(SignedDuration::ZERO);
+        let left = Duration::try_from(left).unwrap_or_default();
+        // A timeout and new mail are handled alike.
+        let _ = tokio::time::timeout(left, self.mailbox.arrived()).await;
     }
 
     /// One round for a pod that is to run.
@@ -355,9 +353,7 @@ impl Worker {
         }
         if plan.actions.is_empty() {
             self.refresh_volumes(now).await;
-            if std::mem::take(&mut self.must_repair) {
-                self.repair_volumes().await;
-            }
+            self.repair_volumes().await;
             let prune_at = self.prune(now).await;
             return Next::Wait(self.wake_at(&plan, now).into_iter().chain(prune_at).min());
         }

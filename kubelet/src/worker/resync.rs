@@ -1,6 +1,6 @@
-//! Wakes an idle worker at a long interval, and notices when the clock was set back.
+//! Repairs a pod's files at a long interval, and notices when the clock was set back.
 //!
-//! The worker then plans again and repairs its files on the host. The runtime's periodic listing covers the containers.
+//! The pod table wakes an idle worker periodically, and the runtime's periodic listing covers the containers.
 
 use super::Worker;
 use crate::rules::pod;
@@ -25,7 +25,7 @@ pub(super) struct Resync {
 }
 
 impl Resync {
-    /// The first pass comes at a random time, so that the pods of a restarted kubelet do not wake together.
+    /// The first pass comes at a random time, so that the pods of a restarted kubelet do not all have it at once.
     pub(super) fn new() -> Self {
         Self {
             due: Instant::now() + PERIOD / 2 + spread(PERIOD),
@@ -33,14 +33,9 @@ impl Resync {
         }
     }
 
-    /// The longest time that the worker may sleep.
-    pub(super) fn left(&self) -> Duration {
-        self.due.saturating_duration_since(Instant::now())
-    }
-
     /// Whether a pass is due; if so, schedules the next one.
-    pub(super) fn take_due(&mut self) -> bool {
-        let is_due = self.left().is_zero();
+    fn take_due(&mut self) -> bool {
+        let is_due = self.due <= Instant::now();
         if is_due {
             self.due = Instant::now() + PERIOD;
         }
@@ -64,9 +59,9 @@ impl Worker {
         }
     }
 
-    /// Restores the files of the pod's volumes from the kubelet's caches.
+    /// Restores the files of the pod's volumes from the kubelet's caches, if a pass is due.
     pub(super) async fn repair_volumes(&mut self) {
-        if !self.volumes.ready || self.volumes.retry_at.is_some() {
+        if !self.volumes.ready || self.volumes.retry_at.is_some() || !self.resync.take_due() {
             return;
         }
         if let Err(error) = self.host.volumes.repair(&self.pod, &self.volume_context()).await {
