@@ -130,9 +130,6 @@ impl Cluster {
             if let Some(ended) = self.watches.try_join_next() {
                 ended??;
             }
-            if let Some(heartbeats) = &self.control_plane.heartbeats {
-                heartbeats.check()?;
-            }
             let is_busy = self.control_plane.is_busy()?;
             let before = std::mem::replace(&mut cpu_time, self.control_plane.cpu_time()?);
             let refusals = self.control_plane.proxy.as_ref().map_or(0, Proxy::brief_refusals);

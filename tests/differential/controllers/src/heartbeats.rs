@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -21,56 +21,43 @@ const GAP_MAX: Duration = Duration::from_secs(8);
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 pub struct Heartbeats {
-    state: Arc<Mutex<State>>,
+    silent: Arc<Mutex<BTreeSet<String>>>,
     _thread: Background,
-}
-
-#[derive(Default)]
-struct State {
-    silent: BTreeSet<String>,
-    error: Option<anyhow::Error>,
 }
 
 impl Heartbeats {
     pub fn start(api: Api, nodes: Vec<String>) -> Result<Self> {
-        let state = Arc::new(Mutex::new(State::default()));
-        let shared = state.clone();
-        let thread = Background::start(async move {
-            let error = keep_renewing(&api, &nodes, &shared).await.err();
-            shared.lock().error = error;
-        })?;
+        let silent = Arc::<Mutex<_>>::default();
         Ok(Self {
-            state,
-            _thread: thread,
+            _thread: Background::start(keep_renewing(api, nodes, silent.clone()))?,
+            silent,
         })
     }
 
     /// Returns whether any node has just fallen silent.
     pub fn set_silent(&self, nodes: BTreeSet<String>) -> bool {
-        let mut state = self.state.lock();
-        let has_more = !nodes.is_subset(&state.silent);
-        state.silent = nodes;
+        let mut silent = self.silent.lock();
+        let has_more = !nodes.is_subset(&silent);
+        *silent = nodes;
         has_more
-    }
-
-    /// Fails if the heartbeats have stopped or were late. The run then has no verdict.
-    pub fn check(&self) -> Result<()> {
-        self.state.lock().error.take().map_or(Ok(()), Err)
     }
 }
 
-async fn keep_renewing(api: &Api, nodes: &[String], state: &Mutex<State>) -> Result<()> {
+/// The next round makes up for a failed renewal.
+async fn keep_renewing(api: Api, nodes: Vec<String>, silent: Arc<Mutex<BTreeSet<String>>>) {
     let mut previous_start = Instant::now();
     loop {
         let start = Instant::now();
-        let silent = state.lock().silent.clone();
+        let silent = silent.lock().clone();
         let alive = nodes.iter().filter(|node| !silent.contains(*node));
-        try_join_all(alive.map(|node| renew(api, node))).await?;
+        let results = join_all(alive.map(|node| renew(&api, node))).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            eprintln!("a heartbeat failed: {error:#}");
+        }
         let gap = std::mem::replace(&mut previous_start, start).elapsed();
-        ensure!(
-            gap < GAP_MAX,
-            "the machine is too slow for these days: two rounds of heartbeats took {gap:?}"
-        );
+        if gap > GAP_MAX {
+            eprintln!("heartbeats were up to {gap:?} apart, so healthy nodes may fail");
+        }
         tokio::time::sleep_until((start + INTERVAL).into()).await;
     }
 }

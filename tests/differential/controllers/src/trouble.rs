@@ -67,7 +67,12 @@ pub fn troubles(case: &Case, step: usize) -> impl Iterator<Item = &Trouble> {
 
 /// The differences that count after a step of a case.
 pub fn judge(case: &Case, step: usize, upstream: &Observation, keelson: &Observation) -> Vec<Difference> {
-    let mut found = Vec::from_iter(keelson.slow_pass_writes.first().map(|write| Difference {
+    // The mark of a spared victim expires by the wall clock, and no event announces a step of that clock.
+    let mut past = (0..=step).flat_map(|step| troubles(case, step));
+    let has_stepped = past.any(|one| matches!(one, Trouble::Clock { .. }));
+    let is_fault = |write: &&String| !(has_stepped && write.contains("stale_pod_disruption"));
+    let write = keelson.slow_pass_writes.iter().find(is_fault);
+    let mut found = Vec::from_iter(write.map(|write| Difference {
         object: "Controller".to_owned(),
         at: "slow pass".to_owned(),
         upstream: String::new(),
