@@ -238,7 +238,10 @@ fn discovery<'a>(objects: impl Iterator<Item = &'a Value>) -> Value {
                 "verbs": ["list", "watch", "patch", "delete", "deletecollection"],
             }));
     }
-    let group = |((name, version), resources)| json!({"metadata": {"name": name}, "versions": [{"version": version, "resources": resources}]});
+    let group = |((name, version), resources)| {
+        let version = json!({"version": version, "resources": resources});
+        json!({"metadata": {"name": name}, "versions": [version]})
+    };
     json!({"kind": "APIGroupDiscoveryList", "items": Vec::from_iter(groups.into_iter().map(group))})
 }
 
