@@ -1,4 +1,4 @@
-//! Stands between the programs under test and their API server on bad days. It delays watch events and refuses requests.
+//! Delays the watch events of the programs under test and refuses their requests, on bad days.
 
 use std::sync::Arc;
 use std::time::Duration;
