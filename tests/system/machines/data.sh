@@ -133,7 +133,6 @@ take_backups() {
 unmounted_directory_prunes_nothing() {
     machine one mount -t tmpfs -o mode=700 tmpfs $manifests
     namespaces mounted | machine one tee $manifests/mounted.prune.yaml > /dev/null
-    machine one systemctl restart keelson-agent
     until_true 120 "a mount hides the files" shows 'Namespace shop' events ManifestKept
     machine one umount $manifests
     until_true 120 "and is taken away" shows 'Namespace mounted' events ManifestKept

@@ -27,6 +27,7 @@ use crate::render::dns_pods;
 const TASK: &str = "images";
 const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2"];
 /// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
+/// A mount over the directory has no event either.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// An archive that was imported.
@@ -51,12 +52,7 @@ pub(super) async fn follow_directory(
         let archives = Vec::from_iter(listing.files.iter().filter(|path| is_archive(path)));
         let problems = import_all(client, settings, &archives).await;
         findings.replace(TASK, problems.inspect_err(|error| findings.fail(TASK, error))?);
-        let limit = if archives.is_empty() {
-            Duration::MAX
-        } else {
-            RECHECK_INTERVAL
-        };
-        listing.changes_within(limit).await?;
+        listing.changes_within(RECHECK_INTERVAL).await?;
     }
 }
 

@@ -24,6 +24,8 @@ const PASS_BYTES_MAX: usize = 64 << 20;
 /// A rejected object may only lack something that arrives later, such as a webhook's server.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// Some changes have no event, such as a mount over the directory, or a write by another client of a network file system.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the directory must stay unchanged before pruning, so that an object can move from one file to another.
 const PRUNE_DELAY: Duration = Duration::from_secs(5);
 
@@ -95,7 +97,11 @@ async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyho
         findings.replace(TASK, failures.clone());
         reported = failures;
         let changed = listing
-            .changes_within(if reported.is_empty() { Duration::MAX } else { delay })
+            .changes_within(if reported.is_empty() {
+                RESCAN_INTERVAL
+            } else {
+                delay
+            })
             .await?;
         delay = if changed {
             RETRY_DELAY_MIN
