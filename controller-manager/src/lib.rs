@@ -23,6 +23,7 @@ pub mod table;
 pub mod controllers;
 
 // What controllers share.
+mod removal;
 mod trigger_time;
 mod unchanged;
 
@@ -34,7 +35,6 @@ mod history;
 mod independent;
 mod pods;
 mod protection;
-mod removal;
 mod requests;
 mod revision;
 mod scaled;
