@@ -141,7 +141,8 @@ impl Shared {
             let relay = async {
                 while let Some(frame) = body.frame().await {
                     let delay = self.state.lock().delay(|resource| path.ends_with(resource));
-                    if sender.send((Instant::now() + delay, frame)).await.is_err() {
+                    let is_down = self.state.lock().troubles.contains(&Trouble::ApiOutage);
+                    if is_down || sender.send((Instant::now() + delay, frame)).await.is_err() {
                         break;
                     }
                 }

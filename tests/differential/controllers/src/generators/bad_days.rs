@@ -81,7 +81,8 @@ pub fn finish(mut case: Case, shared: &[Vec<Trouble>]) -> Case {
 
 /// By step, with room for the end of a long refusal.
 fn shared_trouble(random: &mut Random) -> Vec<Vec<Trouble>> {
-    let resources = ["", "", "/pods", "/pods", "/nodes", "/replicasets", "/jobs"];
+    // If only Jobs are late, upstream can replace a pod of a Job that has already failed.
+    let resources = ["", "", "/pods", "/pods", "/nodes", "/replicasets", "/pods"];
     let mut steps = vec![Vec::new()];
     steps.extend((0..STEPS).map(|_| Vec::from_iter(late_watch(random, &resources))));
     // The clock only gains, and less than the cases' `minReadySeconds`: stored times are meant to follow it.
