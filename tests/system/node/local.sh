@@ -105,7 +105,7 @@ kubelet_starts_without_the_api_server() {
 containerLogMaxSize: 1Ki'
     import_image later
     import_image unused
-    pod early true "nodeName: node1, $init" | sed 's/name: c, image: "keelson.local\/web:1"/name: c, image: "keelson.local\/later:1"/' | create
+    pod early true "nodeName: node1, $init" | sed '/name: c,/s/web:1/later:1/' | create
     data_pod keeper 'echo kept > /data/file' 'emptyDir: {}' 'nodeName: node1' | create
     run_pod job 'exec echo done' 'restartPolicy: Never'
     reports early
