@@ -38,6 +38,12 @@ fn main() -> Outcome {
     for name in ["deviceplugin", "drahealth", "podresources", "pods"] {
         compile_apart(name, &out)?;
     }
+    fs::create_dir_all(out.join("alpha"))?;
+    tonic_prost_build::configure()
+        .build_client(false)
+        .out_dir(out.join("alpha"))
+        .extern_path(".v1", "crate::podresources::v1")
+        .compile_protos(&["proto/podresources/v1alpha1.proto"], &["proto"])?;
     println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

@@ -80,6 +80,11 @@ pub mod podresources {
     pub mod v1 {
         tonic::include_proto!("podresources/v1");
     }
+
+    /// The server of the first version, with the messages of [`v1`].
+    pub mod v1alpha1 {
+        tonic::include_proto!("alpha/v1alpha1");
+    }
 }
 
 /// The health service of DRA drivers, v1.

@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_base::metrics::Registry;
 use keelson_base::series::Family;
 use keelson_proto::podresources::v1 as pb;
+use keelson_proto::podresources::v1alpha1::pod_resources_lister_server as alpha;
 use parking_lot::Mutex;
 use pb::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 use prometheus_client::metrics::counter::Counter;
@@ -24,6 +25,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, transport::Server};
 
 const METRICS: &str = "kubelet_pod_resources_endpoint";
@@ -99,20 +101,36 @@ pub(crate) fn serve(inputs: Inputs, placements: Arc<Placements>, pods: Arc<dyn L
         refilled: Instant::now(),
     }));
     let admit = move |request| limit.lock().take(Instant::now()).map(|()| request);
-    let service = PodResourcesListerServer::with_interceptor(lister, admit);
-    socket::serve(&directory, Server::builder().add_service(service))
+    let lister = Arc::new(lister);
+    let v1 = InterceptedService::new(PodResourcesListerServer::from_arc(lister.clone()), admit.clone());
+    let v1alpha1 = InterceptedService::new(alpha::PodResourcesListerServer::from_arc(lister), admit);
+    socket::serve(
+        &directory,
+        Server::builder().add_service(v1).add_service(v1alpha1),
+    )
 }
 
 impl Lister {
     /// Counts a request, and its failure.
-    fn respond<T>(&self, method: &Method, result: Result<T, Status>) -> Result<Response<T>, Status> {
-        let labels = activity::labels(&[("server_api_version", "v1")]);
+    fn respond<T>(
+        &self,
+        version: &str,
+        method: &Method,
+        result: Result<T, Status>,
+    ) -> Result<Response<T>, Status> {
+        let labels = activity::labels(&[("server_api_version", version)]);
         self.requests.get_or_create(&labels).inc();
         method.requests.get_or_create(&labels).0.inc();
         if result.is_err() {
             method.errors.get_or_create(&labels).0.inc();
         }
         result.map(Response::new)
+    }
+
+    fn list_as(&self, version: &str) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
+        let all: io::Result<_> = self.active().map(|pod| self.describe(&pod)).collect();
+        let response = all.map(|pod_resources| pb::ListPodResourcesResponse { pod_resources });
+        self.respond(version, &self.list, response.map_err(Status::from))
     }
 
     fn active(&self) -> impl Iterator<Item = Arc<Pod>> {
@@ -213,14 +231,22 @@ fn dynamic_resource(claim: Prepared) -> pb::DynamicResource {
 }
 
 #[tonic::async_trait]
+impl alpha::PodResourcesLister for Lister {
+    async fn list(
+        &self,
+        _: Request<pb::ListPodResourcesRequest>,
+    ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
+        self.list_as("v1alpha1")
+    }
+}
+
+#[tonic::async_trait]
 impl PodResourcesLister for Lister {
     async fn list(
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        let all: io::Result<_> = self.active().map(|pod| self.describe(&pod)).collect();
-        let response = all.map(|pod_resources| pb::ListPodResourcesResponse { pod_resources });
-        self.respond(&self.list, response.map_err(Status::from))
+        self.list_as("v1")
     }
 
     async fn get(
@@ -241,7 +267,7 @@ impl PodResourcesLister for Lister {
             let pod_resources = Some(self.describe(&pod)?);
             Ok(pb::GetPodResourcesResponse { pod_resources })
         });
-        self.respond(&self.get, response)
+        self.respond("v1", &self.get, response)
     }
 
     async fn get_allocatable_resources(
@@ -277,7 +303,7 @@ impl PodResourcesLister for Lister {
                 .map(memory)
                 .collect(),
         };
-        self.respond(&self.get_allocatable, Ok(response))
+        self.respond("v1", &self.get_allocatable, Ok(response))
     }
 }
 
