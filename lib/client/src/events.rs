@@ -3,6 +3,7 @@
 //! `Recorder::event` never waits and never fails: when more events wait than `limits::EVENTS_QUEUED_MAX`, new ones
 //! are dropped, as upstream does. Counting and combining is [`crate::correlator`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -85,7 +86,20 @@ impl Recorder {
         reason: &str,
         message: impl Into<String>,
     ) {
-        let event = self.make(object, type_, reason, message.into(), Timestamp::now());
+        self.annotated_event_on(object, type_, reason, message, BTreeMap::new());
+    }
+
+    /// Like [`Self::event_on`], with annotations for programs that read the event.
+    pub fn annotated_event_on(
+        &self,
+        object: ObjectReference,
+        type_: EventType,
+        reason: &str,
+        message: impl Into<String>,
+        annotations: BTreeMap<String, String>,
+    ) {
+        let mut event = self.make(object, type_, reason, message.into(), Timestamp::now());
+        event.metadata.annotations = (!annotations.is_empty()).then_some(annotations);
         if self.queue.try_send(event).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }

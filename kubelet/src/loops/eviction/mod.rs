@@ -270,7 +270,7 @@ impl Evictor {
             own_s => own_s.min(most_s),
         };
         self.inputs.metrics.evictions(signal, 1);
-        self.evict(&victim.pod, rank::message(&victim, shortage), grace_s, true);
+        self.evict_for(shortage, &victim, grace_s);
         Ok(())
     }
 
@@ -297,7 +297,7 @@ impl Evictor {
         for candidate in candidates {
             if let Some((signal, message)) = rank::exceeded_limit(&candidate, own_image_fs) {
                 self.inputs.metrics.evictions(signal, 1);
-                self.evict(&candidate.pod, message, limits::EVICTION_GRACE_S, false);
+                self.evict_over_limit(&candidate.pod, message);
             }
         }
         Ok(())

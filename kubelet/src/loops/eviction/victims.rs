@@ -1,7 +1,7 @@
 //! Hands evictions to the pods' workers, and follows each until its pod has released its resources.
 
 use super::Evictor;
-use crate::rules::eviction::pressure::Deficit;
+use crate::rules::eviction::pressure::{Deficit, Shortage};
 use crate::rules::eviction::rank::{self, Candidate};
 use crate::rules::pod;
 use crate::settings::limits;
@@ -9,15 +9,39 @@ use crate::worker::Eviction;
 use futures::stream::{FuturesUnordered, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::EventType;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 impl Evictor {
+    /// Evicts a pod for a shortage of the node.
+    pub(super) fn evict_for(&mut self, shortage: &Shortage, victim: &Candidate, grace_s: i64) {
+        let annotations = rank::annotations(victim, shortage.signal);
+        self.evict(
+            &victim.pod,
+            rank::message(victim, shortage),
+            annotations,
+            grace_s,
+            true,
+        );
+    }
+
+    /// Evicts a pod that exceeds a limit of its own.
+    pub(super) fn evict_over_limit(&mut self, pod: &Pod, message: String) {
+        self.evict(pod, message, BTreeMap::new(), limits::EVICTION_GRACE_S, false);
+    }
+
     /// Starts an eviction. For a pod that is terminating already, it can only shorten the grace period.
-    pub(super) fn evict(&mut self, pod: &Pod, message: String, grace_s: i64, disrupted: bool) {
+    fn evict(
+        &mut self,
+        pod: &Pod,
+        message: String,
+        annotations: BTreeMap<String, String>,
+        grace_s: i64,
+        disrupted: bool,
+    ) {
         tracing::warn!(pod = %pod::full_name(pod), why = message, grace_s, "evicting pod");
-        self.warn(pod, "Evicted", &message);
+        self.warn(pod, "Evicted", &message, annotations);
         let (held, released) = oneshot::channel();
         let eviction = Eviction {
             reason: "Evicted",
@@ -41,8 +65,7 @@ impl Evictor {
                 pod,
                 ..Candidate::default()
             };
-            let message = rank::message(&victim, &deficit.shortage);
-            self.evict(&victim.pod, message, limits::EVICTION_GRACE_S, true);
+            self.evict_for(&deficit.shortage, &victim, limits::EVICTION_GRACE_S);
         }
     }
 
@@ -67,7 +90,7 @@ impl Evictor {
             );
             if let Some(pod) = running.iter().find(|pod| pod::uid(pod) == uid) {
                 let message = "Container runtime did not kill the pod within specified grace period.";
-                self.warn(pod, "ExceededGracePeriod", message);
+                self.warn(pod, "ExceededGracePeriod", message, BTreeMap::new());
             }
         }
     }
@@ -96,10 +119,10 @@ impl Evictor {
         }
     }
 
-    fn warn(&self, pod: &Pod, reason: &str, message: &str) {
+    fn warn(&self, pod: &Pod, reason: &str, message: &str, annotations: BTreeMap<String, String>) {
         let subject = pod::reference(pod, None);
         self.inputs
             .recorder
-            .event_on(subject, EventType::Warning, reason, message);
+            .annotated_event_on(subject, EventType::Warning, reason, message, annotations);
     }
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_machinery::quantity::Quantity;
 use keelson_rules::resources::PodResources;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Bytes and files.
@@ -134,23 +135,38 @@ pub fn message(victim: &Candidate, shortage: &Shortage) -> String {
         amount(shortage.least),
         amount(shortage.available),
     );
-    for container in &victim.containers {
-        let used = match shortage.signal {
-            Signal::Memory => container.memory,
-            Signal::NodeFs | Signal::ImageFs => container.layer.bytes + container.logs.bytes,
-            _ => continue,
-        };
-        let asked = asked(&victim.pod, &container.name, resource);
-        if i128::from(used) > i128::from(quantity::value(&asked)) {
-            message += &format!(
-                "Container {} was using {}, request is {}, has larger consumption of {resource}. ",
-                container.name,
-                amount(used),
-                asked.0,
-            );
-        }
+    for (name, used, asked) in offenders(victim, shortage.signal) {
+        message += &format!(
+            "Container {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
+        );
     }
     message
+}
+
+/// The annotations of the event, which give programs the facts of [`message`].
+pub(crate) fn annotations(victim: &Candidate, signal: Signal) -> BTreeMap<String, String> {
+    let (names, usages): (Vec<_>, Vec<_>) = offenders(victim, signal)
+        .map(|(name, used, _)| (name, used))
+        .unzip();
+    BTreeMap::from([
+        ("starved_resource".to_owned(), signal.resource().to_owned()),
+        ("offending_containers".to_owned(), names.join(",")),
+        ("offending_containers_usage".to_owned(), usages.join(",")),
+    ])
+}
+
+/// The name, usage and request of each container that uses more than it requests.
+fn offenders(victim: &Candidate, signal: Signal) -> impl Iterator<Item = (&str, String, String)> {
+    victim.containers.iter().filter_map(move |container| {
+        let used = match signal {
+            Signal::Memory => container.memory,
+            Signal::NodeFs | Signal::ImageFs => container.layer.bytes + container.logs.bytes,
+            _ => return None,
+        };
+        let asked = asked(&victim.pod, &container.name, signal.resource());
+        let exceeds = i128::from(used) > i128::from(quantity::value(&asked));
+        exceeds.then(|| (container.name.as_str(), amount(signal, used), asked.0))
+    })
 }
 
 fn amount(signal: Signal, of: u64) -> String {
@@ -335,6 +351,10 @@ mod tests {
             message(&victim, &shortage),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 80Mi. \
              Container c was using 70Mi, request is 50Mi, has larger consumption of memory. "
+        );
+        assert_eq!(
+            json!(annotations(&victim, shortage.signal)),
+            json!({"starved_resource": "memory", "offending_containers": "c", "offending_containers_usage": "70Mi"})
         );
     }
 
