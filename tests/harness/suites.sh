@@ -108,6 +108,8 @@ run_suite() {
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-bugs) "$bin/keelson-node-differential" run --directed ;;
         kubelet-long) compare_kubelets "$bin/keelson-node-differential" "$seed" ;;
+        kubelet-days) "$bin/keelson-node-differential" bad-days --seed "$seed" --days 100 --parallel 12 ;;
+        controllers-days) isolated "$bin/keelson-controller-differential" --bad-days 50 --seed "$(seq -s , "$seed" $((seed + 5)))" ;;
         controllers-bugs) isolated "$bin/keelson-controller-differential" --directed ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
         gateway-long) $edge/gateway.sh differential --long ;;
