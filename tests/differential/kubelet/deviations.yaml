@@ -226,6 +226,7 @@
   why: "Keelson keeps allocations in the pod's status and directory, so it has none of upstream's checkpoints."
   at: '^files/((actuated|allocated)_pods_state|checkpoints|dra_manager_state)$'
   keelson: ^<absent>$
+- {reason: decision, why: "Keelson keeps its pods' images also when it starts without the API server.", at: ^files/pod_images.json$, upstream: ^<absent>$, keelson: '^100600 0:0$'}
 - {reason: decision, why: "Released kubelets record in one file which credentials pulled an image.", at: ^files/image_pulls.json$, upstream: ^<absent>$, keelson: '^100600 0:0$'}
 - reason: decision
   why: "Links to a pod's claims, which upstream keeps in memory. Released kubelets need them after a rollback."
