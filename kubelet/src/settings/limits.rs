@@ -111,6 +111,8 @@ pub(crate) const DEVICE_REPORTS_MAX: usize = 16_384;
 pub(crate) const LOG_QUERIES_MAX: usize = 4;
 /// Watches of the pods API.
 pub(crate) const POD_WATCHES_MAX: usize = 32;
+/// A step of a pod's start that takes longer than this is worth a status write for the progress before it.
+pub(crate) const SLOW_STEP: Duration = Duration::from_secs(1);
 /// How long a pod waits for a new worker after a panic.
 pub(crate) const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(30);
 

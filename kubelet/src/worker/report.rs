@@ -1,12 +1,39 @@
 //! Reports the pod's status and container events.
 
-use super::Worker;
+use super::{Mailbox, Worker};
 use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::actions::Waiting;
 use crate::rules::{pod, status};
+use crate::settings::limits;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use keelson_client::EventType;
+use std::pin::{Pin, pin};
+use tokio::time::Instant;
+
+/// What happened while the worker awaited a step.
+enum Progress<T> {
+    Done(T),
+    Mail,
+    Slow,
+}
+
+/// Returns `Slow` only once, and then clears `slow_at`.
+async fn next_progress<T>(
+    step: Pin<&mut impl Future<Output = T>>,
+    mailbox: &Mailbox,
+    slow_at: &mut Option<Instant>,
+) -> Progress<T> {
+    tokio::select! {
+        biased;
+        result = step => Progress::Done(result),
+        () = tokio::time::sleep_until(slow_at.unwrap_or_else(Instant::now)), if slow_at.is_some() => {
+            *slow_at = None;
+            Progress::Slow
+        }
+        () = mailbox.arrived() => Progress::Mail,
+    }
+}
 
 impl Worker {
     /// Generates the status and hands it to the sender.
@@ -31,16 +58,21 @@ impl Worker {
     }
 
     /// Awaits a step that may take minutes, and reports the results of probes meanwhile. Other mail waits.
+    ///
+    /// A slow step also has the progress before it reported, such as the new sandbox before an image pull.
     pub(super) async fn reporting<T>(&mut self, step: impl Future<Output = T>) -> T {
-        let (mut step, mut has_mail) = (std::pin::pin!(step), false);
+        let (mut step, mut has_mail) = (pin!(step), false);
+        let mut slow_at = Some(Instant::now() + limits::SLOW_STEP);
         let result = loop {
-            tokio::select! {
-                biased;
-                result = &mut step => break result,
-                () = self.mailbox.arrived() => has_mail = true,
-            }
-            if self.take_verdicts() {
-                self.report();
+            match next_progress(step.as_mut(), &self.mailbox, &mut slow_at).await {
+                Progress::Done(result) => break result,
+                Progress::Slow => self.report(),
+                Progress::Mail => {
+                    has_mail = true;
+                    if self.take_verdicts() {
+                        self.report();
+                    }
+                }
             }
         };
         if has_mail {
@@ -189,4 +221,23 @@ fn merge(api: PodStatus, mut reported: PodStatus) -> PodStatus {
     reported.start_time = api.start_time.or(reported.start_time);
     reported.qos_class = api.qos_class.or(reported.qos_class);
     reported
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_slow_step_causes_one_report() {
+        let mailbox = Mailbox::new(Default::default());
+        let mut slow_at = Some(Instant::now());
+        let quick = next_progress(pin!(async {}), &mailbox, &mut slow_at).await;
+        assert!(matches!(quick, Progress::Done(())));
+        let mut pull = pin!(std::future::pending::<()>());
+        let first = next_progress(pull.as_mut(), &mailbox, &mut slow_at).await;
+        assert!(matches!(first, Progress::Slow));
+        mailbox.wake();
+        let second = next_progress(pull, &mailbox, &mut slow_at).await;
+        assert!(matches!(second, Progress::Mail) && slow_at.is_none());
+    }
 }
