@@ -14,6 +14,10 @@ pub(crate) trait ListPods: Send + Sync {
     fn staying(&self) -> Vec<Arc<Pod>>;
     /// The pods that have not stopped yet, including terminating ones.
     fn running(&self) -> Vec<Arc<Pod>>;
+    /// Uids of the pods that still have a worker, although their object or manifest is gone.
+    fn removed(&self) -> HashSet<String>;
+    /// The number of running pods that only the runtime knows. Zero until every source of pods has been read.
+    fn runtime_only(&self) -> usize;
     /// Uids of the pods that have a worker, cannot be decoded, or are being stopped as orphans. What belongs to any
     /// other pod is garbage. `None` until every source of pods has been read.
     fn uids(&self) -> Option<HashSet<String>>;
@@ -44,6 +48,21 @@ impl ListPods for Pods {
         let workers = self.workers.lock();
         let running = workers.values().filter(|handle| !handle.mailbox.has_stopped());
         running.map(|handle| handle.mailbox.pod()).collect()
+    }
+
+    fn removed(&self) -> HashSet<String> {
+        let workers = self.workers.lock();
+        let removed = workers.iter().filter(|(_, handle)| handle.mailbox.is_gone());
+        removed.map(|(uid, _)| uid.clone()).collect()
+    }
+
+    fn runtime_only(&self) -> usize {
+        let is_complete = self.unread.lock().is_empty();
+        if is_complete {
+            self.unclaimed.lock().len()
+        } else {
+            0
+        }
     }
 
     fn uids(&self) -> Option<HashSet<String>> {

@@ -22,15 +22,17 @@ pub(super) async fn own(server: &Server, headers: HeaderMap) -> Answer {
     let version = if server.inputs.cgroups.is_v2() { 2.0 } else { 1.0 };
     gauges.add("kubelet_cgroup_version", &[], version, None);
     let staying = HashSet::<String>::from_iter(server.pods.staying().iter().map(|pod| pod::uid(pod).into()));
+    let (removed, runtime_only) = (server.pods.removed(), server.pods.runtime_only());
     let managed = pods.into_iter().map(|pod| gauges::Managed {
         status: server.inputs.sender.latest(pod::uid(&pod)).unwrap_or_default(),
         is_terminating: !staying.contains(pod::uid(&pod)),
+        is_desired: !removed.contains(pod::uid(&pod)),
         pod,
     });
     let managed = Vec::from_iter(managed);
     let (settings, metrics) = (settings.clone(), server.inputs.metrics.clone());
     let render = move || {
-        gauges::add_pods(&mut gauges, &managed);
+        gauges::add_pods(&mut gauges, &managed, runtime_only);
         gauges::add_logs(&mut gauges, &managed, &settings.pod_logs_dir);
         gauges::add_process(&mut gauges);
         gauges::add_claims(&mut gauges, &settings.root_dir);

@@ -11,11 +11,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+const LIFECYCLES: [&str; 3] = ["sync", "terminating", "terminated"];
+
 /// A pod that has a worker.
 pub(crate) struct Managed {
     pub pod: Arc<Pod>,
     pub status: PodStatus,
     pub is_terminating: bool,
+    /// Whether its object or manifest still exists.
+    pub is_desired: bool,
 }
 
 impl Managed {
@@ -49,7 +53,21 @@ impl Managed {
     }
 }
 
-pub(crate) fn add_pods(out: &mut Exposition, pods: &[Managed]) {
+/// `runtime_only` counts the pods that have no worker and are being stopped.
+pub(crate) fn add_pods(out: &mut Exposition, pods: &[Managed], runtime_only: usize) {
+    for lifecycle in LIFECYCLES {
+        let labels = [
+            ("config", "runtime_only"),
+            ("lifecycle", lifecycle),
+            ("static", "unknown"),
+        ];
+        let count = if lifecycle == "terminating" {
+            runtime_only
+        } else {
+            0
+        };
+        out.add("kubelet_working_pods", &labels, count as f64, None);
+    }
     let mut sum = |name: &str, labels: &[(&str, &str)], of: &dyn Fn(&Managed) -> usize| {
         out.add(name, labels, pods.iter().map(of).sum::<usize>() as f64, None);
     };
@@ -77,16 +95,18 @@ pub(crate) fn add_pods(out: &mut Exposition, pods: &[Managed]) {
     for label in ["", "true"] {
         let is_kind = |one: &Managed| pod::is_static(&one.pod) != label.is_empty();
         sum("kubelet_desired_pods", &[("static", label)], &|one| {
-            is_kind(one).into()
+            (is_kind(one) && one.is_desired).into()
         });
         sum("kubelet_active_pods", &[("static", label)], &|one| {
-            (is_kind(one) && one.lifecycle() != "terminated").into()
+            (is_kind(one) && one.is_desired && one.lifecycle() != "terminated").into()
         });
-        for lifecycle in ["sync", "terminating", "terminated"] {
-            let labels = [("config", "desired"), ("lifecycle", lifecycle), ("static", label)];
-            sum("kubelet_working_pods", &labels, &|one| {
-                (is_kind(one) && one.lifecycle() == lifecycle).into()
-            });
+        for (config, is_desired) in [("desired", true), ("orphan", false)] {
+            for lifecycle in LIFECYCLES {
+                let labels = [("config", config), ("lifecycle", lifecycle), ("static", label)];
+                sum("kubelet_working_pods", &labels, &|one| {
+                    (is_kind(one) && one.is_desired == is_desired && one.lifecycle() == lifecycle).into()
+                });
+            }
         }
     }
 }
@@ -167,22 +187,30 @@ mod tests {
             pod: Arc::default(),
             status: serde_json::from_value(status).unwrap(),
             is_terminating,
+            is_desired: true,
         };
         let running = json!({"phase": "Running", "containerStatuses": [{"state": {"running": {}}}]});
         let pods = [
             managed(running.clone(), false),
-            managed(running, true),
+            managed(running.clone(), true),
+            Managed {
+                is_desired: false,
+                ..managed(running, true)
+            },
             managed(json!({"phase": "Failed"}), true),
         ];
         let mut out = Exposition::default();
-        add_pods(&mut out, &pods);
+        add_pods(&mut out, &pods, 4);
         let text = out.render();
         for line in [
-            "kubelet_running_pods 2",
+            "kubelet_running_pods 3",
             r#"kubelet_desired_pods{static=""} 3"#,
             r#"kubelet_active_pods{static=""} 2"#,
             r#"kubelet_active_pods{static="true"} 0"#,
             r#"kubelet_working_pods{config="desired",lifecycle="terminating",static=""} 1"#,
+            r#"kubelet_working_pods{config="orphan",lifecycle="terminating",static=""} 1"#,
+            r#"kubelet_working_pods{config="orphan",lifecycle="sync",static="true"} 0"#,
+            r#"kubelet_working_pods{config="runtime_only",lifecycle="terminating",static="unknown"} 4"#,
         ] {
             assert!(text.lines().any(|found| found == line), "{line}: {text}");
         }
