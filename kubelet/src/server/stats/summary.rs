@@ -10,16 +10,22 @@ use crate::rules::pod;
 use crate::rules::runtime::resources::Qos;
 use crate::rules::runtime::sandbox_config;
 use crate::system::machine;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::path::Path;
 
-/// Keeps the previous CPU samples, from which rates are computed.
+/// Over a shorter time, such as between the requests of two clients, a CPU rate is mostly noise.
+const CPU_WINDOW_MIN: SignedDuration = SignedDuration::from_secs(10);
+
+/// A time, and the nanoseconds of CPU used until then.
+type CpuSample = (Timestamp, u64);
+
+/// Keeps two earlier CPU samples of each entry, from which rates are computed.
 #[derive(Default)]
 pub struct Summary {
-    previous: HashMap<String, (Timestamp, u64)>,
-    current: HashMap<String, (Timestamp, u64)>,
+    previous: HashMap<String, [CpuSample; 2]>,
+    current: HashMap<String, [CpuSample; 2]>,
 }
 
 impl Summary {
@@ -137,15 +143,18 @@ impl Summary {
         out
     }
 
-    /// The CPU rate is the average since the previous request, or since `started` for the first one.
+    /// The CPU rate is the average since a sample that is old enough, or since `started` if there is none.
     fn entry(&mut self, key: &str, started: Timestamp, usage: Usage) -> Value {
-        let (since, used) = self
-            .previous
-            .get(key)
-            .copied()
-            .filter(|(at, _)| *at < usage.time)
-            .unwrap_or((started, 0));
-        self.current.insert(key.into(), (usage.time, usage.cpu_ns));
+        let now = (usage.time, usage.cpu_ns);
+        // The clock may have been set back, or the counter may have started again.
+        let is_earlier = |[_, (at, used)]: &[CpuSample; 2]| *at <= usage.time && *used <= usage.cpu_ns;
+        let samples = match self.previous.get(key).copied().filter(is_earlier) {
+            Some([_, newer]) if usage.time.duration_since(newer.0) >= CPU_WINDOW_MIN => [newer, now],
+            Some(samples) => samples,
+            None => [(started, 0), now],
+        };
+        self.current.insert(key.into(), samples);
+        let (since, used) = samples[0];
         let rate = usage.cpu_ns.saturating_sub(used) as f64 / usage.time.duration_since(since).as_secs_f64();
         let time = usage.time.to_string();
         json!({
@@ -188,4 +197,34 @@ fn network(interfaces: &[procfs::Interface]) -> Value {
     out["time"] = Timestamp::now().to_string().into();
     out["interfaces"] = interfaces.iter().map(render).collect();
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_rate_ignores_a_request_just_before() {
+        let mut summary = Summary::default();
+        for (second, cpu_ns, rate) in [
+            (100, 1000, 10),
+            (101, 1010, 10),
+            (115, 2500, 100),
+            (115, 2500, 100),
+            (120, 2500, 75),
+            (130, 2800, 20),
+            // The counter has started again.
+            (140, 280, 2),
+        ] {
+            summary.previous = std::mem::take(&mut summary.current);
+            let time = Timestamp::from_second(second).unwrap();
+            let usage = Usage {
+                time,
+                cpu_ns,
+                ..Usage::default()
+            };
+            let entry = summary.entry("app", Timestamp::UNIX_EPOCH, usage);
+            assert_eq!(entry["cpu"]["usageNanoCores"], rate, "at {second} s");
+        }
+    }
 }
