@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, Toleration};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -64,6 +65,13 @@ impl Manifests {
             }
         }
         (self.pods(), is_complete)
+    }
+
+    /// Drops the files with these names, and returns the uids of the pods that remain without them.
+    pub(super) fn forget(&mut self, names: &[OsString]) -> BTreeSet<String> {
+        self.files
+            .retain(|path, _| !names.iter().any(|name| path.ends_with(name)));
+        self.pods().into_keys().collect()
     }
 
     fn update(&mut self, path: &Path, now: Instant) -> io::Result<()> {

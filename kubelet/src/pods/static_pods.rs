@@ -37,10 +37,15 @@ pub(crate) async fn follow(path: PathBuf, root: PathBuf, inputs: Inputs, pods: A
     let mut manifests = Manifests::new(path.clone(), root, inputs.node_name.clone());
     // By uid, with the task that creates the mirror.
     let mut known: BTreeMap<String, (Arc<Pod>, AbortOnDropHandle<()>)> = BTreeMap::new();
+    let mut removed = Vec::new();
     loop {
         let watch = watch(&path);
+        // Moving a manifest out and back is how users restart its pod, however quickly they do it.
+        let kept = manifests.forget(&removed);
         let (found, is_complete) = manifests.read(Instant::now());
-        for (uid, (gone, _)) in known.extract_if(.., |uid, _| !found.contains_key(uid)) {
+        for (uid, (gone, _)) in
+            known.extract_if(.., |uid, _| !(kept.contains(uid) && found.contains_key(uid)))
+        {
             tracing::info!(uid, pod = %pod::full_name(&gone), "static pod removed");
             pods.gone(&gone);
         }
@@ -55,7 +60,7 @@ pub(crate) async fn follow(path: PathBuf, root: PathBuf, inputs: Inputs, pods: A
         if is_complete {
             pods.note_read(Source::Manifests);
         }
-        directories::changed(watch).await;
+        removed = directories::removed(watch).await;
     }
 }
 
@@ -189,6 +194,37 @@ mod tests {
 
     const MANIFEST: &str =
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c, image: i}]}\n";
+
+    #[tokio::test]
+    async fn notices_a_manifest_that_was_removed_and_put_back() {
+        for (script, is_kept) in [
+            ("rm app.yaml; cp .copy app.yaml", false),
+            ("touch other; mv app.yaml .away; mv .away app.yaml", false),
+            ("cp .copy app.yaml", true),
+            ("mv .copy app.yaml", true),
+            ("cp .copy app.bak; rm app.bak", true),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            for name in ["app.yaml", ".copy"] {
+                std::fs::write(dir.path().join(name), MANIFEST).unwrap();
+            }
+            let mut manifests = Manifests::new(dir.path().into(), dir.path().into(), "n1".into());
+            manifests.read(Instant::now());
+            let watch = watch(dir.path());
+            let mut shell = std::process::Command::new("sh");
+            assert!(
+                shell
+                    .args(["-ec", script])
+                    .current_dir(&dir)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            let kept = manifests.forget(&directories::removed(watch).await);
+            assert_eq!(kept.len(), usize::from(is_kept), "{script}");
+            assert_eq!(manifests.read(Instant::now()).0.len(), 1);
+        }
+    }
 
     #[test]
     fn manifests_become_pods_of_this_node() {
