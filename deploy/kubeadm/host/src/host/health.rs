@@ -88,7 +88,8 @@ impl Endpoint {
                     ip("healthz-bind-address").or(bind),
                     port("healthz-port", configured),
                 );
-                (address, false, "/healthz")
+                // Its /healthz passes without the API server. Upstream's kubelet answers 404 here, which is a sign of life.
+                (address, false, "/readyz")
             }
             "kube-proxy" => {
                 let configured = config["healthzBindAddress"]
@@ -265,6 +266,14 @@ mod tests {
         ] {
             assert_eq!(address(unit, line, config), expected, "{unit} {line}");
         }
+    }
+
+    #[test]
+    fn kubelet_must_have_reached_the_api_server() {
+        assert_eq!(
+            Endpoint::of("kubelet", &[], &json!(null)).unwrap().path,
+            "/readyz"
+        );
     }
 
     /// Probes a server that gives these responses in order.
