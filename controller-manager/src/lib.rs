@@ -1,8 +1,8 @@
 //! kube-controller-manager: the controllers of a cluster in one process, one of which leads.
 //!
-//! A controller is a file in `controllers/` and a row in `table.rs`. Its core is a pure `reconcile(observed, now) ->
-//! Plan`; `lib/controller` executes plans. Controllers share informers (one watch per kind) and run while this
-//! process holds the Lease `kube-system/kube-controller-manager`.
+//! A controller is a file in `controllers/` and a row in `table.rs`. Its core is a pure function from cached
+//! objects to plans, which `lib/controller` executes. Controllers share informers (one watch per kind) and run while
+//! this process holds the Lease `kube-system/kube-controller-manager`.
 //!
 //! Cloud controllers and in-tree volume plugins are not included: volumes are provisioned and resized by CSI drivers.
 //!
