@@ -125,12 +125,12 @@ fn accept_new_defaults(
     Some(Current::Amend(latest.clone(), Box::new(action)))
 }
 
-/// Finds or makes the revision of `template` among the owner's `revisions`; `taken` tells whether a name is used.
+/// Finds or makes the revision of `template` among the owner's `revisions`; `named` finds anybody's by its name.
 pub fn current(
     owner: &Owner,
     template: &PodTemplateSpec,
     revisions: &[Arc<ControllerRevision>],
-    taken: impl Fn(&str) -> bool,
+    named: impl Fn(&str) -> Option<Arc<ControllerRevision>>,
 ) -> Current {
     let data = patch_of(template);
     let digest = digest(&data);
@@ -149,8 +149,11 @@ pub fn current(
     }
     let hash = hash_name(data.to_string().as_bytes(), owner.collisions);
     let name = object_name(owner.meta, &hash);
-    if taken(&name) {
-        return Current::Collision;
+    match named(&name) {
+        // An owner that was deleted and created again finds it before it can adopt it. Its pods are up to date.
+        Some(other) if holds(&other, &data, &digest) => return Current::Is(other),
+        Some(_) => return Current::Collision,
+        None => {}
     }
     let mut labels: Labels = template
         .metadata
@@ -263,17 +266,15 @@ mod tests {
             observed_generation: None,
         };
         let all = [revision(1, "a"), revision(2, "b")];
-        assert!(
-            matches!(current(&owner, &template("b"), &all, |_| false), Current::Is(r) if r.revision == 2)
-        );
-        let Current::Amend(_, raise) = current(&owner, &template("a"), &all, |_| false) else {
+        assert!(matches!(current(&owner, &template("b"), &all, |_| None), Current::Is(r) if r.revision == 2));
+        let Current::Amend(_, raise) = current(&owner, &template("a"), &all, |_| None) else {
             panic!("a rollback raises the number");
         };
         assert_eq!(
             (raise.verb, raise.body["revision"].as_i64()),
             (Verb::Update, Some(3))
         );
-        let Current::Create(create) = current(&owner, &template("c"), &all, |_| false) else {
+        let Current::Create(create) = current(&owner, &template("c"), &all, |_| None) else {
             panic!("a new template is a new revision");
         };
         assert_eq!(
@@ -281,8 +282,12 @@ mod tests {
             (Verb::Create, Some(3))
         );
         assert!(matches!(
-            current(&owner, &template("c"), &all, |_| true),
+            current(&owner, &template("c"), &all, |_| Some(revision(1, "d"))),
             Current::Collision
+        ));
+        assert!(matches!(
+            current(&owner, &template("c"), &all, |_| Some(revision(1, "c"))),
+            Current::Is(_)
         ));
     }
 
@@ -314,7 +319,7 @@ mod tests {
                 collisions: None,
                 observed_generation: Some(1),
             };
-            current(&owner, &defaulted, std::slice::from_ref(revision), |_| false)
+            current(&owner, &defaulted, std::slice::from_ref(revision), |_| None)
         };
         let mut stored = revision(1, "a");
         assert!(matches!(find(2, &stored), Current::Create(_)));
@@ -342,7 +347,7 @@ mod tests {
             collisions: None,
             observed_generation: None,
         };
-        current(&owner, &object(template.clone()), revisions, |_| false)
+        current(&owner, &object(template.clone()), revisions, |_| None)
     }
 
     fn created(name: &str, template: &Value) -> ControllerRevision {

@@ -110,7 +110,7 @@ impl Planner for Sets {
             pods: &pods.owned,
             nodes: &self.nodes.list(),
             revisions: &revisions.owned,
-            name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
+            any_revision: &|name| self.revisions.get(&key.namespace, name),
             backoff: &self.backoff,
             refusals: Refusals::new(failures, now.wall),
         };
@@ -134,7 +134,8 @@ struct Observed<'a> {
     pods: &'a [Arc<CachedPod>],
     nodes: &'a [Arc<Node>],
     revisions: &'a [Arc<ControllerRevision>],
-    name_taken: &'a dyn Fn(&str) -> bool,
+    /// The revision of this name, whoever owns it.
+    any_revision: &'a dyn Fn(&str) -> Option<Arc<ControllerRevision>>,
     backoff: &'a Mutex<Backoff>,
     refusals: Refusals<'a>,
 }
@@ -174,7 +175,7 @@ fn reconcile(seen: &Observed, now: Now) -> Vec<Plan> {
             Some(owner.collisions.unwrap_or(0).saturating_add(1));
         Action::update_status(&updated)
     };
-    let current = history::current(&owner, &spec.template, seen.revisions, seen.name_taken);
+    let current = history::current(&owner, &spec.template, seen.revisions, seen.any_revision);
     current.plans(seen.refusals, count_collision, |revision| {
         let latest = Latest::new(seen, revision);
         let node_states = node_states(seen, spec);

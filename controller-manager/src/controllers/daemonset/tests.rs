@@ -110,7 +110,7 @@ fn observed<'a>(
         pods,
         nodes,
         revisions,
-        name_taken: &|_| false,
+        any_revision: &|_| None,
         backoff,
         refusals: Refusals::default(),
     }

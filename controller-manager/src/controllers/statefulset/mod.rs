@@ -112,7 +112,7 @@ impl Planner for Sets {
             set: &set,
             pods: &pods.owned,
             revisions: &revisions.owned,
-            name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
+            any_revision: &|name| self.revisions.get(&key.namespace, name),
             claim: &|name| self.claims.get(&key.namespace, name),
             any_pod: &|name| self.pods.get(&key.namespace, name),
             refusals: Refusals::new(failures, now.wall),
@@ -136,7 +136,8 @@ struct Observed<'a> {
     set: &'a StatefulSet,
     pods: &'a [Arc<CachedPod>],
     revisions: &'a [Arc<ControllerRevision>],
-    name_taken: &'a dyn Fn(&str) -> bool,
+    /// The revision of this name, whoever owns it.
+    any_revision: &'a dyn Fn(&str) -> Option<Arc<ControllerRevision>>,
     claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
     /// The pod of this name, whoever owns it.
     any_pod: &'a dyn Fn(&str) -> Option<Arc<CachedPod>>,
@@ -159,11 +160,16 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
     if set.metadata.deletion_timestamp.is_some() {
         return vec![status_while_deleted(seen, spec, now)];
     }
+    // If the observed revision was deleted, an older one must not pass for it with fewer API defaults.
+    let has_revision = |status: &&StatefulSetStatus| {
+        (seen.revisions.iter()).any(|revision| revision.metadata.name == status.update_revision)
+    };
+    let observed = set.status.as_ref().filter(has_revision);
     let owner = history::Owner {
         meta: &set.metadata,
         reference: owner::reference(set),
         collisions: set.status.as_ref().and_then(|s| s.collision_count),
-        observed_generation: set.status.as_ref().and_then(|s| s.observed_generation),
+        observed_generation: observed.and_then(|s| s.observed_generation),
     };
     let count_collision = || {
         let mut updated = set.clone();
@@ -171,7 +177,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
             Some(owner.collisions.unwrap_or(0).saturating_add(1));
         Action::update_status(&updated)
     };
-    let current = history::current(&owner, &spec.template, seen.revisions, seen.name_taken);
+    let current = history::current(&owner, &spec.template, seen.revisions, seen.any_revision);
     current.plans(seen.refusals, count_collision, |update| {
         let revisions = revisions(seen, spec, update);
         let mut plans = walk::step(seen, spec, &revisions, now);

@@ -128,20 +128,21 @@ pub(super) fn conflicts(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod
         .collect()
 }
 
-/// Whether a claim of this ordinal, which has no pod, is about to be deleted with its previous pod.
-/// With `whenScaled: Retain`, claims are meant to be used again and never count.
+/// Whether a claim of this ordinal, which has no pod, is being deleted, or is about to be with its previous pod.
+/// With `whenScaled: Retain`, that pod does not count, because its claims are meant to be used again.
 pub(super) fn has_stale_claim(seen: &Observed, spec: &StatefulSetSpec, ordinal: i32) -> bool {
     let templates = spec.volume_claim_templates.iter().flatten();
     let mut claims =
         templates.filter_map(|template| (seen.claim)(&identity::claim_name(seen.set, template, ordinal)));
     let policy = spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = policy.is_some_and(|policy| policy.when_scaled.as_deref() == Some("Delete"));
-    deletes
-        && claims.any(|claim| {
-            claim.metadata.owner_references.iter().flatten().any(|owner| {
-                owner.api_version == "v1"
-                    && owner.kind == "Pod"
-                    && owner.name == identity::pod_name(seen.set, ordinal)
-            })
-        })
+    let is_previous_pod = |owner: &OwnerReference| {
+        owner.api_version == "v1"
+            && owner.kind == "Pod"
+            && owner.name == identity::pod_name(seen.set, ordinal)
+    };
+    claims.any(|claim| {
+        let mut owners = claim.metadata.owner_references.iter().flatten();
+        claim.metadata.deletion_timestamp.is_some() || (deletes && owners.any(is_previous_pod))
+    })
 }

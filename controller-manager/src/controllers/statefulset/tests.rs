@@ -80,7 +80,7 @@ fn observed<'a>(
         set,
         pods,
         revisions,
-        name_taken: &|_| false,
+        any_revision: &|_| None,
         claim: &|_| None,
         any_pod: &|_| None,
         refusals: Refusals::default(),
@@ -200,10 +200,48 @@ fn deleted_claim_of_a_pending_pod_is_recreated() {
 fn max_unavailable_updates_several_pods_at_once() {
     let mut set = set(3, "Parallel");
     set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
-    for (first_is_ready, expected) in [(true, &["-db-2", "-db-1"][..]), (false, &["-db-2"])] {
+    for (first_is_ready, expected) in [(true, &["-db-2", "-db-1"][..]), (false, &["-db-0", "-db-2"])] {
         let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n > 0 || first_is_ready));
         assert_eq!(writes(&decide(&set, &pods, &[revision(&set)])), expected);
     }
+}
+
+#[test]
+fn parallel_update_replaces_broken_pods_that_use_up_its_budget() {
+    let mut set = set(3, "Parallel");
+    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n == 0));
+    assert_eq!(
+        writes(&decide(&set, &pods, &[revision(&set)])),
+        ["-db-2", "-db-1"]
+    );
+}
+
+#[test]
+fn recreates_a_deleted_revision_although_an_older_one_only_lacks_fields() {
+    let mut set = set(1, "OrderedReady");
+    let older = revision(&set);
+    let template = set.spec.as_mut().unwrap().template.metadata.as_mut().unwrap();
+    template.annotations = object(json!({"kubectl.kubernetes.io/restartedAt": "now"}));
+    let deleted = revision(&set).metadata.name.clone().unwrap();
+    set.metadata.generation = Some(2);
+    set.status = object(json!({"observedGeneration": 2, "updateRevision": deleted}));
+    assert_eq!(writes(&decide(&set, &[], &[older])), [format!("+{deleted}")]);
+}
+
+#[test]
+fn creates_no_pod_on_a_terminating_claim() {
+    let set = set(1, "OrderedReady");
+    let revisions = [revision(&set)];
+    let seen = Observed {
+        claim: &|_| {
+            Some(Arc::new(object(
+                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+            )))
+        },
+        ..observed(&set, &[], &revisions)
+    };
+    assert_eq!(writes(&plan_for(&seen)), [""; 0]);
 }
 
 #[test]
@@ -227,7 +265,7 @@ fn retention_policy_sets_the_owners_of_claims() {
             set: &set,
             pods: &[0, 1].map(|n| pod(n, "r", "Running", true)),
             revisions: &[],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": before}})))),
             any_pod: &|_| None,
             refusals: Refusals::default(),
@@ -268,7 +306,7 @@ fn unready_pod_delays_the_retention_policy_only_in_order() {
             set: &set,
             pods: &[pod(0, "old", "Running", false)],
             revisions: &[revision(&set)],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             claim: &|_| Some(Arc::default()),
             any_pod: &|_| None,
             refusals: Refusals::default(),
@@ -292,7 +330,7 @@ fn waits_for_a_foreign_pod_with_the_same_name() {
         set: &set,
         pods: &[],
         revisions: &[revision(&set)],
-        name_taken: &|_| false,
+        any_revision: &|_| None,
         claim: &|_| None,
         any_pod: &|_| Some(pod(0, "other", "Running", true)),
         refusals: Refusals::default(),
@@ -324,7 +362,7 @@ fn changing_the_claim_owners_of_a_started_pod_is_reported() {
             set: &set,
             pods: &[pod(0, "old", phase, phase == "Running")],
             revisions: &[revision(&set)],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             claim: &|_| Some(Arc::default()),
             any_pod: &|_| None,
             refusals: Refusals::default(),
@@ -373,7 +411,7 @@ fn on_delete_update_completes_once_all_pods_are_replaced() {
             set: &set,
             pods: &[pod(0, revision, "Running", true)],
             revisions: &[],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             any_pod: &|_| None,
             refusals: Refusals::default(),
             claim: &|_| None,
@@ -427,7 +465,7 @@ fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
             set: &set,
             pods: &[pod(0, "r", "Pending", false)],
             revisions: &[],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": owners}})))),
             any_pod: &|_| None,
             refusals: Refusals::default(),
@@ -459,7 +497,7 @@ fn waits_for_an_earlier_pods_claim_only_if_scaling_deletes_claims() {
             set: &set,
             pods: &[],
             revisions: &[],
-            name_taken: &|_| false,
+            any_revision: &|_| None,
             claim: &|_| {
                 Some(Arc::new(object(
                     json!({"metadata": {"ownerReferences": [owner]}}),

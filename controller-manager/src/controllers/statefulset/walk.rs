@@ -267,10 +267,12 @@ impl Walk<'_> {
             && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
 
-    /// Deletes the highest outdated pods, at most `budget` of them.
+    /// Deletes the outdated pods that are unavailable, which costs nothing, and the highest `budget` others.
     fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>, budget: i32) {
-        let outdated: Vec<_> = from_top.filter(|pod| self.is_outdated(pod)).collect();
-        for pod in outdated.into_iter().take(usize::try_from(budget).unwrap_or(0)) {
+        let outdated = from_top.filter(|pod| self.is_outdated(pod));
+        let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| self.is_available(pod));
+        let allowed = working.into_iter().take(usize::try_from(budget).unwrap_or(0));
+        for pod in broken.into_iter().chain(allowed) {
             self.delete(pod);
         }
     }
