@@ -77,9 +77,13 @@ pub fn start(context: &Context) {
     context.run_planner(controller, queue, NAME, workers);
 }
 
+/// An empty selector keeps the Job's own pods, but adopts no orphans.
 fn selects(job: &Job, pod: &CachedPod) -> bool {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.labels()))
+    selector.is_some_and(|s| match selector::is_empty(s) {
+        true => owner::Dependent::controller(pod).is_some(),
+        false => selector::matches(s, pod.labels()),
+    })
 }
 
 struct Jobs {

@@ -458,3 +458,11 @@ fn restarts_of_terminating_pods_count_too() {
         "BackoffLimitExceeded"
     );
 }
+
+#[test]
+fn empty_selector_keeps_owned_pods_and_adopts_none() {
+    let job = object(serde_json::json!({"spec": {"selector": {}}}));
+    let pod = |owners: Value| object(serde_json::json!({"metadata": {"ownerReferences": owners}}));
+    assert!(selects(&job, &pod(serde_json::json!([{"controller": true}]))));
+    assert!(!selects(&job, &pod(Value::Null)));
+}
