@@ -14,8 +14,8 @@ pub const UNSEEN_CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
 /// Requests of one plan in flight at once.
 pub const REQUESTS_MAX: usize = 64;
-/// How long one request may take.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one request may take. It exceeds the API server's own minute, within which that may give up on a webhook.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Longer delays are cut to this, because user-supplied ones could overflow the clock. The key is then planned again.
 pub const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
