@@ -105,9 +105,10 @@ impl Written {
             }
     }
 
-    /// Whether it has been waited for long enough: something is wrong that waiting does not mend.
+    /// Whether it has been waited for long enough: something is wrong that waiting does not mend. A creation is never
+    /// given up, because the next plan would repeat it. The cache's next list ends that wait.
     pub(crate) fn is_given_up(&self, now: Instant) -> bool {
-        self.question().is_none() && now.duration_since(self.at) >= UNSEEN_MAX
+        !self.is_creation && self.question().is_none() && now.duration_since(self.at) >= UNSEEN_MAX
     }
 
     /// Which objects of the kind tell what became of it; `None` when that is known.
@@ -223,11 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_waited_for_through_an_outage_and_not_for_ever() {
-        let write = answered(&Action::create(&pod("")), "7");
+    fn gives_up_only_on_answered_writes_other_than_creations() {
+        let write = answered(&Action::update(&pod("a")), "7");
         let after = |seconds| write.at + Duration::from_secs(seconds);
         assert!(!write.is_given_up(after(299)));
         assert!(write.is_given_up(after(300)));
+        assert!(!answered(&Action::create(&pod("")), "7").is_given_up(after(3000)));
         let lost = Written::unanswered(&Action::delete(&pod("a")), at(5, 1, 1), write.at).unwrap();
         assert!(!lost.is_given_up(after(300)), "nothing is known yet");
     }
