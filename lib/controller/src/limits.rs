@@ -12,6 +12,8 @@ pub const BARRIER_WAIT: Duration = Duration::from_secs(5);
 pub const UNSEEN_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a key is held back for its own writes (client-go's users: expectations end after 5 minutes).
 pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
+/// The longest pause before the API server is asked again what became of an unanswered write.
+pub const QUESTION_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Requests of one plan in flight at once.
 pub const REQUESTS_MAX: usize = 64;
 /// How long one request may take. It exceeds the API server's own minute, within which that may give up on a webhook.
