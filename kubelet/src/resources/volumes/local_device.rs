@@ -84,7 +84,7 @@ impl LocalDevices {
                 layout::create_private(&target)?;
                 device.filesystem.mount(&device.path, &target).await?;
             }
-            Ok(mount::ensure_bound(&target, &target, read_only)?)
+            Ok(mount::off_thread(move || mount::ensure_bound(&target, &target, read_only)).await?)
         });
         task.await?
     }

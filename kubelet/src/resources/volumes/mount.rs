@@ -9,6 +9,21 @@ use std::time::Duration;
 
 const REMOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Runs a call that can touch a volume's mount. A dead server blocks such a call, so it must not run on the async thread.
+pub(super) async fn off_thread<T: Send + 'static>(
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(call).await?
+}
+
+/// Creates a directory in an existing parent. Unlike `create_dir_all`, it does not inspect what is mounted there.
+pub(super) fn create_mount_point(dir: &Path) -> io::Result<()> {
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
+}
+
 /// Mounts a tmpfs on `dir` unless one is there.
 pub fn tmpfs(dir: &Path, size_bytes: Option<i64>) -> io::Result<()> {
     if is_mount_point(dir) {

@@ -305,7 +305,7 @@ impl Volumes {
                 applied
                     .map_err(|error| claim.failed("SetUp", Error::FsGroup(claim.volume.name_any(), error)))?;
             }
-            Some(group) if fs::metadata(&target).is_ok_and(|root| root.gid() != group) => {
+            Some(group) if (tokio::fs::metadata(&target).await).is_ok_and(|root| root.gid() != group) => {
                 let volume = claim.volume.name_any();
                 let message = format!(
                     "fsGroup {group} is not applied, because another pod has mounted the volume {volume}"

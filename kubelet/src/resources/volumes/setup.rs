@@ -280,8 +280,9 @@ impl Volumes {
                 let applied = ownership::apply_for_pod(pod, path.clone(), group).await;
                 applied.map_err(|error| failed("SetUp", &error))?;
             }
-            mount::ensure_bound(&path, &target, filesystem.read_only)
-                .map_err(|error| failed("SetUp", &error))?;
+            let (to, read_only) = (target.clone(), filesystem.read_only);
+            let bound = mount::off_thread(move || mount::ensure_bound(&path, &to, read_only)).await;
+            bound.map_err(|error| failed("SetUp", &error))?;
             path = target;
         }
         self.iscsi_paths.lock().insert(key, path.clone());

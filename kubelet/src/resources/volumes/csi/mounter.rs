@@ -248,7 +248,7 @@ impl Csi {
         let is_first_attempt = Saved::read(&directory).is_none();
         self.held.staged(id);
         write(&saved, label.as_ref().unwrap_or(&source.label), &directory)?;
-        std::fs::create_dir_all(&place).map_err(|error| Error::Path(place.clone(), error))?;
+        mount::create_mount_point(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let staged = driver.node_stage(request).await;
         let is_refused = matches!(&staged, Err(Error::Rpc(failure)) if super::error::is_final(failure));
         // The removal fails if the driver has left a mount, which it must then unstage.
@@ -266,7 +266,9 @@ impl Csi {
         if !volumes.is_empty() {
             // Parts of the volumes, mounted by the kubelet.
             let parts = pod_dir(&self.root, pod_uid).join("volume-subpaths");
-            mount::unmount_below(&parts).map_err(|error| Error::Path(parts, error))?;
+            let below = parts.clone();
+            let unmounted = mount::off_thread(move || mount::unmount_below(&below)).await;
+            unmounted.map_err(|error| Error::Path(parts, error))?;
         }
         let mut failed = None;
         for (directory, saved) in volumes {
@@ -301,7 +303,7 @@ impl Csi {
         driver.node_unpublish(request).await?;
         self.done.lock().remove(&target);
         self.refused_expansions.lock().remove(&target);
-        remove(directory, PUBLISHED)
+        remove(directory, PUBLISHED, &driver).await
     }
 
     /// Unstages what no pod wants any more; what fails is tried again when garbage is collected.
@@ -348,7 +350,7 @@ impl Csi {
         check_references(&place)?;
         self.done.lock().remove(&place);
         driver.node_unstage(request).await?;
-        remove(&directory, STAGED)?;
+        remove(&directory, STAGED, driver).await?;
         self.held.unstaged(id);
         Ok(())
     }
@@ -504,9 +506,16 @@ fn check_references(place: &Path) -> Result<(), Error> {
 }
 
 /// Removes the directory of a volume, with what the driver may have left mounted.
-fn remove(directory: &Path, place: &str) -> Result<(), Error> {
-    let removed = mount::unmount_below(directory).and_then(|()| Saved::remove(directory, place));
-    removed.map_err(|error| Error::Clean(directory.into(), error))
+async fn remove(directory: &Path, place: &'static str, driver: &Driver) -> Result<(), Error> {
+    let (below, driver) = (directory.to_owned(), driver.clone());
+    let removed = mount::off_thread(move || {
+        // A driver that holds the volume's lock keeps it, even if the caller is cancelled.
+        let _driver = driver;
+        mount::unmount_below(&below).and_then(|()| Saved::remove(&below, place))
+    });
+    removed
+        .await
+        .map_err(|error| Error::Clean(directory.into(), error))
 }
 
 #[cfg(test)]
