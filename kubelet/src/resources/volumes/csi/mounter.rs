@@ -196,12 +196,15 @@ impl Csi {
             volume_context: source.attributes_for(pod, spec),
         };
         let request = self.with_tokens(request, pod, spec).await?;
-        write(
-            &saved,
-            &source.label,
-            &names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name),
-        )?;
-        driver.node_publish(request).await?;
+        let directory = names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name);
+        let is_first_attempt = Saved::read(&directory).is_none();
+        write(&saved, &source.label, &directory)?;
+        let published = driver.node_publish(request).await;
+        if is_refused(&published) && is_first_attempt {
+            // The removal fails if the driver has left a mount, which it must then unpublish.
+            let _ = Saved::remove(&directory, PUBLISHED);
+        }
+        published?;
         let takes = publish.is_new && source.takes_group(spec, driver.capabilities);
         match publish.group.filter(|_| takes) {
             None => Ok(()),
@@ -250,9 +253,8 @@ impl Csi {
         write(&saved, label.as_ref().unwrap_or(&source.label), &directory)?;
         mount::create_mount_point(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let staged = driver.node_stage(request).await;
-        let is_refused = matches!(&staged, Err(Error::Rpc(failure)) if super::error::is_final(failure));
         // The removal fails if the driver has left a mount, which it must then unstage.
-        if is_refused && is_first_attempt && Saved::remove(&directory, STAGED).is_ok() {
+        if is_refused(&staged) && is_first_attempt && Saved::remove(&directory, STAGED).is_ok() {
             self.held.unstaged(id);
         }
         staged?;
@@ -462,6 +464,11 @@ impl Csi {
         }
         Ok(request)
     }
+}
+
+/// Whether the driver has ended a call with a final error, so that nothing is left to undo.
+fn is_refused(result: &Result<(), Error>) -> bool {
+    matches!(result, Err(Error::Rpc(failure)) if super::error::is_final(failure))
 }
 
 fn is_over_limit(attachment: &VolumeAttachment) -> bool {
