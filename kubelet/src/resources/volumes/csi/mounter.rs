@@ -351,7 +351,10 @@ impl Csi {
         };
         check_references(&place)?;
         self.done.lock().remove(&place);
-        driver.node_unstage(request).await?;
+        // An upgraded driver may have dropped staging, and would refuse the call for ever.
+        if driver.capabilities.stages {
+            driver.node_unstage(request).await?;
+        }
         remove(&directory, STAGED, driver).await?;
         self.held.unstaged(id);
         Ok(())
