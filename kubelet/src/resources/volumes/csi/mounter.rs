@@ -310,7 +310,7 @@ impl Csi {
 
     /// Unstages what no pod wants any more; what fails is tried again when garbage is collected.
     pub async fn unstage_idle(&self) {
-        for id in self.held.idle() {
+        let unstage = |id: Id| async move {
             if let Err(error) = self.unstage(&id).await {
                 tracing::warn!(
                     driver = id.driver,
@@ -318,7 +318,8 @@ impl Csi {
                     "failed to unstage a volume; retrying"
                 );
             }
-        }
+        };
+        futures::future::join_all(self.held.idle().into_iter().map(unstage)).await;
     }
 
     async fn unstage(&self, id: &Id) -> Result<(), Error> {
