@@ -183,7 +183,9 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
             mount(None::<&str>, point.as_str(), None::<&str>, flags, None::<&str>)?;
         }
     }
-    points.iter().try_for_each(|point| unmount(point))
+    // A busy mount does not keep the others.
+    let results = Vec::from_iter(points.iter().map(|point| unmount(point)));
+    results.into_iter().collect()
 }
 
 /// A busy mount is an error. Detached, it would look free while its user still writes to it.

@@ -9,7 +9,7 @@ use super::metrics::Metrics;
 use super::nfs::Export;
 use super::payload::{self, Payload, Select};
 use super::pod_certificates::PodCertificates;
-use super::teardown::unmount_pod;
+use super::teardown::{unmount_except_csi, unmount_pod};
 use super::tokens::Tokens;
 use super::trust_bundles::TrustBundles;
 use super::users::{self, Users};
@@ -193,7 +193,7 @@ impl Volumes {
     async fn remove_all(&self, pod_uid: &str) -> Result<(), Error> {
         self.certificates.release(pod_uid);
         self.trust_bundles.release(pod_uid);
-        self.csi.unpublish_all(pod_uid).await?;
+        let unpublished = self.csi.unpublish_all(pod_uid).await;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
         self.local_devices.users.lock().remove(pod_uid);
@@ -201,14 +201,21 @@ impl Volumes {
         self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
         let off_thread = |step: fn(&Path) -> std::io::Result<()>| {
             let dir = pod_dir(&self.root, pod_uid);
-            tokio::task::spawn_blocking(move || step(&dir))
+            mount::off_thread(move || step(&dir))
         };
-        off_thread(unmount_pod).await??;
-        self.iscsi.release(pod_uid).await?;
+        // The other volumes do not wait for a CSI driver, because pods on other nodes may need them.
+        let released = async {
+            off_thread(unmount_except_csi).await?;
+            Ok::<(), Error>(self.iscsi.release(pod_uid).await?)
+        };
+        let released = released.await;
+        unpublished?;
+        released?;
+        off_thread(unmount_pod).await?;
         let waiting = self.users.lock().release(pod_uid);
         self.objects.notify(&waiting);
         // This follows no links, so the data of hostPath volumes stays.
-        Ok(off_thread(untrusted::remove).await??)
+        Ok(off_thread(untrusted::remove).await?)
     }
 
     /// The uids of the other pods that have one of this pod's single-node PersistentVolumes or iSCSI disks.

@@ -18,6 +18,15 @@ const DISPOSABLE: [&str; 6] = [
     "kubernetes.io~secret",
 ];
 
+/// Unmounts all that no CSI driver has to unpublish. A failure does not keep the other mounts.
+pub(super) fn unmount_except_csi(dir: &Path) -> io::Result<()> {
+    let volumes = dir.join("volumes");
+    let mut parts = [directories(dir)?, directories(&volumes)?].concat();
+    parts.retain(|part| *part != volumes && !part.ends_with(names::DIRECTORY));
+    let results = Vec::from_iter(parts.iter().map(|part| mount::unmount_below(part)));
+    results.into_iter().collect()
+}
+
 /// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
 pub(super) fn unmount_pod(dir: &Path) -> io::Result<()> {
     mount::unmount_below(dir)?;
