@@ -22,7 +22,37 @@ use keelson_proto::cri::v1::{
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// How long a collection waits for the releases of orphaned pods. Slower ones continue in the background.
+const RELEASE_WAIT: Duration = Duration::from_secs(10);
+
+/// The running releases of orphaned pods, at most one for each uid. A task returns whether it succeeded.
+#[derive(Default)]
+struct Releases(HashMap<String, JoinHandle<bool>>);
+
+impl Releases {
+    fn start(&mut self, uid: String, release: impl Future<Output = bool> + Send + 'static) {
+        self.0.entry(uid).or_insert_with(|| tokio::spawn(release));
+    }
+
+    /// Returns the number of releases that have failed or still run after `limit`.
+    async fn wait(&mut self, limit: Duration) -> usize {
+        let deadline = tokio::time::Instant::now() + limit;
+        let mut failed = 0;
+        for (uid, mut task) in std::mem::take(&mut self.0) {
+            match tokio::time::timeout_at(deadline, &mut task).await {
+                Ok(result) => failed += usize::from(!result.unwrap_or(false)),
+                Err(_) => {
+                    tracing::warn!(uid, "the removal of an orphaned pod directory has not finished");
+                    self.0.insert(uid, task);
+                }
+            }
+        }
+        failed + self.0.len()
+    }
+}
 
 /// What garbage collection uses.
 #[derive(Clone)]
@@ -39,6 +69,7 @@ pub(crate) struct Inputs {
 /// Collects garbage periodically.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
     let (mut pause, mut collected_at) = (limits::GC_FIRST_PAUSE, Instant::now());
+    let mut releases = Releases::default();
     loop {
         tokio::time::sleep(pause).await;
         if pods.uids().is_some() {
@@ -47,16 +78,20 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
             continue;
         }
         collected_at = Instant::now();
-        if let Err(status) = collect_once(&inputs, &pods).await {
+        if let Err(status) = collect_once(&inputs, &pods, &mut releases).await {
             tracing::warn!(error = %cri::describe(&status), "container garbage collection failed");
         }
     }
 }
 
-async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), tonic::Status> {
+async fn collect_once(
+    inputs: &Inputs,
+    pods: &Arc<dyn ListPods>,
+    releases: &mut Releases,
+) -> Result<(), tonic::Status> {
     let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
     if let Some(kept) = collect_containers(&inputs.cri, &**pods, &sandboxes).await? {
-        release_orphans(inputs, pods, kept).await;
+        release_orphans(inputs, pods, kept, releases).await;
     }
     Ok(())
 }
@@ -120,22 +155,30 @@ fn is_superseded(sandbox: &PodSandbox, all: &[PodSandbox], containers: &[Contain
 }
 
 /// Spares the pods in `kept`, and those that have come since.
-async fn release_orphans(inputs: &Inputs, pods: &Arc<dyn ListPods>, kept: HashSet<String>) {
+async fn release_orphans(
+    inputs: &Inputs,
+    pods: &Arc<dyn ListPods>,
+    kept: HashSet<String>,
+    releases: &mut Releases,
+) {
     let pods = pods.clone();
     let live = move || &pods.uids().unwrap_or_default() | &kept;
     let directories = || inputs.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
-    // Together: a driver that does not answer holds up no other pod's.
-    let remove = |(uid, ()): (String, ())| async move {
-        let released = release(&uid, inputs.cpus.as_deref(), &inputs.claims, &inputs.volumes).await;
-        released
-            .inspect_err(|error| tracing::warn!(uid, %error, "failed to remove an orphaned pod directory"))
-    };
     let orphaned = orphans(directories, &live);
-    let results = futures::future::join_all(orphaned.into_iter().map(remove)).await;
-    ACTIVITY.orphaned_directories.set(results.len() as f64);
-    ACTIVITY
-        .orphaned_directory_errors
-        .set(results.iter().filter(|result| result.is_err()).count() as f64);
+    ACTIVITY.orphaned_directories.set(orphaned.len() as f64);
+    for (uid, ()) in orphaned {
+        let inputs = inputs.clone();
+        releases.start(uid.clone(), async move {
+            let released = release(&uid, inputs.cpus.as_deref(), &inputs.claims, &inputs.volumes).await;
+            released
+                .inspect_err(
+                    |error| tracing::warn!(uid, %error, "failed to remove an orphaned pod directory"),
+                )
+                .is_ok()
+        });
+    }
+    let failed = releases.wait(RELEASE_WAIT).await;
+    ACTIVITY.orphaned_directory_errors.set(failed as f64);
     let csi = inputs.volumes.csi.clone();
     tokio::spawn(async move { csi.unstage_idle().await });
     let inputs = inputs.clone();
@@ -211,6 +254,19 @@ mod tests {
         };
         let left = orphans(list, || pods.borrow().clone());
         assert_eq!(left, [("gone".to_owned(), ())]);
+    }
+
+    #[tokio::test]
+    async fn hung_release_neither_blocks_nor_starts_twice() {
+        let mut releases = Releases::default();
+        let (finish, finished) = tokio::sync::oneshot::channel();
+        releases.start("hung".into(), async { finished.await.unwrap() });
+        assert_eq!(releases.wait(Duration::ZERO).await, 1);
+        releases.start("hung".into(), async { false });
+        finish.send(true).unwrap();
+        assert_eq!(releases.wait(RELEASE_WAIT).await, 0);
+        releases.start("hung".into(), async { false });
+        assert_eq!(releases.wait(RELEASE_WAIT).await, 1);
     }
 
     #[test]
