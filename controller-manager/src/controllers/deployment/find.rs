@@ -91,7 +91,8 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
 }
 
 pub(super) fn replicas_annotation(set: &ReplicaSet, name: &str) -> Option<i32> {
-    set.metadata.annotations.as_ref()?.get(name)?.parse().ok()
+    let replicas = set.metadata.annotations.as_ref()?.get(name)?.parse().ok();
+    replicas.filter(|replicas| *replicas >= 0)
 }
 
 /// The annotations the new ReplicaSet should have, given those it has.

@@ -119,6 +119,7 @@ impl Planner for Deployments {
                     .iter()
                     .any(|pod| !pods::is_finished(pod))
             },
+            awaits_claims: !claimed.plan.actions.is_empty(),
             failures,
         };
         let refusals = Refusals::new(failures, now.wall);
@@ -149,6 +150,8 @@ struct Observed<'a> {
     name_taken: bool,
     /// Whether a ReplicaSet still has pods that run or may run.
     old_pods: &'a dyn Fn(&ReplicaSet) -> bool,
+    /// A ReplicaSet has yet to be adopted or released.
+    awaits_claims: bool,
     failures: &'a [Failure],
 }
 
@@ -181,10 +184,15 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
         Some(update) => Some(Plan::of(vec![Action::update_status(&update)])),
         None => create::plan_revision_update(deployment, &sets, now),
     };
+    let mut writes = bookkeeping.iter().flat_map(|plan| &plan.actions);
+    // If such a write is refused, a rollout could scale down the serving pods and fail to replace them.
+    let awaits_sets = seen.awaits_claims || writes.any(|action| action.target.kind == "ReplicaSet");
     Refusals::new(seen.failures, now).after(Vec::from_iter(bookkeeping), || {
         let paused = spec.paused == Some(true);
         if paused || scale::is_scaling_event(deployment, seen.sets) {
             vec![sync(deployment, &sets, paused, now)]
+        } else if awaits_sets {
+            vec![status::plan_status(deployment, &sets, now)]
         } else if strategy::is_recreate(deployment) {
             strategy::recreate(seen, &sets, now)
         } else {

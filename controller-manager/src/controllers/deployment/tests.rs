@@ -114,6 +114,7 @@ fn plans(
         hash: "hash".into(),
         name_taken: sets.iter().any(|s| name_of(s) == "web-hash"),
         old_pods: &|_| old_pods,
+        awaits_claims: false,
         failures,
     };
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
@@ -353,4 +354,37 @@ fn scales_down_other_old_sets_although_one_is_refused() {
         |a| a.target.name == "a",
     );
     assert_eq!(writes(&plan), ["Update b 0"]);
+}
+
+#[test]
+fn refused_rollback_keeps_the_serving_set() {
+    let wanted = deployment(2, "old", "Recreate");
+    let sets = [set("old", "old", 0, 0, 2, 2), set("new", "new", 2, 2, 2, 2)];
+    let plan = accepted(
+        |failures| plans(&wanted, &sets, true, failures),
+        |a| a.target.name == "old",
+    );
+    assert_eq!(writes(&plan), [""; 0]);
+}
+
+#[test]
+fn pending_adoption_keeps_the_serving_set() {
+    let seen = Observed {
+        deployment: &recorded(deployment(2, "new", "Recreate")),
+        sets: &[set("old", "old", 2, 2, 2, 2)],
+        hash: "hash".into(),
+        name_taken: false,
+        old_pods: &|_| true,
+        awaits_claims: true,
+        failures: &[],
+    };
+    assert_eq!(writes(&merged(reconcile(&seen, Timestamp::UNIX_EPOCH))), [""; 0]);
+}
+
+#[test]
+fn ignores_a_negative_number_of_replicas_in_an_annotation() {
+    assert_eq!(
+        find::replicas_annotation(&set("a", "a", 1, 1, 1, -1), find::MAX),
+        None
+    );
 }
