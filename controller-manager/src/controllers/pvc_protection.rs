@@ -155,11 +155,10 @@ fn uses(pod: &CachedPod, claim: &PersistentVolumeClaim) -> bool {
     has_node && claims::is_used_by(claim, pod) && !is_released
 }
 
-/// Whether only finalizers keep a deleted pod.
+/// Whether only finalizers keep a deleted pod. A final phase is not enough, because its volumes may still be mounted.
 fn is_shut_down(pod: &CachedPod) -> bool {
     let meta = &pod.identity;
-    meta.deletion_timestamp.is_some()
-        && (meta.deletion_grace_period_seconds == Some(0) || crate::pods::is_finished(pod))
+    meta.deletion_timestamp.is_some() && meta.deletion_grace_period_seconds == Some(0)
 }
 
 #[cfg(test)]
@@ -190,7 +189,7 @@ mod tests {
             ]})
         };
         let deleted = |grace_s: i64| {
-            let mut pod = pod(spec("n"), "Running");
+            let mut pod = pod(spec("n"), "Failed");
             pod.identity.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
             pod.identity.deletion_grace_period_seconds = Some(grace_s);
             pod

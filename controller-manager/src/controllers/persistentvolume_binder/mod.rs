@@ -532,12 +532,13 @@ fn phase(volume: &PersistentVolume, phase: &str, note: Option<Note>) -> Plan {
 /// Releases the volume of a deleted claim. The `claimRef` stays, so that no other claim gets the data. A released
 /// volume may be deleted, so the claim's absence is confirmed by a live read.
 fn release_unless_claimed(volume: &PersistentVolume, uid: &str) -> Plan {
+    let Some(key) = claim_of(volume).filter(|key| !key.name.is_empty()) else {
+        return Plan::waiting("the claimRef names no claim");
+    };
     let mut plan = release(volume);
-    if let Some(key) = claim_of(volume) {
-        plan.status = plan
-            .status
-            .map(|action| action.if_gone::<PersistentVolumeClaim>(&key, uid));
-    }
+    plan.status = plan
+        .status
+        .map(|action| action.if_gone::<PersistentVolumeClaim>(&key, uid));
     plan
 }
 

@@ -236,6 +236,7 @@ fn volumes_follow_their_claims() {
             "v is Available",
         ),
         (held(json!({})), None, "v is Released"),
+        (held(json!({"spec": {"claimRef": {"name": null}}})), None, ""),
         (held(json!({})), Some(&again), "v is Released"),
         (held(policy("Retain")), None, ""),
         (held(policy("Delete")), None, "v is Failed, VolumeFailedDelete"),
