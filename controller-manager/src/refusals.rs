@@ -3,15 +3,11 @@
 //! Normally writes of one kind share a plan, so that a cause that affects them all costs one request. A failure does not
 //! say whether it concerns one object or all of them, so the next round also tries other objects.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use keelson_controller::{Action, Failure, Plan};
 
 /// The most plans that `separate` makes. Each can cost a refused request.
 const PLANS_MAX: usize = 16;
-/// The longest pause before a refused write is tried again, as in upstream's Job controller.
-pub(crate) const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// The failures of a key's previous round.
 #[derive(Clone, Copy, Default)]
@@ -49,9 +45,6 @@ impl<'a> Refusals<'a> {
         preparations.retain(|plan| !plan.actions.is_empty());
         if preparations.is_empty() || self.any() {
             preparations.extend(rest());
-        }
-        if self.any() {
-            preparations.push(Plan::after(RETRY_MAX));
         }
         preparations
     }
@@ -135,6 +128,6 @@ mod tests {
             Refusals::new(&failures, at(0)).after(vec![first.clone()], || vec![rest.clone()])
         };
         assert_eq!(plans(409), std::slice::from_ref(&first));
-        assert_eq!(plans(422), [first.clone(), rest.clone(), Plan::after(RETRY_MAX)]);
+        assert_eq!(plans(422), [first.clone(), rest.clone()]);
     }
 }

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 /// First pause after a failure of a key (client-go's default item limiter: 5 ms).
 pub const RETRY_MIN: Duration = Duration::from_millis(5);
-/// Longest pause of a key that keeps failing (client-go: 1000 s).
-pub const RETRY_MAX: Duration = Duration::from_secs(1000);
+/// Longest pause of a key that keeps failing, and so of its work after an outage. client-go waits up to 1000 s, but
+/// several of upstream's controllers have a shorter limit or a periodic pass.
+pub const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a worker waits for a key's own writes to show before it turns to other keys.
 pub const BARRIER_WAIT: Duration = Duration::from_secs(5);
 /// How often a key is looked at again whose writes did not show by then.
 pub const UNSEEN_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a key is held back for its own writes (client-go's users: expectations end after 5 minutes).
 pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
-/// The longest pause before the API server is asked again what became of an unanswered write.
-pub const QUESTION_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Requests of one plan in flight at once.
 pub const REQUESTS_MAX: usize = 64;
 /// How long one request may take. It exceeds the API server's own minute, within which that may give up on a webhook.

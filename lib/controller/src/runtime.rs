@@ -83,9 +83,7 @@ async fn work_on(
     memory: &mut Memory,
 ) -> Result<Option<Duration>, WorkError> {
     let name = planner.name();
-    // No plan sets a timer meanwhile, so the backoff alone could outlast an outage by many minutes.
-    let asked = executor.ask(&mut memory.unseen).await;
-    asked.inspect_err(|_| queue.revisit_after(key.clone(), limits::QUESTION_RETRY_MAX))?;
+    executor.ask(&mut memory.unseen).await?;
     executor.wait(&mut memory.unseen).await;
     if !memory.unseen.is_empty() {
         tracing::debug!(controller = name, %key, "waiting for the cache to reflect earlier writes");

@@ -10,7 +10,6 @@ use super::pod::{is_tracked, untrack};
 use crate::context::Context;
 use crate::owner::{self, Dependent};
 use crate::pod_cache::CachedPod;
-use crate::refusals::RETRY_MAX;
 use crate::triggers;
 
 pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<CachedPod>) {
@@ -52,8 +51,5 @@ pub(super) fn reconcile(pod: &CachedPod, job: Option<&Job>) -> Plan {
         }
         action = action.if_gone::<Job>(&Key::new(&Key::of(pod).namespace, &owner.name), &owner.uid);
     }
-    Plan {
-        retry_after: Some(RETRY_MAX),
-        ..Plan::of(vec![action])
-    }
+    Plan::of(vec![action])
 }
