@@ -81,7 +81,7 @@ run_suite() {
         release-resume) deploy/release/test-resume.sh ;;
         dashboard-checks) addons/dashboard/tests/check.sh ;;
         python-lints) $edge/lint.sh ;;
-        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" -j $(($(nproc) + 1)) ;;
+        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests) | $wireguard_tests)" ;;
         doc-tests) isolated cargo test --workspace --doc --frozen -q ;;
         store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
         store-faults) isolated "${nextest[@]}" "package(keelson-store-tests) & !$store_settings_tests" ;;
