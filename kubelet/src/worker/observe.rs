@@ -59,7 +59,7 @@ impl Worker {
         let mut seen = PodSeen::default();
         for sandbox in self.host.cri.list_pod_sandbox(filter).await? {
             match self.host.cri.pod_sandbox_status(&sandbox.id).await {
-                Ok(status) => seen.sandboxes.push(self.sandbox_from(&status)),
+                Ok(status) => seen.sandboxes.push(self.sandbox_from(&status).await),
                 Err(status) if status.code() == Code::NotFound => {}
                 Err(status) => return Err(status),
             }
@@ -111,7 +111,10 @@ impl Worker {
 
     pub(super) async fn observe_sandbox(&mut self, id: &str) {
         match self.host.cri.pod_sandbox_status(id).await {
-            Ok(status) => self.seen.runtime.put_sandbox(self.sandbox_from(&status)),
+            Ok(status) => {
+                let sandbox = self.sandbox_from(&status).await;
+                self.seen.runtime.put_sandbox(sandbox);
+            }
             Err(status) if status.code() == Code::NotFound => {
                 self.seen.runtime.sandboxes.retain(|s| s.id != id)
             }
@@ -120,10 +123,13 @@ impl Worker {
     }
 
     /// Addresses from an earlier pod range are left out, so that the planner replaces the sandbox.
-    fn sandbox_from(&self, status: &keelson_proto::cri::v1::PodSandboxStatus) -> state::SandboxSeen {
+    async fn sandbox_from(&self, status: &keelson_proto::cri::v1::PodSandboxStatus) -> state::SandboxSeen {
         let mut sandbox = state::sandbox(status);
         let node = self.host.node.get("", &self.host.settings.node_name);
-        if node.is_some_and(|node| pod_range::is_outdated(&sandbox, &node)) {
+        if let Some(node) = node.filter(|node| pod_range::predates_ranges(&sandbox, node))
+            && let Ok(loaded) = self.host.cri.loaded_networks().await
+            && pod_range::is_outdated(&sandbox, &node, &loaded)
+        {
             sandbox.ips.clear();
         }
         sandbox.ips = pod_range::pod_ips(&sandbox.ips, &self.host.settings.host_ips);

@@ -37,10 +37,23 @@ pub(crate) fn pod_ips(of_sandbox: &[String], of_node: &[String]) -> Vec<String> 
         .collect()
 }
 
-/// Whether a sandbox is older than the Node object and has an address outside its ranges.
+/// Whether a sandbox needs an address from the Node's current ranges. `loaded` is containerd's `cniconfig`.
 ///
-/// A network with its own address management ignores the ranges; the age keeps its new sandboxes from being replaced.
-pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
+/// A network with its own address management ignores the ranges, so sandboxes on another or unknown network stay.
+pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node, loaded: &Value) -> bool {
+    own_network(loaded).is_some() && predates_ranges(sandbox, node)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn own_network(loaded: &Value) -> Option<&Value> {
+    items(&loaded["Networks"]).find(|network| network["Config"]["Name"] == OWN_NETWORK)
+}
+
+/// Whether a sandbox is older than the Node object and has an address outside its ranges.
+pub(crate) fn predates_ranges(sandbox: &SandboxSeen, node: &Node) -> bool {
     let registered = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let ranges = parsed_ranges(node);
     let is_outside = |ip: IpAddr| {
@@ -65,10 +78,7 @@ pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
 ///
 /// `loaded` is containerd's `cniconfig`. The network's file outlives the Node object, and its service may be late.
 pub(crate) fn stale_network_range(loaded: &Value, node: &Node) -> Option<IpNet> {
-    fn items(list: &Value) -> impl Iterator<Item = &Value> {
-        list.as_array().into_iter().flatten()
-    }
-    let own = items(&loaded["Networks"]).find(|network| network["Config"]["Name"] == OWN_NETWORK)?;
+    let own = own_network(loaded)?;
     let list: Value = serde_json::from_str(own["Config"]["Source"].as_str()?).ok()?;
     let assigned = parsed_ranges(node);
     items(&list["plugins"])
@@ -112,7 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn only_older_sandboxes_outside_the_range_are_outdated() {
+    fn only_older_sandboxes_outside_the_range_of_our_network_are_outdated() {
+        let loaded = |name| serde_json::json!({"Networks": [{"Config": {"Name": name}}]});
         let metadata = serde_json::json!({"creationTimestamp": "1970-01-01T00:01:00Z"});
         for (ranges, created_s, ip, expected) in [
             (&["10.0.2.0/24"][..], 59, "10.0.1.5", true),
@@ -131,11 +142,14 @@ mod tests {
                 ips: vec![ip.into()],
                 runtime_handler: String::new(),
             };
+            let node = serde_json::from_value(node).unwrap();
             assert_eq!(
-                is_outdated(&sandbox, &serde_json::from_value(node).unwrap()),
+                is_outdated(&sandbox, &node, &loaded("keelson")),
                 expected,
                 "{ip} in {ranges:?}"
             );
+            assert!(!is_outdated(&sandbox, &node, &loaded("cilium")));
+            assert!(!is_outdated(&sandbox, &node, &Value::Null));
         }
     }
 }
