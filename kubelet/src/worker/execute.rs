@@ -105,7 +105,7 @@ impl Worker {
                 reason,
             } => return self.kill_one(&id, &name, &message, reason).await,
             PodAction::RestartAll => {
-                if !self.stop_containers(Target::All, 0).await {
+                if !self.stop_containers(Target::Workload, 0).await {
                     return false;
                 }
                 self.seen.supersede_all(&self.pod);

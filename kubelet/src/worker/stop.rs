@@ -23,6 +23,8 @@ const GRACE_MIN_S: i64 = 2;
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
     All,
+    /// The init and regular containers. An ephemeral one would never be started again.
+    Workload,
     /// An instance that the plan kills, with the message of its event.
     Killed {
         id: &'a str,
@@ -33,6 +35,16 @@ pub(super) enum Target<'a> {
     Unstarted {
         id: &'a str,
     },
+}
+
+impl Target<'_> {
+    fn includes(self, pod: &Pod, container: &ContainerSeen) -> bool {
+        match self {
+            Target::All => true,
+            Target::Workload => pod::workload_containers(pod).any(|c| c.name == container.name),
+            Target::Killed { id, .. } | Target::Unstarted { id } => id == container.id,
+        }
+    }
 }
 
 /// One grace period of one pod.
@@ -72,14 +84,14 @@ impl Worker {
 
     /// Stops containers, and keeps their readiness and the status current meanwhile. Returns whether all have stopped.
     pub(super) async fn stop_containers(&mut self, target: Target<'_>, grace_s: i64) -> bool {
-        let (only, message) = match target {
-            Target::All => (None, None),
-            Target::Killed { id, message, .. } => (Some(id), Some(message)),
-            Target::Unstarted { id } => (Some(id), Some("FailedPostStartHook")),
+        let message = match target {
+            Target::All | Target::Workload => None,
+            Target::Killed { message, .. } => Some(message),
+            Target::Unstarted { .. } => Some("FailedPostStartHook"),
         };
+        let pod = self.pod.clone();
         let is_left = |c: &ContainerSeen| {
-            matches!(c.state, ContainerState::Running | ContainerState::Unknown)
-                && only.is_none_or(|id| id == c.id)
+            matches!(c.state, ContainerState::Running | ContainerState::Unknown) && target.includes(&pod, c)
         };
         let running = Vec::from_iter(
             self.seen
@@ -239,5 +251,21 @@ mod tests {
             ["main", "logs", "proxy"].map(|name| stop_rank(&pod, name)),
             [0, 1, 2]
         );
+    }
+
+    #[test]
+    fn restart_of_all_containers_spares_ephemeral_ones() {
+        let spec = serde_json::json!({
+            "initContainers": [{"name": "init"}], "containers": [{"name": "main"}],
+            "ephemeralContainers": [{"name": "debug"}],
+        });
+        let pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+        let instances = ["init", "main", "debug"].map(|name| ContainerSeen {
+            name: name.into(),
+            ..crate::rules::runtime::state::container("s", &Default::default())
+        });
+        let stopped = |target: Target<'_>| instances.each_ref().map(|c| target.includes(&pod, c));
+        assert_eq!(stopped(Target::Workload), [true, true, false]);
+        assert_eq!(stopped(Target::All), [true; 3]);
     }
 }

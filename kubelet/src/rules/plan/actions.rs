@@ -172,7 +172,7 @@ pub enum PodAction {
         reason: KillReason,
     },
     StartContainer(Start),
-    /// Kills every container but keeps the sandbox; the pod then starts over with its init containers.
+    /// Kills the init and regular containers, not the sandbox; the pod then starts over with its init containers.
     RestartAll,
     /// Applies changed pod-level resources.
     ResizePod,

@@ -147,7 +147,7 @@ impl Model {
             }
             PodAction::StartContainer(start) => self.create(start, Running),
             PodAction::RestartAll => {
-                self.exit(137, |_| true);
+                self.exit(137, |c| c.name != "debug");
                 self.seen.supersede_all(&self.pod);
             }
             PodAction::ResizePod => self.seen.applied_to_pod = pod::spec(&self.pod).resources.clone(),
