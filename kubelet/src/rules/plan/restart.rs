@@ -67,7 +67,12 @@ pub(crate) fn restarts_after(pod: &Pod, container: &Container, kind: Kind, exit_
 
 /// Whether this instance exited with a code that matches a `RestartAllContainers` rule.
 pub fn restarts_all(container: &Container, seen: &ContainerSeen) -> bool {
-    seen.state == ContainerState::Exited && rule_action(container, seen.exit_code) == Some(RESTART_ALL)
+    seen.state == ContainerState::Exited && restarts_all_after(container, seen.exit_code)
+}
+
+/// Whether this exit code matches a `RestartAllContainers` rule.
+pub(crate) fn restarts_all_after(container: &Container, exit_code: i32) -> bool {
+    rule_action(container, exit_code) == Some(RESTART_ALL)
 }
 
 /// Whether any container of the pod has a `RestartAllContainers` rule.

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 
 /// The reported probe results of running containers, by id. `runtime_name` prefixes the ids in statuses.
 pub fn verdicts(pod: &Pod, runtime: &PodSeen, runtime_name: &str) -> Vec<(String, Verdicts)> {
-    let pod_ready = is_ready(pod);
+    let pod_ready = has_condition(pod, "Ready", "True");
     let one = |member: pod::Member<'_>| {
         let latest = runtime.latest(&member.container.name)?;
         let status = pod::api_container_status(pod, member.kind, &member.container.name)?;
@@ -55,20 +55,37 @@ pub fn superseded(pod: &Pod) -> impl Iterator<Item = (String, Superseded)> {
             return Some((id.to_owned(), Superseded::RestartAll));
         }
         let last = status.last_state.as_ref()?.terminated.as_ref()?;
-        let is_replaced = last.container_id == status.container_id
-            && last.exit_code == 0
+        if last.container_id != status.container_id {
+            return None;
+        }
+        if reason != Superseded::Changed.reason()
+            && awaits_start_after_restart_all(pod, &member, last.exit_code)
+        {
+            return Some((id.to_owned(), Superseded::RestartAll));
+        }
+        let is_replaced = last.exit_code == 0
             && member.kind == Kind::Regular
             && restart::policy(pod, &member.container) == "OnFailure";
         is_replaced.then(|| (id.to_owned(), Superseded::Changed))
     })
 }
 
-fn is_ready(pod: &Pod) -> bool {
+/// Whether a restart of all containers explains a waiting container whose reason is a back-off or a failed start.
+///
+/// The condition is true from a triggering exit until all containers have stopped. A container that its policy
+/// would not restart waits only if it was superseded.
+fn awaits_start_after_restart_all(pod: &Pod, member: &pod::Member<'_>, exit_code: i32) -> bool {
+    has_condition(pod, "AllContainersRestarting", "False")
+        && (restart::restarts_all_after(&member.container, exit_code)
+            || !restart::restarts_after(pod, &member.container, member.kind, exit_code))
+}
+
+fn has_condition(pod: &Pod, type_: &str, status: &str) -> bool {
     let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
     conditions
         .unwrap_or_default()
         .iter()
-        .any(|c| c.type_ == "Ready" && c.status == "True")
+        .any(|c| c.type_ == type_ && c.status == status)
 }
 
 #[cfg(test)]
@@ -178,6 +195,32 @@ mod tests {
                 Vec::from_iter(superseded(&serde_json::from_value(pod).unwrap())),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn remembers_a_restart_of_all_containers_behind_another_waiting_reason() {
+        let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+        for (policy, reason, code, restarting, expected) in [
+            ("Always", "CrashLoopBackOff", 42, "False", true),
+            ("Never", "ErrImagePull", 137, "False", true),
+            // The other containers have not been stopped yet.
+            ("Always", "PostStartHookError", 42, "True", false),
+            ("Always", "CrashLoopBackOff", 1, "False", false),
+        ] {
+            let container = json!({
+                "name": "c", "containerID": "r://a", "state": {"waiting": {"reason": reason}},
+                "lastState": {"terminated": {"containerID": "r://a", "exitCode": code}},
+            });
+            let condition = json!({"type": "AllContainersRestarting", "status": restarting});
+            let defined = json!({"name": "c", "restartPolicy": policy, "restartPolicyRules": [rule]});
+            let pod = json!({
+                "spec": {"containers": [defined]},
+                "status": {"conditions": [condition], "containerStatuses": [container]},
+            });
+            let found = superseded(&serde_json::from_value(pod).unwrap()).next();
+            let expected = expected.then(|| ("a".to_owned(), Superseded::RestartAll));
+            assert_eq!(found, expected, "{reason} {code}");
         }
     }
 }
