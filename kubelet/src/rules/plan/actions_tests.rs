@@ -454,3 +454,21 @@ fn a_new_sandbox_does_not_end_a_back_off() {
     seen.restarts.insert("c".into(), Backoff { delay_s, updated });
     check(&one("Always"), seen, "kill-pod sandbox:1 wait:c:CrashLoopBackOff");
 }
+
+#[test]
+fn replacing_a_container_does_not_reopen_initialization() {
+    let inits = json!([{"name": "i"}, {"name": "side", "restartPolicy": "Always"}]);
+    let pod = pod(json!({"initContainers": inits, "containers": [{"name": "c"}]}));
+    for (names, replaced, want) in [
+        (&["side", "c"][..], "c-0", "start:side:1 start:c:1"),
+        (&["c"], "c-0", "start:side:0 start:c:1"),
+        (&["side"], "side-0", "start:side:1"),
+    ] {
+        let exited = names
+            .iter()
+            .map(|name| container(name, 0, ContainerState::Exited, 0));
+        let mut seen = seen(vec![sandbox(0, true)], exited.collect());
+        seen.note_kill(&pod, replaced, KillReason::Changed);
+        check(&pod, seen, want);
+    }
+}

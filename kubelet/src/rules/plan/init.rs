@@ -1,6 +1,6 @@
 //! Init containers: run in order, each to its end; restartable ones (sidecars) keep running from their turn on.
 
-use super::actions::{Builder, Seen};
+use super::actions::{Builder, Seen, Superseded};
 use super::restart;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::state::{ContainerSeen, ContainerState};
@@ -14,7 +14,14 @@ pub(super) fn plan(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) -> bool {
         seen.current(&c.name)
             .filter(|s| Some(s.sandbox_id.as_str()) == sandbox)
     };
-    let past_init = pod::containers(pod).iter().any(|c| current(c).is_some());
+    // An instance that is being replaced still shows how far the pod has come, unless all containers start over.
+    let was_reached = |c: &Container| {
+        seen.runtime.latest(&c.name).is_some_and(|s| {
+            Some(s.sandbox_id.as_str()) == sandbox
+                && seen.superseded.get(&s.id) != Some(&Superseded::RestartAll)
+        })
+    };
+    let past_init = pod::containers(pod).iter().any(was_reached);
     if past_init {
         for container in inits.iter().filter(|c| pod::is_sidecar(c)) {
             sidecar(pod, container, current(container), seen, out);
@@ -22,7 +29,7 @@ pub(super) fn plan(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) -> bool {
         return true;
     }
     // Dead init containers may have been collected: all steps before one that was started are done.
-    let reached = inits.iter().rposition(|c| current(c).is_some()).unwrap_or(0);
+    let reached = inits.iter().rposition(was_reached).unwrap_or(0);
     for (i, container) in inits.iter().enumerate() {
         let status = current(container);
         if pod::is_sidecar(container) {
