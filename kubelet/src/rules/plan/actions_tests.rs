@@ -472,3 +472,21 @@ fn replacing_a_container_does_not_reopen_initialization() {
         check(&pod, seen, want);
     }
 }
+
+#[test]
+fn failed_sidecar_does_not_hide_later_init_containers() {
+    let inits = json!([{"name": "side", "restartPolicy": "Always"}, {"name": "i"}]);
+    for (policy, code, want) in [
+        ("Always", 1, "start:side:1 start:i:1"),
+        ("Always", 0, "start:side:1 start:c:0"),
+        ("Never", 1, "start:side:1 finished"),
+    ] {
+        let pod =
+            pod(json!({"restartPolicy": policy, "initContainers": inits, "containers": [{"name": "c"}]}));
+        let exited = vec![
+            container("side", 0, ContainerState::Exited, 1),
+            container("i", 0, ContainerState::Exited, code),
+        ];
+        check(&pod, seen(vec![sandbox(0, true)], exited), want);
+    }
+}

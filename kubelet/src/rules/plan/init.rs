@@ -33,7 +33,8 @@ pub(super) fn plan(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) -> bool {
     for (i, container) in inits.iter().enumerate() {
         let status = current(container);
         if pod::is_sidecar(container) {
-            if !sidecar(pod, container, status, seen, out) {
+            // A sidecar holds back only the steps that have not begun.
+            if !sidecar(pod, container, status, seen, out) && i >= reached {
                 return false;
             }
             continue;
