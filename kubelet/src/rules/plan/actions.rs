@@ -227,12 +227,12 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         out.plan.finished = true;
         return out.plan;
     }
-    if let Some(attempt) = sandbox_needed(pod, seen) {
-        plan_new_sandbox(pod, seen, attempt, &mut out);
-        return out.plan;
-    }
     if is_restarting_all(pod, seen) {
         out.plan.actions.push(PodAction::RestartAll);
+        return out.plan;
+    }
+    if let Some(attempt) = sandbox_needed(pod, seen) {
+        plan_new_sandbox(pod, seen, attempt, &mut out);
         return out.plan;
     }
     if is_pod_level_outdated(pod, seen) && !out.waits_until(seen.pod_resize_retry_at) {
@@ -295,7 +295,8 @@ fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>)
     };
     let wanted = pod::containers(pod).iter().any(restarts);
     let stale = !seen.runtime.sandboxes.is_empty();
-    if !wanted || (attempt > 0 && !restart::pod_may_restart(pod) && !seen.runtime.containers.is_empty()) {
+    let may_restart = restart::pod_may_restart(pod) || is_starting_over(pod, seen);
+    if !wanted || (attempt > 0 && !may_restart && !seen.runtime.containers.is_empty()) {
         out.plan.finished = true;
         return;
     }
@@ -322,6 +323,15 @@ fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>)
             }
         }
     }
+}
+
+/// Whether a restart of all containers has stopped them, and none was created since.
+fn is_starting_over(pod: &Pod, seen: &Seen) -> bool {
+    let mut instances = pod::workload_containers(pod)
+        .filter_map(|c| seen.runtime.latest(&c.name))
+        .peekable();
+    instances.peek().is_some()
+        && instances.all(|s| seen.superseded.get(&s.id) == Some(&Superseded::RestartAll))
 }
 
 /// Whether a regular container must be started.
@@ -427,7 +437,9 @@ impl Builder<'_> {
 
     /// Starts a container in a new sandbox. One that had exited by itself keeps its back-off.
     fn start_fresh(&mut self, kind: Kind, container: &Container) {
-        match self.seen.current(&container.name) {
+        let latest = self.seen.runtime.latest(&container.name);
+        let trigger = latest.filter(|last| restart::restarts_all(container, last));
+        match self.seen.current(&container.name).or(trigger) {
             Some(last) if kind == Kind::Regular && last.state == ContainerState::Exited => {
                 self.start(kind, container, Some(last));
             }

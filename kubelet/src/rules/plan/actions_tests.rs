@@ -490,3 +490,22 @@ fn failed_sidecar_does_not_hide_later_init_containers() {
         check(&pod, seen(vec![sandbox(0, true)], exited), want);
     }
 }
+
+#[test]
+fn restart_all_rule_applies_after_a_reboot() {
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [255]}});
+    let containers = json!([{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]);
+    let pod = pod(json!({"restartPolicy": "Never", "containers": containers}));
+    let rebooted = |code| {
+        let exited = ["a", "b"].map(|name| container(name, 0, ContainerState::Exited, code));
+        seen(vec![sandbox(0, false)], exited.into())
+    };
+    check(&pod, rebooted(137), "finished");
+    let mut seen = rebooted(255);
+    check(&pod, seen.clone(), "restart-all");
+    seen.supersede_all(&pod);
+    check(&pod, seen.clone(), "kill-pod sandbox:1 start:a:1 start:b:1");
+    let (delay_s, updated) = (10, at(90));
+    seen.restarts.insert("a".into(), Backoff { delay_s, updated });
+    check(&pod, seen, "kill-pod sandbox:1 start:b:1 wait:a:CrashLoopBackOff");
+}
