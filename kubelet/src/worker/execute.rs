@@ -9,6 +9,7 @@ use crate::resources::{cri, user_namespaces};
 use crate::rules::node::pod_range;
 use crate::rules::plan::actions::{KillReason, PodAction};
 use crate::rules::pod;
+use crate::rules::runtime::state::PodSeen;
 use crate::rules::runtime::{dns, labels, resources, sandbox_config};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -31,6 +32,17 @@ enum RuntimeClassError {
     NotFound(String),
     #[error("failed to lookup RuntimeClass {}: {}", .0, keelson_base::error::chain(.1))]
     Lookup(String, kube::Error),
+}
+
+/// The handler of an earlier sandbox, if the RuntimeClass cannot be read.
+///
+/// An empty one may only be unreported. The default handler could isolate the pod less, so it is never assumed.
+fn earlier_handler(error: RuntimeClassError, runtime: &PodSeen) -> Result<String, RuntimeClassError> {
+    let mut handlers = runtime.sandboxes.iter().map(|sandbox| &sandbox.runtime_handler);
+    match (&error, handlers.find(|handler| !handler.is_empty())) {
+        (RuntimeClassError::Lookup(..), Some(handler)) => Ok(handler.clone()),
+        _ => Err(error),
+    }
 }
 
 impl Worker {
@@ -176,7 +188,8 @@ impl Worker {
     async fn create_sandbox(&mut self, attempt: u32) -> bool {
         let started = Instant::now();
 
-        let handler = match self.runtime_handler().await {
+        let handler = self.runtime_handler().await;
+        let handler = match handler.or_else(|error| earlier_handler(error, &self.seen.runtime)) {
             Ok(handler) => handler,
             Err(why) => return self.sandbox_failed(&why.to_string()),
         };
@@ -464,6 +477,22 @@ mod tests {
             volumes.failed(now);
             assert!(volumes.refresh_at > Some(now));
             assert_eq!(volumes.blocks_until(now).is_none(), ready);
+        }
+    }
+
+    #[test]
+    fn unreadable_runtime_class_falls_back_to_the_earlier_handler() {
+        let unreadable = || RuntimeClassError::Lookup("class".into(), kube::Error::Service("down".into()));
+        for (error, earlier, expected) in [
+            (unreadable(), "runsc", Some("runsc")),
+            (unreadable(), "", None),
+            (RuntimeClassError::NotFound("class".into()), "runsc", None),
+        ] {
+            let mut sandbox = crate::rules::runtime::state::sandbox(&Default::default());
+            sandbox.runtime_handler = earlier.into();
+            let mut runtime = PodSeen::default();
+            runtime.put_sandbox(sandbox);
+            assert_eq!(earlier_handler(error, &runtime).ok().as_deref(), expected);
         }
     }
 }
