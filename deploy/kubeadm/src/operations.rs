@@ -27,6 +27,7 @@ pub(crate) mod registries;
 pub(crate) mod repairs;
 pub(crate) mod rights;
 pub(crate) mod rollout;
+pub(crate) mod seals;
 pub mod shared_keys;
 pub(crate) mod sign_in;
 pub mod status;

@@ -293,6 +293,11 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
             std::future::pending().await
         })
         .boxed_local(),
+        repeat("replace exposed seals", RETRY_DELAY, async || {
+            crate::operations::seals::replace_exposed(client, &settings.layout).await?;
+            std::future::pending().await
+        })
+        .boxed_local(),
         repeat("run the workers' trial pods", RETRY_DELAY, async || {
             Box::pin(crate::operations::fitness::delegated::serve(client, settings)).await
         })

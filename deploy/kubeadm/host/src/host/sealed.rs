@@ -20,11 +20,25 @@ pub fn open(layout: &Layout, purpose: &str, sealed: &[u8]) -> anyhow::Result<Str
         .context("there is no sa.key")?
 }
 
+/// The key with which releases before 0.6 sealed, if `sa.key` begins with a public block such as `EC PARAMETERS`.
+/// Anyone can derive it, so what it opens is not authentic.
+#[doc(hidden)]
+pub fn exposed_key(layout: &Layout, purpose: &str) -> anyhow::Result<Option<Key>> {
+    let first = pem::parse(files::read(&layout.pki_file("sa.key"))?).context("parse sa.key")?;
+    Ok((!is_private(&first)).then(|| Key::derive(purpose, first.contents())))
+}
+
 fn key(purpose: &str, pem: &str) -> anyhow::Result<Key> {
+    let blocks = pem::parse_many(pem).context("parse sa.key")?;
+    let private = blocks.iter().find(|block| is_private(block));
     Ok(Key::derive(
         purpose,
-        pem::parse(pem).context("parse sa.key")?.contents(),
+        private.context("sa.key has no private key")?.contents(),
     ))
+}
+
+fn is_private(block: &pem::Pem) -> bool {
+    block.tag().ends_with("PRIVATE KEY")
 }
 
 #[cfg(test)]
@@ -39,5 +53,18 @@ mod tests {
         let sealed = seal(&layout, "one", "text").unwrap();
         assert_eq!(open(&layout, "one", &sealed).unwrap(), "text");
         assert!(open(&layout, "two", &sealed).is_err());
+    }
+
+    #[test]
+    fn public_blocks_of_the_key_file_do_not_make_the_key() {
+        let parameters = pem::encode(&pem::Pem::new("EC PARAMETERS", *b"a curve's name"));
+        let nodes = [control_node(), control_node()];
+        let [ours, theirs] = nodes.each_ref().map(|(_, Settings { layout, .. })| {
+            let path = layout.pki_file("sa.key");
+            files::write_secret(&path, &(parameters.clone() + &files::read(&path).unwrap())).unwrap();
+            layout
+        });
+        assert_eq!(open(ours, "", &seal(ours, "", "text").unwrap()).unwrap(), "text");
+        assert!(open(ours, "", &seal(theirs, "", "text").unwrap()).is_err());
     }
 }
