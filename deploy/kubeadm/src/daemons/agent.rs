@@ -8,6 +8,7 @@ mod access;
 mod addon_units;
 mod backups;
 mod checks;
+mod config_maps;
 mod departures;
 mod dns;
 mod endpoint;
@@ -33,15 +34,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, TryStreamExt};
+use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
-use keelson_client::watch_object;
 use kube::Client;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use self::config_maps::{keep_applied, on_change};
 use self::findings::Findings;
 use self::holds::unless_held;
 use crate::certificates::pki::Policy;
@@ -346,18 +347,6 @@ async fn repeat(name: &str, pause: Duration, task: impl AsyncFn() -> anyhow::Res
     }
 }
 
-async fn on_change(
-    client: &Client,
-    name: &str,
-    apply: impl AsyncFn(Option<ConfigMap>) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let mut versions = watch_object(cluster::config_maps(client), name);
-    while let Some(version) = versions.try_next().await? {
-        apply(version).await?;
-    }
-    Ok(())
-}
-
 async fn track_control_nodes(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     on_change(client, crate::model::cluster::CONTROL_NODES, async |found| {
         let nodes = cluster::parse_control_nodes(found.unwrap_or_default())?;
@@ -380,7 +369,7 @@ async fn track_addons(
         problems.send_replace(Problems::new());
         known.send_replace(None);
     }
-    let follow = on_change(client, optional::CONFIG_MAP, async |found| {
+    let follow = keep_applied(client, optional::CONFIG_MAP, async |found| {
         let (is_recorded, enabled) = (found.is_some(), placement::enabled_here(found, settings));
         known.send_if_modified(|known| {
             is_recorded && known.replace(enabled.clone()).as_ref() != Some(&enabled)

@@ -7,7 +7,7 @@ use kube::Client;
 use tokio::sync::Notify;
 
 use super::holds::until;
-use super::{Failures, RETRY_DELAY, on_change, repeat};
+use super::{Failures, RETRY_DELAY, keep_applied, repeat};
 use crate::io::text::describe;
 use crate::model::holds;
 use crate::model::settings::Settings;
@@ -19,7 +19,7 @@ const UPLOAD_RETRY_MAX: Duration = Duration::from_secs(900);
 pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
     let changed = &Notify::new();
     let follow = repeat("follow the backup target", RETRY_DELAY * 3, async || {
-        on_change(client, target::CONFIG_MAP, async |found| {
+        keep_applied(client, target::CONFIG_MAP, async |found| {
             failures.note(
                 "backup target",
                 found.map_or(Ok(()), |found| target::install(settings, &found)),

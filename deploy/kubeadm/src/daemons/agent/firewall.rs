@@ -7,6 +7,7 @@ use kube::Client;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 
+use super::config_maps::SLOW_PASS_INTERVAL;
 use super::holds::unless_held;
 use super::{Failures, RETRY_DELAY, repeat};
 use crate::io::watch::Listing;
@@ -59,7 +60,9 @@ async fn update(
             );
             repairs::record_on_node(client, settings, "FirewallUpdated", &message).await;
         }
-        changes.changed().await?;
+        if let Ok(changed) = tokio::time::timeout(SLOW_PASS_INTERVAL, changes.changed()).await {
+            changed?;
+        }
     }
 }
 
