@@ -256,3 +256,8 @@
   at: '^calls/.*/oom_score_adj$'
   upstream: ^-997$
   keelson: ^<absent>$
+- reason: decision
+  why: "An evicted pod has failed even if its containers exit with 0, so that a Job does not count interrupted work as done."
+  at: ^day/pods/
+  upstream: '^Succeeded "" "TerminationByKubelet", 0 running, started None$'
+  keelson: '^Failed "Evicted" "TerminationByKubelet", 0 running, started None$'
