@@ -30,7 +30,8 @@ impl Selector {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut requirements = Vec::new();
         for term in split_terms(text) {
-            if term.is_empty() {
+            // A term without a field and a value selects everything.
+            if matches!(term, "" | "=" | "==" | "!=") {
                 continue;
             }
             let refused = || format!("invalid selector: '{text}'; can't understand '{term}'");

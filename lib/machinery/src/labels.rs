@@ -4,11 +4,12 @@
 
 mod lexer;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::Value;
 
-use crate::names;
+use crate::{go, names};
 use lexer::{Context, Lexer, Token};
 
 /// How a requirement compares.
@@ -173,9 +174,7 @@ impl Requirement {
     /// Upstream's field error, joined.
     pub fn new(key: &str, operator: Operator, mut values: Vec<String>) -> Result<Self, String> {
         let mut errors = Vec::new();
-        for why in names::is_qualified_name(key) {
-            errors.push(format!("key: Invalid value: {key:?}: {why}"));
-        }
+        errors.extend(invalid("key", key, &names::is_qualified_name(key)));
         let listed = || serde_json::to_string(&values).expect("strings serialize");
         let wrong_count = match operator {
             Operator::In | Operator::NotIn if values.is_empty() => {
@@ -201,9 +200,8 @@ impl Requirement {
                 let why = "for 'Gt', 'Lt' operators, the value must be an integer";
                 errors.push(format!("values[{index}]: Invalid value: {value:?}: {why}"));
             }
-            for why in names::is_valid_label_value(value) {
-                errors.push(format!("values[{index}][{key}]: Invalid value: {value:?}: {why}"));
-            }
+            let path = format_args!("values[{index}][{key}]");
+            errors.extend(invalid(path, value, &names::is_valid_label_value(value)));
         }
         match errors.as_slice() {
             [] => {}
@@ -275,6 +273,17 @@ impl fmt::Display for Requirement {
     }
 }
 
+/// One error for all that is wrong with a key or value.
+fn invalid(path: impl fmt::Display, text: &str, reasons: &[String]) -> Option<String> {
+    (!reasons.is_empty()).then(|| {
+        format!(
+            "{path}: Invalid value: {}: {}",
+            go::quote(text),
+            reasons.join("; ")
+        )
+    })
+}
+
 fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
     let mut negated = false;
     let mut key = lexer.next(Context::Values);
@@ -285,8 +294,8 @@ fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
     if key.0 != Token::Identifier {
         return Err(format!("found '{}', expected: identifier", key.1));
     }
-    if let Some(why) = names::is_qualified_name(key.1).into_iter().next() {
-        return Err(format!("key: Invalid value: {:?}: {why}", key.1));
+    if let Some(error) = invalid("<nil>", key.1, &names::is_qualified_name(key.1)) {
+        return Err(error);
     }
     if negated {
         return Requirement::new(key.1, Operator::DoesNotExist, Vec::new());
@@ -321,54 +330,33 @@ fn parse_exact_value(lexer: &mut Lexer<'_>) -> Result<String, String> {
     }
 }
 
+/// A set in parentheses, sorted. Each place without a word is the empty value, so `()` has one value.
 fn parse_values(lexer: &mut Lexer<'_>) -> Result<Vec<String>, String> {
     let (token, found) = lexer.next(Context::Values);
     if token != Token::OpenParenthesis {
         return Err(format!("found '{found}' expected: '('"));
     }
-    match lexer.peek(Context::Values) {
-        (Token::Identifier | Token::Comma, _) => {}
-        (Token::CloseParenthesis, _) => {
-            lexer.next(Context::Values);
-            return Ok(Vec::new());
-        }
-        (_, found) => return Err(format!("found '{found}', expected: ',', ')' or identifier")),
-    }
-    let mut values = Vec::new();
+    let mut values = BTreeSet::new();
     loop {
-        match lexer.next(Context::Values) {
-            (Token::Identifier, value) => {
-                values.push(value.to_owned());
-                match lexer.peek(Context::Values) {
-                    (Token::Comma, _) => {}
-                    (Token::CloseParenthesis, _) => break,
-                    (_, found) => return Err(format!("found '{found}', expected: ',' or ')'")),
-                }
-            }
-            (Token::Comma, _) => {
-                if values.is_empty() {
-                    values.push(String::new());
-                }
-                match lexer.peek(Context::Values).0 {
-                    Token::CloseParenthesis => {
-                        values.push(String::new());
-                        break;
-                    }
-                    Token::Comma => {
-                        lexer.next(Context::Values);
-                        values.push(String::new());
-                    }
-                    _ => {}
-                }
+        let value = match lexer.peek(Context::Values) {
+            (Token::Identifier, _) => lexer.next(Context::Values).1,
+            (Token::Comma | Token::CloseParenthesis, _) => "",
+            (_, found) if values.is_empty() => {
+                return Err(format!("found '{found}', expected: ',', ')' or identifier"));
             }
             (_, found) => return Err(format!("found '{found}', expected: ',', or identifier")),
+        };
+        values.insert(value);
+        match lexer.next(Context::Values) {
+            (Token::Comma, _) => {}
+            (Token::CloseParenthesis, _) => return Ok(values.into_iter().map(str::to_owned).collect()),
+            (_, found) => return Err(format!("found '{found}', expected: ',' or ')'")),
         }
     }
-    match lexer.next(Context::Values) {
-        (Token::CloseParenthesis, _) => Ok(values),
-        (_, found) => Err(format!("found '{found}', expected: ')'")),
-    }
 }
+
+#[cfg(test)]
+mod grammar_tests;
 
 #[cfg(test)]
 mod tests {
@@ -436,7 +424,6 @@ mod tests {
         ] {
             assert_eq!(Selector::parse(text).unwrap_err(), why, "{text}");
         }
-        assert!(Selector::parse("a in ()").is_err());
         assert!(
             Selector::parse("-a=b")
                 .unwrap_err()

@@ -43,7 +43,8 @@ impl<'a> Lexer<'a> {
     /// The next word, taken.
     pub(super) fn next(&mut self, context: Context) -> (Token, &'a str) {
         let (token, word, rest) = scan(self.rest);
-        self.rest = rest;
+        // Upstream's lexer takes a NUL for the end of the text, unless it ends a word.
+        self.rest = rest.strip_prefix('\0').unwrap_or(rest);
         (in_context(token, context), word)
     }
 }
@@ -66,7 +67,7 @@ fn is_space(c: char) -> bool {
 /// Token, its text and what follows.
 fn scan(text: &str) -> (Token, &str, &str) {
     let text = text.trim_start_matches(is_space);
-    let Some(first) = text.chars().next() else {
+    let Some(first) = text.chars().next().filter(|first| *first != '\0') else {
         return (Token::End, "", "");
     };
     if is_special(first) {
@@ -88,7 +89,9 @@ fn scan(text: &str) -> (Token, &str, &str) {
         }
         return (Token::Error, text, "");
     }
-    let end = text.find(|c| is_special(c) || is_space(c)).unwrap_or(text.len());
+    let end = text
+        .find(|c| is_special(c) || is_space(c) || c == '\0')
+        .unwrap_or(text.len());
     let (word, rest) = text.split_at(end);
     let token = match word {
         "in" => Token::In,
