@@ -204,6 +204,40 @@ fn put_u32(out: &mut Vec<u8>, value: u32) {
 mod tests {
     use super::*;
 
+    #[test]
+    fn reads_generated_frames() {
+        keelson_testkit::nests::generate(1_000, |choices| {
+            let (stream, fin) = (choices.below(1 << 16) as u32 * 0x7fff, choices.flag());
+            let length = choices.pick(&[0, 1, 255, 256, 4_096]);
+            let payload = choices.bytes(length);
+            let numbered = |kind| {
+                control(
+                    kind,
+                    u8::from(fin),
+                    &[&stream.to_be_bytes(), &payload[..]].concat(),
+                )
+            };
+            let (sent, expected) = match choices.below(7) {
+                0 => (numbered(SYN_STREAM), Frame::Opened { stream }),
+                1 => (numbered(SYN_REPLY), Frame::Reply { stream }),
+                2 => (numbered(RST_STREAM), Frame::Reset { stream }),
+                3 => (numbered(PING), Frame::Ping { id: stream }),
+                4 => (numbered(GOAWAY), Frame::GoAway),
+                5 => (
+                    numbered(choices.pick(&[SETTINGS, HEADERS, WINDOW_UPDATE])),
+                    Frame::Other,
+                ),
+                _ => (data(stream, fin, &payload), Frame::Data { stream, fin, payload }),
+            };
+            let (start, rest) = sent.split_first_chunk().unwrap();
+            let start = head(*start).unwrap();
+            assert_eq!(
+                (start.length, frame(start, rest.into())),
+                (rest.len(), Ok(expected))
+            );
+        });
+    }
+
     fn read(bytes: &[u8]) -> Result<Frame, String> {
         let head = head(*bytes.first_chunk().unwrap())?;
         assert_eq!(head.length, bytes.len() - HEAD_BYTES);

@@ -1,9 +1,10 @@
-//! Test support for several crates: sample objects, interface tables, mutated inputs and upstream's programs.
+//! Test support for several crates: sample objects, interface tables, mutated and generated inputs, and upstream's programs.
 
 use std::path::{Path, PathBuf};
 
 pub mod gzip;
 pub mod mutations;
+pub mod nests;
 pub mod objects;
 pub mod specification;
 pub mod sweep;

@@ -224,6 +224,9 @@ fn malformed() -> io::Error {
 }
 
 #[cfg(test)]
+mod generated_tests;
+
+#[cfg(test)]
 pub(super) mod tests {
     use super::*;
 

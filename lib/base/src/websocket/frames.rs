@@ -159,6 +159,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 }
 
 #[cfg(test)]
+mod generated_tests;
+
+#[cfg(test)]
 pub(super) mod tests {
     use super::*;
 
