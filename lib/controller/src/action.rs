@@ -166,7 +166,7 @@ pub struct Action {
 }
 
 impl Action {
-    fn new(verb: Verb, target: Target, body: Value, uid: Option<&String>) -> Self {
+    pub(crate) fn new(verb: Verb, target: Target, body: Value, uid: Option<&String>) -> Self {
         Self {
             verb,
             target,

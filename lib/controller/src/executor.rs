@@ -11,6 +11,7 @@ use crate::action::{Action, Guard, Note, Target, Verb};
 use crate::answer::Answer;
 use crate::barrier;
 use crate::limits;
+use crate::packed;
 use crate::plan::Plan;
 use crate::runtime::WorkError;
 use crate::slow_pass;
@@ -237,7 +238,7 @@ impl Executor {
             ),
             Verb::MergePatch => (Request::patch(target.path(true)), "application/merge-patch+json"),
         };
-        let body = serde_json::to_vec(&action.body).map_err(kube::Error::SerdeError)?;
+        let body = packed::encode(action).map_err(kube::Error::SerdeError)?;
         let request = builder
             .header(http::header::CONTENT_TYPE, content_type)
             .body(body)

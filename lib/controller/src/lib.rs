@@ -9,12 +9,14 @@ pub mod action;
 mod answer;
 mod barrier;
 mod brake;
+mod budget;
 mod clock;
 pub mod executor;
 mod limits;
 pub mod metrics;
 #[cfg(test)]
 mod outage_tests;
+pub mod packed;
 pub mod plan;
 mod planner;
 #[cfg(test)]
@@ -26,6 +28,7 @@ mod slow_pass;
 mod unseen;
 
 pub use action::{Action, Guard, Note, Target, Verb};
+pub use budget::Budget;
 pub use clock::Now;
 pub use executor::{Executor, Failure};
 pub use metrics::Metrics;

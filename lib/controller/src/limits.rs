@@ -15,6 +15,10 @@ pub const UNSEEN_CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
 /// Requests of one plan in flight at once.
 pub const REQUESTS_MAX: usize = 64;
+/// The memory of the request bodies that one round of planning builds for an owner, not counting the last one.
+pub const ROUND_BYTES_MAX: usize = 8 << 20;
+/// A larger member of a packed body stays JSON text.
+pub const UNPACKED_BYTES_MAX: usize = 16 << 10;
 /// How long one request may take. It exceeds the API server's own minute, within which that may give up on a webhook.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
