@@ -4,7 +4,7 @@
 //! say whether it concerns one object or all of them, so the next round also tries other objects.
 
 use jiff::Timestamp;
-use keelson_controller::{Action, Failure, Plan};
+use keelson_controller::{Action, Budget, Failure, Plan};
 
 /// The most plans that `separate` makes. Each can cost a refused request.
 const PLANS_MAX: usize = 16;
@@ -47,6 +47,18 @@ impl<'a> Refusals<'a> {
             preparations.extend(rest());
         }
         preparations
+    }
+
+    /// Plans for the writes that `build` makes of the first `items` that fit into a round. If those are refused, the
+    /// next round begins elsewhere.
+    pub(crate) fn separate_within_budget<T>(self, items: &[T], build: impl Fn(&T) -> Action) -> Vec<Plan> {
+        let mut actions = Budget::default().take(items.iter().map(&build));
+        if self.any() && actions.len() < items.len() {
+            actions.clear();
+            let (before, after) = items.split_at(self.turn % items.len());
+            actions = Budget::default().take(after.iter().chain(before).map(&build));
+        }
+        self.separate(actions.into_iter().map(|action| vec![action]).collect())
     }
 
     /// Plans for `chains`, which do not depend on each other. The actions of each chain stay in order.

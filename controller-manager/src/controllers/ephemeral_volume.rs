@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Failure, Note, Now, Plan, Planner, Queue};
+use keelson_client::{Event, Informer, Key};
+use keelson_controller::{Action, Budget, Failure, Note, Now, Plan, Planner, Queue, packed};
 
 use crate::context::Context;
 use crate::independent::independent;
@@ -22,6 +22,11 @@ pub fn start(context: &Context) {
     triggers::on_self_if(&pods, &queue, |pod| {
         let mut volumes = pod.spec.claims.iter();
         volumes.any(|volume| matches!(volume, ClaimVolume::Ephemeral { .. }))
+    });
+    // A pod can have more claims than one round creates.
+    triggers::on_change(&claims, &queue, |event| match event {
+        Event::Added(claim) => triggers::owner_key(claim.as_ref(), "Pod"),
+        _ => None,
     });
     let own = queue.clone();
     claims::on_deleted(&claims, &pods, move |pod| own.add(Key::of(pod)));
@@ -56,10 +61,12 @@ fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>
     if pod.metadata.deletion_timestamp.is_some() {
         return plan;
     }
+    let mut budget = Budget::default();
     for volume in volumes(pod) {
         let name = claims::own_name(&pod.metadata, &volume.name);
         match find(&name) {
-            None => plan.actions.extend(create(pod, volume, name)),
+            None if budget.is_spent() => break,
+            None => plan.actions.extend(budget.take(create(pod, volume, name))),
             Some(claim) if is_owned(&claim, pod) => {}
             Some(_) => {
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -100,7 +107,7 @@ fn create(pod: &Pod, volume: &Volume, name: String) -> Option<Action> {
         "FailedBinding",
         format!("ephemeral volume {}: create PVC {{name}}: {{error}}", volume.name),
     );
-    Some(Action::create(&claim).on_failure(failed))
+    Some(packed::create(&claim).on_failure(failed))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! ReplicaSet controller: as many pods as the ReplicaSet asks for.
 //!
 //! Also the whole logic of ReplicationControllers, which are read as ReplicaSets (see `replicationcontroller.rs`).
-//! Invariant: at most `BURST` pods are created or deleted per plan; which pods go is `pods::sort_for_deletion`.
+//! Invariant: at most `BURST` pods are created or deleted per plan, and fewer large ones.
+//! `pods::sort_for_deletion` decides which pods go.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use keelson_client::events::reference;
 use keelson_client::{EventType, Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb};
+use keelson_controller::{Action, Budget, Failure, Goal, Note, Plan, Planner, Queue, Verb, packed};
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -122,7 +123,7 @@ impl Sets {
         let status = plan.status.map(|status| {
             let mut updated = set.clone();
             updated.status = Some(status);
-            Action::update_status(&updated)
+            packed::update_status(&updated)
         });
         Plan {
             actions: plan.actions,
@@ -201,7 +202,7 @@ fn replicas_actions(
         };
         let namespace = seen.set.metadata.namespace.as_deref().unwrap_or_default();
         let pod = pods::from_template(template, namespace, seen.owner.clone());
-        let create = Action::create(&pod)
+        let create = packed::create(&pod)
             .on_success(note(
                 seen,
                 EventType::Normal,
@@ -214,7 +215,7 @@ fn replicas_actions(
                 "FailedCreate",
                 "Error creating: {error}",
             ));
-        return vec![create; (wanted - active.len()).min(BURST)];
+        return Budget::default().take(std::iter::repeat_n(create, (wanted - active.len()).min(BURST)));
     }
     let mut ranked = active.to_vec();
     let surplus = (active.len() - wanted).min(BURST);

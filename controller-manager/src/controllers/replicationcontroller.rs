@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue};
+use keelson_controller::{Failure, Goal, Plan, Planner, Queue, packed};
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -101,7 +101,7 @@ fn reconcile(
         .map(|status| {
             let mut updated = controller.clone();
             updated.status = Some(status);
-            Action::update_status(&updated)
+            packed::update_status(&updated)
         });
     Plan {
         actions: decided.actions,

@@ -18,7 +18,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, D
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, packed};
 use keelson_rules::selector;
 use parking_lot::Mutex;
 
@@ -173,7 +173,7 @@ fn reconcile(seen: &Observed, now: Now) -> Vec<Plan> {
         let mut updated = set.clone();
         updated.status.get_or_insert_default().collision_count =
             Some(owner.collisions.unwrap_or(0).saturating_add(1));
-        Action::update_status(&updated)
+        packed::update_status(&updated)
     };
     let current = history::current(&owner, &spec.template, seen.revisions, seen.any_revision);
     current.plans(seen.refusals, count_collision, |revision| {
@@ -218,14 +218,13 @@ fn plan_pods(
             .on_success(Note::normal(set, "SuccessfulDelete", "Deleted pod: {name}"))
             .on_failure(Note::warning(set, "FailedDelete", "Error deleting: {error}"))
     }));
-    let creations = create.iter().take(BURST).map(|node| {
-        let action = Action::create(&placement::pod_for(set, spec, node, latest.hash()))
-            .on_success(Note::normal(set, "SuccessfulCreate", "Created pod: {name}"))
-            .on_failure(Note::warning(set, "FailedCreate", "Error creating: {error}"));
-        vec![action]
-    });
+    create.truncate(BURST);
     let mut plans = vec![deletions];
-    plans.extend(refusals.separate(creations.collect()));
+    plans.extend(refusals.separate_within_budget(&create, |node| {
+        packed::create(&placement::pod_for(set, spec, node, latest.hash()))
+            .on_success(Note::normal(set, "SuccessfulCreate", "Created pod: {name}"))
+            .on_failure(Note::warning(set, "FailedCreate", "Error creating: {error}"))
+    }));
     plans
 }
 
@@ -409,7 +408,7 @@ fn plan_status(
     if seen.set.status.as_ref() != Some(&status) {
         let mut changed = seen.set.clone();
         changed.status = Some(status);
-        plan.status = Some(Action::update_status(&changed));
+        plan.status = Some(packed::update_status(&changed));
     }
     plan
 }

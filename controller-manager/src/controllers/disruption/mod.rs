@@ -16,7 +16,7 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Note, Plan, Queue};
+use keelson_controller::{Note, Plan, Queue, packed};
 use keelson_rules::selector;
 use parking_lot::Mutex;
 
@@ -167,7 +167,7 @@ fn reconcile(
     if budget.status.as_ref() != Some(&status) {
         let mut updated = budget.clone();
         updated.status = Some(status);
-        plan.status = Some(Action::update_status(&updated));
+        plan.status = Some(packed::update_status(&updated));
     }
     plan
 }

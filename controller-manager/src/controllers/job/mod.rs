@@ -23,7 +23,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue};
+use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue, packed};
 use keelson_rules::selector;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -224,7 +224,7 @@ fn reconcile(
         };
         plan.status = Some(Action {
             on_success: event,
-            ..Action::update_status(&updated)
+            ..packed::update_status(&updated)
         });
     }
     plans.push(plan);

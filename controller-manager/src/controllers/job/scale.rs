@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::Pod;
-use keelson_controller::{Action, Note, Plan};
+use keelson_controller::{Action, Budget, Note, Plan, packed};
 
 use super::pod::{self, Failures, index_of, is_indexed, is_tracked};
 use super::tally::Tally;
@@ -39,9 +39,10 @@ pub(super) fn step(
     if let Some(delay) = delay.filter(|_| spec.backoff_limit_per_index.is_none()) {
         plans.push(Plan::after(delay));
     } else if !is_indexed(spec) {
-        plans.push(Plan::of(vec![create(job, &pod::build(job, spec)); missing]));
+        let creations = std::iter::repeat_n(create(job, &pod::build(job, spec)), missing);
+        plans.push(Plan::of(Budget::default().take(creations)));
     } else {
-        let (mut creations, mut waiting) = (Vec::new(), Plan::nothing());
+        let (mut due, mut waiting) = (Vec::new(), Plan::nothing());
         for index in pending_indexes(spec, tally, &occupying, missing) {
             let last = tally.awaiting_retry.get(&index);
             let failures = last
@@ -49,10 +50,11 @@ pub(super) fn step(
                 .unwrap_or_default();
             match last.and_then(|last| backoff::after(last, failures.total(), now)) {
                 Some(delay) => waiting.again_after(delay),
-                None => creations.push(vec![create(job, &pod::build_indexed(job, spec, index, failures))]),
+                None => due.push((index, failures)),
             }
         }
-        plans.extend(refusals.separate(creations));
+        let build = |&(index, failures): &_| create(job, &pod::build_indexed(job, spec, index, failures));
+        plans.extend(refusals.separate_within_budget(&due, build));
         plans.push(waiting);
     }
     plans
@@ -115,7 +117,7 @@ fn pending_indexes(spec: &JobSpec, tally: &Tally, occupying: &[&CachedPod], coun
 }
 
 fn create(job: &Job, pod: &Pod) -> Action {
-    Action::create(pod)
+    packed::create(pod)
         .on_success(Note::normal(job, "SuccessfulCreate", "Created pod: {name}"))
         .on_failure(Note::warning(job, "FailedCreate", "Error creating: {error}"))
 }

@@ -2,13 +2,14 @@
 
 mod release;
 
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Failure, Note, Now, Plan, Planner, Queue, Verb};
+use keelson_controller::{Action, Budget, Failure, Note, Now, Plan, Planner, Queue, Verb, packed};
 use keelson_rules::devices::{self, ClaimName};
 use serde_json::json;
 
@@ -82,11 +83,13 @@ impl Planner for PodClaims {
         let mut plan = generate(pod, &owned, |name| templates.get(&namespace, name));
         // A pod created with a nodeName bypasses the scheduler, which normally reserves its claims.
         if is_bound {
-            let named = devices::pod_claims(pod)
-                .iter()
-                .filter_map(|entry| claims.get(&namespace, entry.resource_claim_name.as_ref()?));
-            plan.actions
-                .extend(named.chain(owned).filter_map(|claim| reserve(&claim, pod)));
+            let entries = devices::pod_claims(pod).iter();
+            let names: BTreeSet<_> = entries
+                .filter_map(|entry| entry.resource_claim_name.as_ref())
+                .collect();
+            let named = names.into_iter().filter_map(|name| claims.get(&namespace, name));
+            let reservations = named.chain(owned).filter_map(|claim| reserve(&claim, pod));
+            plan.actions.extend(Budget::default().take(reservations));
         }
         independent(plan)
     }
@@ -106,20 +109,24 @@ fn generate(
     owned: &[Arc<ResourceClaim>],
     template: impl Fn(&str) -> Option<Arc<ResourceClaimTemplate>>,
 ) -> Plan {
-    let (mut plan, mut statuses) = (Plan::nothing(), Vec::new());
+    let (mut plan, mut statuses, mut budget) = (Plan::nothing(), Vec::new(), Budget::default());
+    let names: HashSet<&str> = owned
+        .iter()
+        .filter_map(|claim| claim.metadata.name.as_deref())
+        .collect();
+    // Of several claims for one entry, the first counts.
+    let by_entry: HashMap<_, _> = owned
+        .iter()
+        .rev()
+        .map(|claim| (pod_claim_name(claim), claim))
+        .collect();
     for entry in devices::pod_claims(pod) {
         let Some(template_name) = &entry.resource_claim_template_name else {
             continue;
         };
         match devices::claim_name(pod, entry) {
             ClaimName::NotNeeded => continue,
-            ClaimName::Known(name)
-                if owned
-                    .iter()
-                    .any(|claim| claim.metadata.name.as_deref() == Some(name)) =>
-            {
-                continue;
-            }
+            ClaimName::Known(name) if names.contains(name) => continue,
             _ => {}
         }
         let failure = |why: &str| {
@@ -129,15 +136,12 @@ fn generate(
                 format!("PodResourceClaim {}: {why}", entry.name),
             )
         };
-        if let Some(claim) = owned
-            .iter()
-            .find(|claim| pod_claim_name(claim) == Some(&entry.name))
-        {
+        if let Some(claim) = by_entry.get(&Some(&entry.name)) {
             statuses.push(json!({"name": entry.name, "resourceClaimName": claim.metadata.name}));
         } else if let Some(template) = template(template_name) {
-            plan.actions.push(
-                Action::create(&from_template(pod, &entry.name, &template)).on_failure(failure("{error}")),
-            );
+            let create =
+                || packed::create(&from_template(pod, &entry.name, &template)).on_failure(failure("{error}"));
+            plan.actions.extend(budget.take(std::iter::once_with(create)));
         } else {
             plan.note(failure(&format!(
                 "resource claim template {template_name:?} not found"
@@ -182,7 +186,7 @@ fn reserve(claim: &ResourceClaim, pod: &Pod) -> Option<Action> {
         pod.metadata.name.as_ref()?,
         pod.metadata.uid.as_ref()?,
     )
-    .then(|| Action::update_status(&updated))
+    .then(|| packed::update_status(&updated))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Builds the pod and the claims of an ordinal.
 
+use std::collections::HashSet;
+
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
@@ -49,11 +51,11 @@ pub(super) fn pod(
     pod_spec.subdomain.clone_from(&spec.service_name);
     let templates = spec.volume_claim_templates.as_deref().unwrap_or_default();
     let mut volumes: Vec<Volume> = pod_spec.volumes.take().unwrap_or_default();
-    volumes.retain(|volume| {
-        !templates
-            .iter()
-            .any(|t| t.metadata.name.as_ref() == Some(&volume.name))
-    });
+    let claimed: HashSet<&String> = templates
+        .iter()
+        .filter_map(|t| t.metadata.name.as_ref())
+        .collect();
+    volumes.retain(|volume| !claimed.contains(&volume.name));
     volumes.splice(
         0..0,
         templates.iter().map(|template| Volume {
@@ -100,19 +102,18 @@ pub(super) fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, or
     )
 }
 
-/// The claims of an ordinal.
-pub(super) fn claims(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32) -> Vec<PersistentVolumeClaim> {
-    let templates = spec.volume_claim_templates.as_deref().unwrap_or_default();
-    templates
-        .iter()
-        .map(|template| {
-            let mut claim = template.clone();
-            claim.metadata.name = Some(claim_name(set, template, ordinal));
-            claim.metadata.namespace.clone_from(&set.metadata.namespace);
-            let labels = claim.metadata.labels.get_or_insert_default();
-            labels.extend(spec.selector.match_labels.clone().unwrap_or_default());
-            claim.status = None;
-            claim
-        })
-        .collect()
+/// The claim of a template for an ordinal.
+pub(super) fn claim(
+    set: &StatefulSet,
+    spec: &StatefulSetSpec,
+    template: &PersistentVolumeClaim,
+    ordinal: i32,
+) -> PersistentVolumeClaim {
+    let mut claim = template.clone();
+    claim.metadata.name = Some(claim_name(set, template, ordinal));
+    claim.metadata.namespace.clone_from(&set.metadata.namespace);
+    let labels = claim.metadata.labels.get_or_insert_default();
+    labels.extend(spec.selector.match_labels.clone().unwrap_or_default());
+    claim.status = None;
+    claim
 }

@@ -16,7 +16,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpe
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb};
+use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb, packed};
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -175,7 +175,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
         let mut updated = set.clone();
         updated.status.get_or_insert_default().collision_count =
             Some(owner.collisions.unwrap_or(0).saturating_add(1));
-        Action::update_status(&updated)
+        packed::update_status(&updated)
     };
     let current = history::current(&owner, &spec.template, seen.revisions, seen.any_revision);
     current.plans(seen.refusals, count_collision, |update| {
@@ -325,7 +325,7 @@ fn plan_status(
     if set.status.as_ref() != Some(&status) {
         let mut updated = set.clone();
         updated.status = Some(status);
-        plan.status = Some(Action::update_status(&updated));
+        plan.status = Some(packed::update_status(&updated));
     }
     plan
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use keelson_controller::{Action, Note};
+use keelson_controller::{Action, Note, packed};
 
 use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
@@ -20,7 +20,7 @@ pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) 
         let updated = with_owner((seen.claim)(&name)?.as_ref(), wanted, seen.set, pod)?;
         let action = with_events(
             seen.set,
-            Action::update(&updated),
+            packed::update(&updated),
             "update",
             &format!("Claim {name}"),
         );

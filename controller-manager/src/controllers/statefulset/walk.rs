@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use keelson_controller::{Action, Plan, Report};
+use keelson_controller::{Action, Budget, Plan, Report, packed};
 
 use super::{
     Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
@@ -42,6 +42,7 @@ pub(super) fn step(
         now,
         in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
         awaits_name: false,
+        budget: Budget::default(),
         creations: Vec::new(),
         updates: Vec::new(),
         deletions: Vec::new(),
@@ -67,6 +68,8 @@ struct Walk<'a> {
     in_order: bool,
     /// A wanted pod cannot be created until a terminating pod with its name and another owner is gone.
     awaits_name: bool,
+    /// Bounds `creations`.
+    budget: Budget,
     /// The missing claims of each ordinal, and then its pod.
     creations: Vec<Vec<Action>>,
     /// Changes of the claims' owners and of the pods' labels.
@@ -85,6 +88,7 @@ impl Walk<'_> {
             if (self.in_order && !is_done)
                 || (self.awaits_name && ends_batch)
                 || self.creations.len() + self.deletions.len() >= BURST
+                || self.budget.is_spent()
             {
                 return;
             }
@@ -165,19 +169,19 @@ impl Walk<'_> {
         is_available
     }
 
-    fn missing_claims(&self, ordinal: i32) -> Vec<Action> {
-        let set = self.seen.set;
-        let create = |claim: PersistentVolumeClaim| {
-            let name = claim.metadata.name.as_deref().unwrap_or_default();
-            (self.seen.claim)(name).is_none().then(|| {
+    /// As many as the budget allows.
+    fn missing_claims(&mut self, ordinal: i32) -> Vec<Action> {
+        let (seen, spec, set) = (self.seen, self.spec, self.seen.set);
+        let create = |template: &PersistentVolumeClaim| {
+            let name = identity::claim_name(set, template, ordinal);
+            (seen.claim)(&name).is_none().then(|| {
+                let claim = identity::claim(set, spec, template, ordinal);
                 let what = format!("Claim {name} Pod {}", identity::pod_name(set, ordinal));
-                with_events(set, Action::create(&claim).tolerating(&[409]), "create", &what)
+                with_events(set, packed::create(&claim).tolerating(&[409]), "create", &what)
             })
         };
-        identity::claims(set, self.spec, ordinal)
-            .into_iter()
-            .filter_map(create)
-            .collect()
+        let templates = spec.volume_claim_templates.iter().flatten();
+        self.budget.take(templates.filter_map(create))
     }
 
     fn create(&mut self, ordinal: i32, start: i32) {
@@ -187,7 +191,7 @@ impl Walk<'_> {
         if let Some(other) = (self.seen.any_pod)(&name) {
             self.awaits_name |= is_terminating(&other);
             self.wait(format!("pod {name} exists and does not belong to this set"));
-        } else {
+        } else if !self.budget.is_spent() {
             let (template, revision) = if self.is_of_current(ordinal, start) {
                 (&self.revisions.current_template, &self.revisions.current)
             } else {
@@ -196,7 +200,7 @@ impl Walk<'_> {
             let pod = identity::pod(set, spec, template, ordinal, revision);
             chain.push(with_events(
                 set,
-                Action::create(&pod),
+                self.budget.charge(packed::create(&pod)),
                 "create",
                 &format!("Pod {name}"),
             ));
