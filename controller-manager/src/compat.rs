@@ -49,7 +49,7 @@ pub fn address(pod: &Pod, family: &str) -> Option<String> {
 /// Resolves a Service port's target in a pod; `None` if the pod has no port of that name.
 #[deprecated(since = "0.4.0")]
 pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
-    backend::target_port(port, &cached(pod))
+    backend::NamedPorts::of(&cached(pod)).resolve(port)
 }
 
 /// The pod's hostname, if its subdomain is the Service.

@@ -17,6 +17,7 @@ use kube::Api;
 use parking_lot::Mutex;
 
 use crate::context::Context;
+use crate::controllers::endpointslice::backend::{NamedPorts, PortGroups};
 use crate::controllers::endpointslice::{self, HEADLESS, backend};
 use crate::limits::ENDPOINTS_ADDRESSES_MAX;
 use crate::pod_cache::CachedPod;
@@ -229,25 +230,7 @@ fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> Vec<EndpointSubset
         .filter_map(with_ip)
         .collect();
     backends.sort_by(|a, b| (&a.0, &a.1.identity.uid).cmp(&(&b.0, &b.1.identity.uid)));
-    // Positions in `backends`, first by port and then with the ports that they share.
-    let mut by_port: BTreeMap<_, (EndpointPort, Vec<usize>)> = BTreeMap::new();
-    for (position, (_, pod)) in backends.iter().enumerate() {
-        for port in ports_of(service, pod) {
-            by_port
-                .entry((port.name.clone(), port.port))
-                .or_insert((port, Vec::new()))
-                .1
-                .push(position);
-        }
-    }
-    let mut groups: BTreeMap<Vec<usize>, Option<Vec<EndpointPort>>> = BTreeMap::new();
-    for (port, positions) in by_port.into_values() {
-        groups
-            .entry(positions)
-            .or_default()
-            .get_or_insert_default()
-            .push(port);
-    }
+    let mut groups = by_shared_ports(service, backends.iter().map(|(_, pod)| *pod));
     if !has_ports && endpointslice::is_headless(service) && !backends.is_empty() {
         groups.insert((0..backends.len()).collect(), None);
     }
@@ -271,7 +254,36 @@ fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> Vec<EndpointSubset
     groups.into_iter().map(subset).collect()
 }
 
-fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
+/// The ports that the same pods serve, by the positions of those pods.
+fn by_shared_ports<'a>(
+    service: &Service,
+    pods: impl Iterator<Item = &'a CachedPod>,
+) -> BTreeMap<Vec<usize>, Option<Vec<EndpointPort>>> {
+    // The EndpointSlice controller reports the pods that are left out.
+    let groups = Vec::from_iter(PortGroups::of(service, pods).groups);
+    let mut by_port: BTreeMap<_, (EndpointPort, Vec<usize>)> = BTreeMap::new();
+    for (group, (named, _)) in groups.iter().enumerate() {
+        for port in ports_of(service, named) {
+            let key = (port.name.clone(), port.port);
+            by_port.entry(key).or_insert((port, Vec::new())).1.push(group);
+        }
+    }
+    let mut by_groups: BTreeMap<Vec<usize>, Vec<EndpointPort>> = BTreeMap::new();
+    for (port, serving) in by_port.into_values() {
+        by_groups.entry(serving).or_default().push(port);
+    }
+    let with_pods = |(serving, ports): (Vec<usize>, Vec<EndpointPort>)| {
+        let mut positions: Vec<usize> = serving
+            .iter()
+            .flat_map(|&group| groups[group].1.clone())
+            .collect();
+        positions.sort_unstable();
+        (positions, Some(ports))
+    };
+    by_groups.into_iter().map(with_pods).collect()
+}
+
+fn ports_of(service: &Service, named: &NamedPorts) -> Vec<EndpointPort> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
     let mut resolved: Vec<EndpointPort> = ports
         .into_iter()
@@ -279,7 +291,7 @@ fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
         .filter_map(|port| {
             Some(EndpointPort {
                 name: port.name.clone().filter(|name| !name.is_empty()),
-                port: backend::target_port(port, pod)?,
+                port: named.resolve(port)?,
                 protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
                 app_protocol: port.app_protocol.clone(),
             })

@@ -3,7 +3,8 @@
 //! Each port and address family gets one slice of at most 1000 addresses, ready ones first. Ports with the same
 //! addresses share a slice. Leader election locks and Endpoints with the skip-mirror label are not mirrored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ const NOT_COPIED: [&str; 2] = [
 ];
 /// The most addresses that regrouping by port may produce.
 const REGROUPED_ADDRESSES_MAX: usize = 10 * MIRRORED_ADDRESSES_MAX;
+/// The number of slices with the same endpoints that a further one may be joined with.
+const MERGE_CANDIDATES_MAX: usize = 100;
 /// Index of mirrored slices by the key of their Endpoints.
 const INDEX: &str = "mirrored";
 
@@ -93,35 +96,48 @@ fn is_mirrored(endpoints: &Endpoints, service: Option<&Service>) -> bool {
 }
 
 /// The writes that turn the existing slices into those of `endpoints`.
-fn reconcile(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>) -> Vec<Plan> {
-    let mut changes = Changes::default();
-    for wanted in endpoints.map(slices_of).unwrap_or_default() {
-        // An empty list of ports is stored as null.
-        let found = existing.iter().position(|slice| {
-            slice.metadata.deletion_timestamp.is_none()
-                && slice.address_type == wanted.address_type
-                && slice.ports.iter().flatten().eq(wanted.ports.iter().flatten())
-        });
-        let Some(slice) = found.map(|at| existing.swap_remove(at)) else {
-            changes.created.push(wanted);
+fn reconcile(endpoints: Option<&Endpoints>, existing: Vec<Arc<EndpointSlice>>) -> Vec<Plan> {
+    let (mut changes, mut stored) = (Changes::default(), BTreeMap::new());
+    for slice in existing {
+        match stored.entry(family_and_ports(&slice)) {
+            Entry::Vacant(entry) if slice.metadata.deletion_timestamp.is_none() => _ = entry.insert(slice),
+            _ => changes.obsolete.push(slice),
+        }
+    }
+    let metadata = endpoints.map(slice_metadata).unwrap_or_default();
+    for mut wanted in endpoints.map(slices_of).unwrap_or_default() {
+        let addresses = wanted.endpoints.take().unwrap_or_default();
+        let Some(slice) = stored.remove(&family_and_ports(&wanted)) else {
+            changes.create(addresses, || EndpointSlice {
+                metadata: metadata.clone(),
+                ..wanted
+            });
             continue;
         };
-        let same = slice.endpoints == wanted.endpoints
-            && slice.metadata.labels == wanted.metadata.labels
-            && slice.metadata.annotations == wanted.metadata.annotations;
+        let same = slice.endpoints.as_ref() == Some(&addresses)
+            && slice.metadata.labels == metadata.labels
+            && slice.metadata.annotations == metadata.annotations;
         if !same {
-            let mut updated = EndpointSlice::clone(&slice);
-            updated.endpoints = wanted.endpoints;
-            updated.metadata.labels = wanted.metadata.labels;
-            updated.metadata.annotations = wanted.metadata.annotations;
-            changes.updated.push(updated);
+            changes.update(addresses, || {
+                let mut updated = EndpointSlice::clone(&slice);
+                updated.metadata.labels.clone_from(&metadata.labels);
+                updated.metadata.annotations.clone_from(&metadata.annotations);
+                updated
+            });
         }
         changes.kept.push(slice);
     }
-    changes.obsolete = existing;
+    changes.obsolete.extend(stored.into_values());
     changes.into_plans(endpoints.map(|endpoints| &endpoints.metadata))
 }
 
+/// An empty list of ports is stored as null.
+fn family_and_ports(slice: &EndpointSlice) -> (String, Vec<PortKey>) {
+    let ports = slice.ports.iter().flatten().map(port_key);
+    (slice.address_type.clone(), ports.collect())
+}
+
+/// The wanted slices without their metadata, which is the same in all of them.
 fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut slices = Vec::new();
     for (ports, subsets) in split_shared_ports(by_ports(endpoints)) {
@@ -133,7 +149,11 @@ fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
             let known = families.iter().position(|slice| slice.address_type == family);
             let at = known.unwrap_or_else(|| {
-                families.push(empty(endpoints, family, Some(ports.clone())));
+                families.push(EndpointSlice {
+                    address_type: family.to_owned(),
+                    ports: Some(ports.clone()),
+                    ..EndpointSlice::default()
+                });
                 families.len() - 1
             });
             let list = families[at].endpoints.get_or_insert_default();
@@ -159,7 +179,9 @@ fn by_ports(endpoints: &Endpoints) -> Vec<Vec<&EndpointSubset>> {
     groups
 }
 
-fn port_key(port: &EndpointPort) -> ([Option<String>; 3], Option<i32>) {
+type PortKey = ([Option<String>; 3], Option<i32>);
+
+fn port_key(port: &EndpointPort) -> PortKey {
     (
         [&port.name, &port.protocol, &port.app_protocol].map(Clone::clone),
         port.port,
@@ -241,20 +263,23 @@ fn distinct_addresses<'a>(subsets: &[&'a EndpointSubset]) -> Vec<(IpAddr, &'a En
 /// Joins slices that have the same endpoints. Port names must stay unique within a slice.
 fn merge_ports(slices: Vec<EndpointSlice>) -> Vec<EndpointSlice> {
     let mut merged: Vec<EndpointSlice> = Vec::new();
+    // For each list of endpoints, the positions in `merged` with their port names.
+    let mut candidates: HashMap<String, Vec<(usize, BTreeSet<Option<String>>)>> = HashMap::new();
     for slice in slices {
-        let names: BTreeSet<_> = slice.ports.iter().flatten().map(|port| &port.name).collect();
-        let found = merged.iter().position(|other| {
-            other.endpoints == slice.endpoints
-                && !other
-                    .ports
-                    .iter()
-                    .flatten()
-                    .any(|port| names.contains(&port.name))
-        });
-        if let Some(at) = found {
-            let ports = merged[at].ports.get_or_insert_default();
+        let names: BTreeSet<_> = slice
+            .ports
+            .iter()
+            .flatten()
+            .map(|port| port.name.clone())
+            .collect();
+        let key = serde_json::to_string(&slice.endpoints).expect("API types have only string keys");
+        let same = candidates.entry(key).or_default();
+        if let Some((at, taken)) = same.iter_mut().find(|(_, taken)| taken.is_disjoint(&names)) {
+            taken.extend(names);
+            let ports = merged[*at].ports.get_or_insert_default();
             ports.extend(slice.ports.into_iter().flatten());
         } else {
+            same.extend((same.len() < MERGE_CANDIDATES_MAX).then_some((merged.len(), names)));
             merged.push(slice);
         }
     }
@@ -285,7 +310,7 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     }
 }
 
-fn empty(endpoints: &Endpoints, family: &str, ports: Option<Vec<EndpointPort>>) -> EndpointSlice {
+fn slice_metadata(endpoints: &Endpoints) -> ObjectMeta {
     let meta = &endpoints.metadata;
     let name = meta.name.clone().unwrap_or_default();
     let mut labels = meta.labels.clone().unwrap_or_default();
@@ -293,18 +318,13 @@ fn empty(endpoints: &Endpoints, family: &str, ports: Option<Vec<EndpointPort>>) 
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
     let mut annotations = meta.annotations.clone().unwrap_or_default();
     annotations.retain(|name, _| !NOT_COPIED.contains(&name.as_str()));
-    EndpointSlice {
-        metadata: ObjectMeta {
-            generate_name: Some(format!("{name}-")),
-            namespace: meta.namespace.clone(),
-            labels: Some(labels),
-            annotations: Some(annotations).filter(|annotations| !annotations.is_empty()),
-            owner_references: Some(vec![owner::reference(endpoints)]),
-            ..ObjectMeta::default()
-        },
-        address_type: family.to_owned(),
-        ports,
-        ..EndpointSlice::default()
+    ObjectMeta {
+        generate_name: Some(format!("{name}-")),
+        namespace: meta.namespace.clone(),
+        labels: Some(labels),
+        annotations: Some(annotations).filter(|annotations| !annotations.is_empty()),
+        owner_references: Some(vec![owner::reference(endpoints)]),
+        ..ObjectMeta::default()
     }
 }
 
@@ -320,6 +340,15 @@ mod tests {
             "subsets": subsets,
         }))
         .unwrap()
+    }
+
+    /// The slices as they are created.
+    fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
+        let actions = crate::testing::merged(reconcile(Some(endpoints), Vec::new())).actions;
+        actions
+            .into_iter()
+            .map(|action| crate::testing::object(action.body))
+            .collect()
     }
 
     fn two_families() -> Endpoints {
@@ -420,7 +449,7 @@ mod tests {
         let many: Vec<Value> = (0..=MIRRORED_ADDRESSES_MAX)
             .map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}))
             .collect();
-        let slices = slices_of(&endpoints(json!([
+        let slices = super::slices_of(&endpoints(json!([
             {"addresses": many, "ports": [{"port": 1}]},
             {"addresses": [{"ip": "10.1.0.1"}], "ports": [{"port": 1}]},
         ])));

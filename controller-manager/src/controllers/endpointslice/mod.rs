@@ -20,6 +20,7 @@ use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Failure, Note, Now, Plan, Planner, Queue};
 use keelson_rules::selector;
 
+use self::backend::{NamedPorts, PortGroups};
 use self::writes::Changes;
 #[expect(deprecated, reason = "the earlier path")]
 pub use crate::compat::{address, hostname, on_pods, selects, target_port};
@@ -201,13 +202,12 @@ fn reconcile(seen: &Observed) -> Vec<Plan> {
     let (usable, obsolete): (Vec<_>, _) = seen.slices.iter().cloned().partition(|slice| {
         families.contains(&slice.address_type.as_str()) && writes::is_usable(slice, &seen.service.metadata)
     });
-    let mut changes = Changes {
-        obsolete,
-        ..Changes::default()
-    };
+    let (mut changes, mut report) = (Changes::default(), Plan::nothing());
+    changes.obsolete = obsolete;
     for family in families {
         let existing = usable.iter().filter(|slice| slice.address_type == family);
-        fit_family(seen, family, existing.cloned().collect(), &mut changes);
+        let wanted = wanted_endpoints(seen, family, &mut report);
+        fit_family(seen, family, wanted, existing.cloned().collect(), &mut changes);
     }
     let key = Key::of(seen.service);
     let message = format!("Error updating Endpoint Slices for Service {key}: {{error}}");
@@ -216,6 +216,7 @@ fn reconcile(seen: &Observed) -> Vec<Plan> {
     for action in plans.iter_mut().flat_map(|plan| &mut plan.actions) {
         action.on_failure = Some(note.clone());
     }
+    plans.extend((!report.report.notes.is_empty()).then_some(report));
     plans
 }
 
@@ -236,8 +237,13 @@ fn address_types(service: &Service) -> Vec<&'static str> {
 /// Endpoints by the ports they resolve to. Ports as JSON order and compare as a whole.
 type ByPorts = BTreeMap<String, (Vec<EndpointPort>, Vec<Endpoint>)>;
 
-fn fit_family(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>, changes: &mut Changes) {
-    let mut wanted = wanted_endpoints(seen, family);
+fn fit_family(
+    seen: &Observed,
+    family: &str,
+    mut wanted: ByPorts,
+    existing: Vec<Arc<EndpointSlice>>,
+    changes: &mut Changes,
+) {
     if let Some(capacity) = &seen.capacity {
         topology::assign(wanted.values_mut().flat_map(|(_, endpoints)| endpoints), capacity);
     }
@@ -249,9 +255,18 @@ fn fit_family(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>, 
         let key = ports_key(slice.ports.as_deref().unwrap_or_default());
         by_ports.entry(key).or_default().push(slice);
     }
+    let labels = labels_of(seen.service);
     for (key, (ports, endpoints)) in wanted {
         let slices = by_ports.remove(&key).unwrap_or_default();
-        fit_ports(seen.service, family, &ports, endpoints, slices, changes);
+        fit_ports(
+            seen.service,
+            labels.as_ref(),
+            family,
+            &ports,
+            endpoints,
+            slices,
+            changes,
+        );
     }
     changes.obsolete.extend(by_ports.into_values().flatten());
 }
@@ -259,6 +274,7 @@ fn fit_family(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>, 
 /// Fits endpoints of one set of ports into slices: kept in place, then filled up, then new.
 fn fit_ports(
     service: &Service,
+    labels: Option<&selector::Labels>,
     family: &str,
     ports: &[EndpointPort],
     endpoints: Vec<Endpoint>,
@@ -278,7 +294,7 @@ fn fit_ports(
             .iter()
             .filter_map(|e| missing.remove(&identity(e)))
             .collect();
-        let changed = after != before || labels_of(service) != slice.metadata.labels;
+        let changed = after != before || labels != slice.metadata.labels.as_ref();
         kept.push((slice, after, changed));
     }
     let mut missing: Vec<Endpoint> = missing.into_values().collect();
@@ -300,25 +316,21 @@ fn fit_ports(
             continue;
         }
         if changed {
-            let mut updated = slice.as_ref().clone();
-            updated.metadata.labels = labels_of(service);
-            updated.endpoints = Some(endpoints);
-            changes.updated.push(updated);
+            changes.update(endpoints, || {
+                let mut updated = slice.as_ref().clone();
+                updated.metadata.labels = labels.cloned();
+                updated
+            });
         }
         changes.kept.push(slice);
     }
-    let placeholder = empty_left.then(|| new_slice(service, family, ports, Vec::new()));
-    let chunks = missing.chunks(ENDPOINTS_PER_SLICE_MAX);
-    let created = chunks.map(|chunk| new_slice(service, family, ports, chunk.to_vec()));
-    changes.created.extend(created.chain(placeholder));
+    let placeholder = empty_left.then_some(&[][..]);
+    for chunk in missing.chunks(ENDPOINTS_PER_SLICE_MAX).chain(placeholder) {
+        changes.create(chunk.to_vec(), || empty_slice(service, family, ports));
+    }
 }
 
-fn new_slice(
-    service: &Service,
-    family: &str,
-    ports: &[EndpointPort],
-    endpoints: Vec<Endpoint>,
-) -> EndpointSlice {
+fn empty_slice(service: &Service, family: &str, ports: &[EndpointPort]) -> EndpointSlice {
     EndpointSlice {
         metadata: ObjectMeta {
             labels: labels_of(service),
@@ -331,7 +343,7 @@ fn new_slice(
             ..ObjectMeta::default()
         },
         address_type: family.to_owned(),
-        endpoints: Some(endpoints),
+        endpoints: None,
         ports: Some(ports.to_vec()),
     }
 }
@@ -385,23 +397,26 @@ fn identity(endpoint: &Endpoint) -> String {
     format!("{}/{}", uid.unwrap_or_default(), endpoint.addresses.join(","))
 }
 
-fn wanted_endpoints(seen: &Observed, family: &str) -> ByPorts {
+fn wanted_endpoints(seen: &Observed, family: &str, report: &mut Plan) -> ByPorts {
+    let unfinished = seen.pods.iter().filter(|pod| !pods::is_finished(pod));
+    let backends: Vec<_> = unfinished
+        .filter_map(|pod| Some((pod.as_ref(), backend::address(pod, family)?)))
+        .collect();
+    let PortGroups { groups, warning } = PortGroups::of(seen.service, backends.iter().map(|(pod, _)| *pod));
+    report.report.notes.extend(warning);
     let mut wanted = ByPorts::new();
-    for pod in &seen.pods {
-        let Some(address) = backend::address(pod, family).filter(|_| !pods::is_finished(pod)) else {
-            continue;
-        };
-        let ports = ports_of(seen.service, pod);
-        let endpoint = endpoint(seen, pod, address);
-        let entry = wanted
-            .entry(ports_key(&ports))
-            .or_insert_with(|| (ports, Vec::new()));
-        entry.1.push(endpoint);
+    for (named, positions) in groups {
+        let ports = ports_of(seen.service, &named);
+        let members = positions.into_iter().map(|position| &backends[position]);
+        let entry = wanted.entry(ports_key(&ports)).or_insert((ports, Vec::new()));
+        entry
+            .1
+            .extend(members.map(|(pod, address)| endpoint(seen, pod, address.clone())));
     }
     wanted
 }
 
-fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
+fn ports_of(service: &Service, named: &NamedPorts) -> Vec<EndpointPort> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
     ports
         .into_iter()
@@ -409,7 +424,7 @@ fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
         .filter_map(|port| {
             Some(EndpointPort {
                 name: Some(port.name.clone().unwrap_or_default()),
-                port: Some(backend::target_port(port, pod)?),
+                port: Some(named.resolve(port)?),
                 protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
                 app_protocol: port.app_protocol.clone(),
             })

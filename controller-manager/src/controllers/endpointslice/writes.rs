@@ -7,21 +7,52 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use keelson_controller::{Action, Plan};
+use keelson_controller::{Action, Budget, Plan};
+
+/// About what a label, an annotation or a port takes in memory besides its texts, as a field and in a request body.
+const ENTRY_BYTES: usize = 256;
 
 /// What is to become of the slices of one Service.
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The stored slices that stay, whether or not they are updated.
     pub kept: Vec<Arc<EndpointSlice>>,
-    pub updated: Vec<EndpointSlice>,
-    pub created: Vec<EndpointSlice>,
     pub obsolete: Vec<Arc<EndpointSlice>>,
+    updated: Vec<EndpointSlice>,
+    created: Vec<EndpointSlice>,
+    /// The addresses of all slices that are to be written, in this round or a later one.
+    wanted: Vec<String>,
+    budget: Budget,
 }
 
 impl Changes {
+    /// Creates the slice that `build` returns, with these endpoints.
+    pub(crate) fn create(&mut self, endpoints: Vec<Endpoint>, build: impl FnOnce() -> EndpointSlice) {
+        let slice = self.within_budget(endpoints, build);
+        self.created.extend(slice);
+    }
+
+    /// Like [`Self::create`], for a stored slice.
+    pub(crate) fn update(&mut self, endpoints: Vec<Endpoint>, build: impl FnOnce() -> EndpointSlice) {
+        let slice = self.within_budget(endpoints, build);
+        self.updated.extend(slice);
+    }
+
+    fn within_budget(
+        &mut self,
+        endpoints: Vec<Endpoint>,
+        build: impl FnOnce() -> EndpointSlice,
+    ) -> Option<EndpointSlice> {
+        let addresses = endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+        self.wanted.extend(addresses.cloned());
+        let mut slice = (!self.budget.is_spent()).then(build)?;
+        self.budget.spend(repeated_bytes(&slice));
+        slice.endpoints = Some(endpoints);
+        Some(slice)
+    }
+
     /// `owner` is the Service or Endpoints. One that is being deleted gets no new slices.
     pub(crate) fn into_plans(mut self, owner: Option<&ObjectMeta>) -> Vec<Plan> {
         let unplaced = self.unplaced();
@@ -52,12 +83,22 @@ impl Changes {
             return HashSet::new();
         }
         let placed: HashSet<&String> = self.kept.iter().flat_map(|slice| addresses(slice)).collect();
-        let wanted = self.updated.iter().chain(&self.created).flat_map(addresses);
-        wanted
+        self.wanted
+            .iter()
             .filter(|address| !placed.contains(address))
             .cloned()
             .collect()
     }
+}
+
+/// The memory of what each slice repeats of its Service or Endpoints.
+fn repeated_bytes(slice: &EndpointSlice) -> usize {
+    let (meta, ports) = (&slice.metadata, slice.ports.iter().flatten());
+    let entries = meta.labels.iter().chain(&meta.annotations).flatten();
+    let texts = entries
+        .map(|(key, value)| key.len() + value.len())
+        .chain(ports.map(|port| port.name.iter().chain(&port.app_protocol).map(String::len).sum()));
+    texts.map(|bytes| bytes + ENTRY_BYTES).sum()
 }
 
 /// Whether the slice belongs to this very owner, and is not about to go.
