@@ -117,3 +117,27 @@ async fn keeps_scaling_while_its_status_is_refused() {
         assert_eq!(api.next(PUT_SCALE).await["spec"]["replicas"], 5);
     }
 }
+
+#[tokio::test]
+async fn reads_at_most_a_hundred_metrics_and_then_removes_no_pod() {
+    let external =
+        json!({"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "100"}});
+    let mut scaler = scaler("a");
+    scaler["spec"]["metrics"] = json!(vec![json!({"type": "External", "external": external}); 150]);
+    let mut api = run(&[scaler], |request| match request.line.as_str() {
+        GET_SCALE => Some(scale(4)),
+        line => line
+            .contains("external.metrics")
+            .then(|| (200, json!({"items": [{"value": "1"}]}))),
+    });
+    let seen = api.until(|request| request.line.starts_with(PUT_STATUS)).await;
+    assert_eq!(count(&seen, "GET /apis/external.metrics"), 100);
+    let active = &seen.last().unwrap().body["status"]["conditions"][1];
+    assert_eq!(active["status"], "False");
+    assert!(
+        active["message"]
+            .as_str()
+            .unwrap()
+            .contains("only the first 100 metrics")
+    );
+}

@@ -16,6 +16,9 @@ use crate::pod_cache::CachedPod;
 use crate::pods;
 use crate::selector_text::selector_text;
 
+/// The most metrics that are read for one autoscaler. Each can take several requests and a pass over its pods.
+const METRICS_MAX: usize = 100;
+
 /// The state of the scale target.
 pub struct ScaleTarget<'a> {
     pub namespace: &'a str,
@@ -51,12 +54,20 @@ pub async fn all(
         false => Ok(Vec::new()),
     };
     let mut readings = Vec::new();
-    for metric in metrics {
+    for metric in metrics.iter().take(METRICS_MAX) {
         readings.push(Reading::of(
             metric,
             proposal(client, metric, &resources, scale_target).await,
         ));
     }
+    // As after any failed metric, the target can still grow, but not shrink.
+    let unread = metrics.get(METRICS_MAX);
+    readings.extend(unread.map(|metric| {
+        Reading::of(
+            metric,
+            Err(format!("only the first {METRICS_MAX} metrics are read")),
+        )
+    }));
     readings
 }
 
