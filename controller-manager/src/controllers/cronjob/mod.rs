@@ -5,7 +5,7 @@
 
 mod due;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Failure, Note, Plan, Planner, Queue, Verb};
+use keelson_controller::{Action, Failure, Note, Plan, Planner, Queue, Verb, packed};
 use keelson_rules::cron::{self as schedule, CronError};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -146,7 +146,7 @@ fn reconcile(
         start_job(cron, &status, jobs, at, &mut run);
     }
     let with_status = |status| {
-        Action::update_status(&CronJob {
+        packed::update_status(&CronJob {
             status: Some(status),
             ..cron.clone()
         })
@@ -169,8 +169,14 @@ fn name(job: &Job) -> &str {
 fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus {
     let mut status = cron.status.clone().unwrap_or_default();
     let mut active = status.active.take().unwrap_or_default();
+    let by_uid: HashMap<_, _> = jobs.iter().rev().map(|job| (&job.metadata.uid, job)).collect();
+    let deleted: HashSet<String> = plan
+        .actions
+        .iter()
+        .map(|action| action.target.name.clone())
+        .collect();
     active.retain(|reference| {
-        let job = jobs.iter().find(|job| job.metadata.uid == reference.uid);
+        let job = by_uid.get(&reference.uid);
         match job.map(|job| (job, finished(job))) {
             None => {
                 let name = reference.name.as_deref().unwrap_or_default();
@@ -182,9 +188,7 @@ fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus
                 false
             }
             // A Job beyond the history limit is reported by its deletion.
-            Some((job, Some(_))) if plan.actions.iter().any(|action| action.target.name == name(job)) => {
-                false
-            }
+            Some((job, Some(_))) if deleted.contains(name(job)) => false,
             Some((job, Some(condition))) => {
                 let (name, how) = (name(job), &condition.type_);
                 let message = format!("Saw completed job: {name}, condition: {how}");
@@ -194,10 +198,10 @@ fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus
             Some((_, None)) => true,
         }
     });
+    let listed: HashSet<_> = active.iter().map(|reference| reference.uid.clone()).collect();
     for job in jobs {
         let due = own_scheduled_time(cron, job);
-        let listed = active.iter().any(|reference| reference.uid == job.metadata.uid);
-        if finished(job).is_none() && !listed {
+        if finished(job).is_none() && !listed.contains(&job.metadata.uid) {
             if due.is_some() {
                 active.push(reference(job));
             } else {
@@ -292,15 +296,14 @@ fn start_job(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Time
             return plan.note(Note::normal(cron, "JobAlreadyActive", message));
         }
         Some("Replace") => {
-            let replaced = jobs
-                .iter()
-                .filter(|job| active.iter().any(|a| a.uid == job.metadata.uid));
+            let uids: HashSet<_> = active.iter().map(|reference| &reference.uid).collect();
+            let replaced = jobs.iter().filter(|job| uids.contains(&job.metadata.uid));
             plan.actions.extend(replaced.map(|job| deleted(cron, job)));
         }
         _ => {}
     }
     plan.actions.push(
-        Action::create(&job(cron, spec, at))
+        packed::create(&job(cron, spec, at))
             // The Job exists already, and the cache will show it soon.
             .tolerating(&[409])
             .on_success(Note::normal(cron, "SuccessfulCreate", "Created job {name}"))
