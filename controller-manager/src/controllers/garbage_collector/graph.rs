@@ -5,7 +5,7 @@
 //!
 //! Example: a ReplicaSet r owns pods p and q. `remove(r)` returns p and q to be tried.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use crate::discovery::group_of;
@@ -165,19 +165,8 @@ impl Graph {
             (node.owners.clone(), held)
         });
         let (owners_before, (was_foreground, was_orphaning)) = before.unwrap_or_default();
-        for gone in owners_before
-            .iter()
-            .filter(|o| !seen.owners.iter().any(|n| n.uid == o.uid))
-        {
-            self.unlink(&gone.uid, &seen.uid, &mut work);
-        }
-        for owner in &seen.owners {
-            let known = owners_before.iter().find(|o| o.uid == owner.uid);
-            match known {
-                None => self.link(owner, &seen, &mut work),
-                Some(known) if known.blocks && !owner.blocks => self.unblocked(&owner.uid, &mut work),
-                Some(_) => {}
-            }
+        if owners_before != seen.owners {
+            self.relink(&owners_before, &seen, &mut work);
         }
         let node = self.nodes.entry(seen.uid.clone()).or_insert_with(|| {
             Box::new(Node {
@@ -329,6 +318,21 @@ impl Graph {
             .filter(|uid| self.get(uid).is_some_and(is_misdirected))
             .cloned()
             .collect()
+    }
+
+    fn relink(&mut self, before: &[Owner], seen: &Seen, work: &mut Work) {
+        let after: HashSet<&Uid> = seen.owners.iter().map(|owner| &owner.uid).collect();
+        for gone in before.iter().filter(|owner| !after.contains(&owner.uid)) {
+            self.unlink(&gone.uid, &seen.uid, work);
+        }
+        let known: HashMap<&Uid, &Owner> = before.iter().rev().map(|owner| (&owner.uid, owner)).collect();
+        for owner in &seen.owners {
+            match known.get(&owner.uid) {
+                None => self.link(owner, seen, work),
+                Some(known) if known.blocks && !owner.blocks => self.unblocked(&owner.uid, work),
+                Some(_) => {}
+            }
+        }
     }
 
     fn link(&mut self, owner: &Owner, dependent: &Seen, work: &mut Work) {

@@ -1,5 +1,7 @@
 //! Reads an object's metadata live, and makes the writes that rest on that reading.
 
+use std::collections::HashSet;
+
 use http::Method;
 use kube::Client;
 use serde::{Deserialize, Serialize};
@@ -62,6 +64,7 @@ impl LiveMeta {
         path: &str,
         uids: &[String],
     ) -> kube::Result<()> {
+        let uids: HashSet<&String> = uids.iter().collect();
         let kept = Vec::from_iter(
             self.owner_references
                 .iter()
