@@ -118,3 +118,45 @@ async fn deletes_content_whose_server_writes_null_finalizers() {
     let mut api = Mock::new(&[deleted_namespace(), content], &[], |_| None).running(namespace::start);
     api.next("DELETE /apis/example.com/v1/namespaces/n/widgets").await;
 }
+
+/// A widget that names the owner would be deleted once widgets can be listed again.
+#[tokio::test]
+async fn orphaning_waits_for_a_resource_that_cannot_be_listed() {
+    let owner = terminating(map("owner"), &["orphan"]);
+    let objects = [controlled_by(widget("a"), &owner), owner];
+    let mut is_broken = true;
+    let api = Mock::new(&objects, &[], move |request| {
+        is_broken &= request.body["reason"] != "OrphaningDelayed";
+        (is_broken && request.line == "GET /apis/example.com/v1/widgets").then(|| failure(500))
+    });
+    let mut api = api.running(garbage_collector::start);
+    let first = api.until(|request| !request.line.starts_with("GET")).await;
+    assert_eq!(first.last().unwrap().body["reason"], "OrphaningDelayed");
+    let seen = api
+        .until(|request| request.line == format!("PATCH {MAPS}/owner"))
+        .await;
+    assert!(count(&seen, "PATCH /apis/example.com/v1/namespaces/n/widgets/a") > 0);
+}
+
+/// An aggregated server can add a resource without a change of its APIService.
+#[tokio::test]
+async fn collects_a_resource_that_appears_without_an_event() {
+    let mut api = Mock::new(&[map("a")], &[], |_| None).running(garbage_collector::start);
+    api.next("GET /api/v1/configmaps").await;
+    api.set(&controlled_by(widget("w"), &map("gone")));
+    api.next("DELETE /apis/example.com/v1/namespaces/n/widgets/w")
+        .await;
+}
+
+#[tokio::test]
+async fn wrong_reference_to_an_owner_does_not_shield_its_other_dependents() {
+    let objects = [controlled_by(map("a"), &widget("owner")), widget("other")];
+    let api = Mock::new(&objects, &[], |request| {
+        request.line.ends_with("/widgets/owner").then(|| failure(500))
+    });
+    let mut api = api.running(garbage_collector::start);
+    api.next("GET /apis/example.com/v1/namespaces/n/widgets/owner")
+        .await;
+    api.set(&controlled_by(map("b"), &map("owner")));
+    api.next(&format!("DELETE {MAPS}/b")).await;
+}

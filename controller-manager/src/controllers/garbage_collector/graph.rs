@@ -131,6 +131,14 @@ impl Graph {
             .collect()
     }
 
+    /// The owners of a kind that are known only from references.
+    pub(super) fn unseen_of_kind(&self, group: &str, kind: &str) -> Vec<Uid> {
+        let is_unseen =
+            |node: &Node| node.virtual_ && *node.place.kind == *kind && node.place.group() == group;
+        let unseen = self.nodes.iter().filter(|(_, node)| is_unseen(node));
+        unseen.map(|(uid, _)| uid.clone()).collect()
+    }
+
     /// Whether this reference is known to dangle. The UID is not enough, because another reference may have a wrong
     /// name.
     pub fn is_absent(&self, uid: &str, reference: &Place) -> bool {
@@ -350,7 +358,9 @@ impl Graph {
         node.dependents.insert(dependent.uid.clone());
         if node.virtual_ {
             work.delete.push(owner.uid.clone());
-        } else if !node.place.is_named_by(&owner.place(&dependent.place)) {
+        }
+        // The lookup of a virtual owner follows the first reference, which may be the wrong one and fail.
+        if !node.place.is_named_by(&owner.place(&dependent.place)) {
             work.delete.push(dependent.uid.clone());
         }
     }

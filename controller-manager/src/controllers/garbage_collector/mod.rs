@@ -10,6 +10,7 @@ mod tests;
 mod verdict;
 mod watches;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,6 @@ use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::Client;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
 
 use self::graph::{FOREGROUND, Graph, ORPHAN, Place, Uid, Work};
 use self::live::{LiveMeta, LiveOwner};
@@ -42,7 +42,7 @@ pub fn start(context: &Context) {
         resources: RwLock::default(),
         deletions: Queue::default(),
         orphans: Queue::default(),
-        rediscover: Notify::new(),
+        listing: Mutex::default(),
     });
     let own = collector.clone();
     collector
@@ -95,8 +95,8 @@ struct Collector {
     resources: RwLock<Vec<Arc<Resource>>>,
     deletions: Queue<Uid>,
     orphans: Queue<Uid>,
-    /// Notified when `resources` may be incomplete.
-    rediscover: Notify,
+    /// The resources whose list is unfinished, so that the graph may lack some of their objects.
+    listing: Mutex<HashSet<Arc<Resource>>>,
 }
 
 impl Collector {
@@ -117,6 +117,13 @@ impl Collector {
         self.deletions.add(uid);
     }
 
+    /// Owners of this kind that the list lacks are looked up, because they may have gone while it was not served.
+    fn listed(&self, resource: &Resource) {
+        self.listing.lock().remove(resource);
+        let unseen = self.graph.lock().unseen_of_kind(&resource.group, &resource.kind);
+        unseen.into_iter().for_each(|uid| self.deletions.add(uid));
+    }
+
     fn path(&self, place: &Place) -> Option<String> {
         path(&self.resources.read(), place)
     }
@@ -130,7 +137,7 @@ impl Collector {
                     let resource = resource_of(&self.resources.read(), place).cloned();
                     let resource =
                         resource.filter(|resource| path.starts_with(&resource.path(Some(&place.namespace))));
-                    let resource = resource.ok_or_else(|| self.unmapped(place))?;
+                    let resource = resource.ok_or_else(|| unmapped(place))?;
                     self.require_served(&resource, &resource.version, place).await?;
                 }
                 Ok(None)
@@ -239,7 +246,7 @@ impl Collector {
                 return Ok(Some(OwnerState::Gone));
             }
         }
-        let path = self.path(&place).ok_or_else(|| self.unmapped(&place))?;
+        let path = self.path(&place).ok_or_else(|| unmapped(&place))?;
         let Some(live) = self.fetch(&path, &place, &owner.uid).await? else {
             self.graph.lock().note_absent(&owner.uid.as_str().into(), place);
             return Ok(Some(OwnerState::Gone));
@@ -285,28 +292,13 @@ impl Collector {
         };
         match listed.iter().any(|other| other.name == resource.plural) {
             true => Ok(()),
-            false => Err(self.unmapped(place)),
-        }
-    }
-
-    fn unmapped(&self, place: &Place) -> WorkError {
-        self.rediscover.notify_one();
-        WorkError {
-            error: format!("no resource is served for {} {}", place.api_version, place.kind),
-            expected: true,
+            false => Err(unmapped(place)),
         }
     }
 
     fn report_invalid_namespace(&self, uid: &Uid, dependent: &Place, owner: &LiveOwner) {
         let namespace = &dependent.namespace;
-        let object = ObjectReference {
-            api_version: Some(dependent.api_version.to_string()),
-            kind: Some(dependent.kind.to_string()),
-            namespace: (!namespace.is_empty()).then(|| namespace.clone()),
-            name: Some(dependent.name.clone()),
-            uid: Some(uid.to_string()),
-            ..ObjectReference::default()
-        };
+        let object = reference(uid, dependent);
         let message = format!(
             "ownerRef [{}/{}, namespace: {namespace}, name: {}, uid: {}] does not exist in namespace {namespace:?}",
             owner.api_version, owner.kind, owner.name, owner.uid
@@ -332,6 +324,8 @@ impl Collector {
 
     /// Releases every dependent that it can, and the owner only if none is left.
     async fn orphan(&self, uid: &Uid) -> Result<Option<Duration>, WorkError> {
+        // Read before the graph, which has all objects of a resource once its list has finished.
+        let listing = Vec::from_iter(self.listing.lock().iter().cloned());
         let Some(node) = self.graph.lock().get(uid).cloned() else {
             return Ok(None);
         };
@@ -348,6 +342,25 @@ impl Collector {
         let has_new_dependents = |now: &graph::Node| !now.dependents.is_subset(&node.dependents);
         if self.graph.lock().get(uid).is_some_and(has_new_dependents) {
             return Ok(Some(Duration::ZERO));
+        }
+        // A dependent that is listed after its owner has gone would be deleted.
+        let may_depend = |resource: &&Arc<Resource>| resource.namespaced || node.place.namespace.is_empty();
+        if let Some(resource) = listing.iter().find(may_depend) {
+            let error = format!(
+                "waiting for a list of {} in {}, which may have dependents to orphan",
+                resource.plural,
+                resource.api_version()
+            );
+            self.recorder.event_on(
+                reference(uid, &node.place),
+                EventType::Warning,
+                "OrphaningDelayed",
+                error.clone(),
+            );
+            return Err(WorkError {
+                error,
+                expected: true,
+            });
         }
         if let Some(path) = self.path(&node.place)
             && let Some(live) = self.fetch(&path, &node.place, uid).await?
@@ -367,6 +380,24 @@ impl Collector {
                 .await?;
         }
         Ok(())
+    }
+}
+
+fn unmapped(place: &Place) -> WorkError {
+    WorkError {
+        error: format!("no resource is served for {} {}", place.api_version, place.kind),
+        expected: true,
+    }
+}
+
+fn reference(uid: &Uid, place: &Place) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(place.api_version.to_string()),
+        kind: Some(place.kind.to_string()),
+        namespace: (!place.namespace.is_empty()).then(|| place.namespace.clone()),
+        name: Some(place.name.clone()),
+        uid: Some(uid.to_string()),
+        ..ObjectReference::default()
     }
 }
 

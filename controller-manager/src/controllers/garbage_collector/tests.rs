@@ -247,7 +247,7 @@ async fn keeps_a_dependent_whose_absent_owner_is_named_in_an_unserved_version() 
             resources: RwLock::new(vec![Arc::new(served)]),
             deletions: Queue::default(),
             orphans: Queue::default(),
-            rediscover: Notify::new(),
+            listing: Mutex::default(),
         };
         collector.graph.lock().apply(graph::Seen {
             uid: "d".into(),

@@ -1,8 +1,7 @@
 //! Feeds the graph: a metadata-only watch for every resource that can be listed, watched and deleted.
 //!
-//! Discovery is read at startup, and again when a watch reports a change of a CustomResourceDefinition or APIService.
-//! It is repeated after a pause if it may have been incomplete: after such a change, while a group fails, and when a
-//! reference names an unknown kind.
+//! Discovery is read when a watch reports a change of a CustomResourceDefinition or APIService, and also periodically,
+//! because an aggregated server can begin to serve a resource without any event.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -57,9 +56,6 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
     loop {
         match discovery::fetch(&client).await {
             Ok(found) => {
-                if !found.failed.is_empty() {
-                    collector.rediscover.notify_one();
-                }
                 let before = collector.resources.read().clone();
                 let resources = next_resources(&before, found);
                 *collector.resources.write() = resources.clone();
@@ -70,6 +66,7 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                     }
                     let (listed, wait) = tokio::sync::oneshot::channel();
                     synced.push(wait);
+                    collector.listing.lock().insert(resource.clone());
                     let feed = feed(
                         collector.clone(),
                         watch_client.clone(),
@@ -90,6 +87,10 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                 while tasks.len() > watches.len() {
                     tasks.join_next().await;
                 }
+                collector
+                    .listing
+                    .lock()
+                    .retain(|resource| watches.contains_key(resource));
                 forget_removed_kinds(&collector, &before, &resources);
                 let all = futures::future::join_all(synced);
                 if tokio::time::timeout(FIRST_LISTS_WAIT, all).await.is_err() {
@@ -112,21 +113,12 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                 let _ = changed.try_send(());
             }
         }
-        wait_for_next_discovery(&collector, &mut changes).await;
-    }
-}
-
-async fn wait_for_next_discovery(collector: &Collector, changes: &mut mpsc::Receiver<()>) {
-    let repetition = async {
-        tokio::time::sleep(DISCOVERY_PERIOD).await;
-        collector.rediscover.notified().await;
-    };
-    tokio::select! {
-        _ = changes.recv() => {
-            collector.rediscover.notify_one();
+        if tokio::time::timeout(DISCOVERY_PERIOD, changes.recv())
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(DISCOVERY_DELAY).await;
         }
-        () = repetition => {}
     }
 }
 
@@ -188,6 +180,7 @@ async fn feed(
         }
         let object = match event {
             Ok(watcher::Event::Init) => {
+                collector.listing.lock().insert(resource.clone());
                 fresh.clear();
                 // The graph's objects of this kind, to detect deletions after the list.
                 known = collector.graph.lock().of_kind(&api_version, &kind);
@@ -200,6 +193,7 @@ async fn feed(
                     .filter(|uid| fresh.binary_search(uid).is_err());
                 gone.for_each(|uid| collector.unlisted(uid));
                 fresh = Vec::new();
+                collector.listed(&resource);
                 if let Some(listed) = listed.take() {
                     // The receiver may have stopped waiting.
                     let _ = listed.send(());
