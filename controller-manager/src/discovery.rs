@@ -211,7 +211,9 @@ pub async fn fetch(client: &Client) -> Result<Found, kube::Error> {
 }
 
 impl Found {
-    fn add(&mut self, group: Group) {
+    fn add(&mut self, mut group: Group) {
+        // A version whose server is down provides only the resources that no other version has.
+        group.versions.sort_by_key(|version| version.freshness == "Stale");
         let name = group.metadata.name;
         let mut seen: Vec<String> = Vec::new();
         for version in group.versions {
@@ -304,5 +306,16 @@ mod tests {
         );
         assert!(deployments.can(&["list", "delete"]) && !deployments.can(&["watch"]));
         assert_eq!(found.failed, ["apps/v1beta1"]);
+    }
+
+    #[test]
+    fn current_version_wins_over_a_stale_preferred_one() {
+        let version = |name, freshness| serde_json::json!({"version": name, "freshness": freshness, "resources": [{"resource": "widgets"}]});
+        let versions = [version("v2", "Stale"), version("v1", "Current")];
+        let mut found = Found::default();
+        found.add(crate::testing::object(
+            serde_json::json!({"metadata": {"name": "g"}, "versions": versions}),
+        ));
+        assert_eq!(found.resources[0].version, "v1");
     }
 }
