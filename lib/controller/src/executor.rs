@@ -37,6 +37,11 @@ impl Failure {
     fn is_open(&self) -> bool {
         self.code == 0 || self.code >= 500
     }
+
+    /// Whether it was a creation in a namespace that goes away. That ends the plan's actions, but needs no retry.
+    fn is_final(&self) -> bool {
+        self.verb == Verb::Create && self.namespace_terminating
+    }
 }
 
 /// Executes the plans of one controller.
@@ -116,6 +121,9 @@ impl Executor {
                 break;
             }
         }
+        if outcome.as_ref().is_err_and(Failure::is_final) {
+            outcome = Ok(());
+        }
         if let Some(status) = plan.status {
             let (write, told) = Box::pin(self.act(&status)).await;
             writes.extend(write);
@@ -174,8 +182,7 @@ impl Executor {
                 (write, Ok(()))
             }
             Err(failure) if action.tolerated.contains(&failure.code) => (None, Ok(())),
-            // Nothing can be created in a namespace that goes away; its content goes too.
-            Err(failure) if action.verb == Verb::Create && failure.namespace_terminating => (None, Ok(())),
+            Err(failure) if failure.is_final() => (None, Err(failure)),
             Err(failure) => {
                 if let Some(note) = &action.on_failure {
                     self.tell(note, &action.target.name, &failure.message);
