@@ -104,27 +104,28 @@ pub fn owner_key<K: Dependent>(object: &K, kind: &str) -> Option<Key> {
     ))
 }
 
-/// Each new or relabelled object without a controller queues those who may adopt it.
+/// An object without a controller queues those who may adopt it when it appears, and when it goes or is taken: they
+/// may have counted on it.
 pub fn on_orphans<K: Object + Dependent>(
     informer: &Informer<K>,
     queue: &Queue<Key>,
     adopters: impl Fn(&K) -> Vec<Key> + Send + Sync + 'static,
 ) {
-    let queue = queue.clone();
-    informer.on(move |event| {
-        let object = match event {
-            Event::Added(object) => object,
-            Event::Modified { old, new } if adoptable_now(old.as_ref(), new.as_ref()) => new,
-            _ => return,
-        };
-        if object.controller().is_none() {
-            adopters(object.as_ref())
+    on_change(informer, queue, move |event| match event {
+        Event::Modified { old, new } if is_equally_adoptable(old.as_ref(), new.as_ref()) => Vec::new(),
+        event => {
+            let (before, after) = before_and_after(event);
+            let orphans = before
                 .into_iter()
-                .for_each(|key| queue.add(key));
+                .chain(after)
+                .filter(|object| object.controller().is_none());
+            orphans.flat_map(|orphan| adopters(orphan)).collect()
         }
     });
 }
 
-fn adoptable_now<K: Dependent>(old: &K, new: &K) -> bool {
-    old.labels() != new.labels() || old.controller() != new.controller()
+fn is_equally_adoptable<K: Dependent>(old: &K, new: &K) -> bool {
+    old.labels() == new.labels()
+        && old.controller() == new.controller()
+        && old.metadata().deletion_timestamp == new.metadata().deletion_timestamp
 }
