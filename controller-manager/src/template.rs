@@ -1,5 +1,7 @@
 //! Compares pod templates by meaning, so that a different spelling or a new API default starts no rollout.
 
+use std::cell::LazyCell;
+
 use k8s_openapi::api::core::v1::PodSpec;
 use keelson_rules::quantity::Quantity;
 use serde_json::{Value, json};
@@ -7,15 +9,18 @@ use serde_json::{Value, json};
 /// Fields that hold quantities, directly or in a map.
 const QUANTITIES: [&str; 5] = ["requests", "limits", "overhead", "sizeLimit", "divisor"];
 
-/// Whether two pod specs mean the same.
-pub fn same_spec(a: Option<&PodSpec>, b: Option<&PodSpec>) -> bool {
+/// A test of whether other pod specs mean the same as `ours`, which it converts to JSON at most once.
+pub fn same_spec_as(ours: Option<&PodSpec>) -> impl Fn(Option<&PodSpec>) -> bool {
     fn images(spec: Option<&PodSpec>) -> impl Iterator<Item = &Option<String>> {
         spec.into_iter()
             .flat_map(|spec| &spec.containers)
             .map(|container| &container.image)
     }
+    let json = LazyCell::new(move || json!(ours));
     // Most revisions differ in an image, which is cheap to see.
-    a == b || (images(a).eq(images(b)) && same(&json!(a), &json!(b)))
+    move |theirs: Option<&PodSpec>| {
+        theirs == ours || (images(theirs).eq(images(ours)) && same(&json!(theirs), &json))
+    }
 }
 
 /// Whether two JSON templates mean the same.

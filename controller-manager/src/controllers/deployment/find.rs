@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use super::{Sets, spec_of, wanted};
 use crate::controllers::deployment::strategy::max_surge;
+use crate::template::same_spec_as;
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
@@ -33,9 +34,11 @@ pub(super) fn split_new_and_old(deployment: &Deployment, sets: &[Arc<ReplicaSet>
     let mut sorted = sets.to_vec();
     sorted.sort_by(|a, b| age_order(a).cmp(&age_order(b)));
     let template = &spec_of(deployment).template;
-    let index = sorted
-        .iter()
-        .position(|set| same_template(set.spec.as_ref().and_then(|s| s.template.as_ref()), template));
+    let (metadata, has_same_spec) = (without_hash(template), same_spec_as(template.spec.as_ref()));
+    let index = sorted.iter().position(|set| {
+        let theirs = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+        theirs.is_some_and(|theirs| has_same_spec(theirs.spec.as_ref()) && without_hash(theirs) == metadata)
+    });
     let new = index.map(|index| sorted.remove(index));
     Sets { new, old: sorted }
 }
@@ -48,14 +51,7 @@ fn age_order(set: &ReplicaSet) -> (Option<jiff::Timestamp>, Option<&str>) {
     )
 }
 
-/// Compares templates, ignoring the `pod-template-hash` label.
-fn same_template(theirs: Option<&PodTemplateSpec>, ours: &PodTemplateSpec) -> bool {
-    theirs.is_some_and(|theirs| {
-        crate::template::same_spec(theirs.spec.as_ref(), ours.spec.as_ref())
-            && without_hash(theirs) == without_hash(ours)
-    })
-}
-
+/// A template's metadata without the `pod-template-hash` label.
 fn without_hash(template: &PodTemplateSpec) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
     let mut meta = template.metadata.clone().unwrap_or_default();
     if let Some(labels) = &mut meta.labels {
