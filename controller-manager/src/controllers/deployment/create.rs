@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use keelson_controller::{Action, Note, Plan, Verb};
+use keelson_controller::{Action, Note, Plan, Verb, packed};
 
 use super::find::{self, HASH_LABEL, REVISION};
 use super::status::{self, condition};
@@ -21,7 +21,7 @@ pub(super) fn plan_revision_update(deployment: &Deployment, sets: &Sets, now: Ti
         let mut updated = new.as_ref().clone();
         updated.metadata.annotations = Some(annotations);
         updated.spec.get_or_insert_default().min_ready_seconds = min_ready;
-        return Some(Plan::of(vec![Action::update(&updated)]));
+        return Some(Plan::of(vec![packed::update(&updated)]));
     }
     let mut updated = deployment.clone();
     let mut changed = set_revision(&mut updated, annotations.get(REVISION));
@@ -32,7 +32,7 @@ pub(super) fn plan_revision_update(deployment: &Deployment, sets: &Sets, now: Ti
         status::set(updated.status.get_or_insert_default(), found);
         changed = true;
     }
-    changed.then(|| Plan::of(vec![Action::update_status(&updated)]))
+    changed.then(|| Plan::of(vec![packed::update_status(&updated)]))
 }
 
 /// Creates the new ReplicaSet, sized as the strategy allows, and records it in the deployment.
@@ -43,13 +43,13 @@ pub(super) fn created(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
         let mut updated = deployment.clone();
         let collisions = &mut updated.status.get_or_insert_default().collision_count;
         *collisions = Some(collisions.unwrap_or(0) + 1);
-        return Plan::of(vec![Action::update_status(&updated)]);
+        return Plan::of(vec![packed::update_status(&updated)]);
     }
     let mut set = new_set(deployment, &seen.hash, next_revision(sets));
     let replicas = strategy::new_size(deployment, &sets.old, 0);
     set.spec.get_or_insert_default().replicas = Some(replicas);
     let name = super::name_of(&set).to_owned();
-    let mut create = Action::create(&set).on_failure(Note::warning(
+    let mut create = packed::create(&set).on_failure(Note::warning(
         deployment,
         "ReplicaSetCreateError",
         format!("Failed to create new replica set \"{name}\": {{error}}"),
@@ -66,29 +66,30 @@ pub(super) fn created(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
         let fresh = condition(status::PROGRESSING, "True", "NewReplicaSetCreated", message, now);
         status::set(updated.status.get_or_insert_default(), fresh);
     }
-    let mut plan = Plan::of(vec![create, Action::update_status(&updated)]);
-    plan.status = creation_failure_status(seen, &name, now);
+    let mut plan = Plan::of(vec![create, packed::update_status(&updated)]);
+    plan.status = creation_failure_status(seen, sets, &name, now);
     plan
 }
 
-/// The condition that reports a failure of the previous attempt.
-fn creation_failure_status(seen: &Observed, name: &str, now: Timestamp) -> Option<Action> {
+/// After a failure of the previous attempt, the status with the condition that reports it.
+fn creation_failure_status(seen: &Observed, sets: &Sets, name: &str, now: Timestamp) -> Option<Action> {
     let failure = seen
         .failures
         .iter()
         .find(|f| f.verb == Verb::Create && f.code != 409)?;
-    status::deadline_s(seen.deployment)?;
-    let message = format!("Failed to create new replica set \"{name}\": {}", failure.message);
-    let failed = condition(
-        status::PROGRESSING,
-        "False",
-        "ReplicaSetCreateError",
-        message,
-        now,
-    );
-    let mut updated = seen.deployment.clone();
-    status::set(updated.status.get_or_insert_default(), failed);
-    (updated.status != seen.deployment.status).then(|| Action::update_status(&updated))
+    let mut next = status::calculate_status(seen.deployment, sets, now);
+    if status::deadline_s(seen.deployment).is_some() {
+        let message = format!("Failed to create new replica set \"{name}\": {}", failure.message);
+        let failed = condition(
+            status::PROGRESSING,
+            "False",
+            "ReplicaSetCreateError",
+            message,
+            now,
+        );
+        status::set(&mut next, failed);
+    }
+    status::status_update(seen.deployment, next)
 }
 
 fn next_revision(sets: &Sets) -> i64 {

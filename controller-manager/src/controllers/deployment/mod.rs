@@ -20,7 +20,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue};
+use keelson_controller::{Failure, Goal, Note, Plan, Planner, Queue, packed};
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -181,7 +181,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
         return vec![status::plan_status(deployment, &sets, now)];
     }
     let bookkeeping = match status::paused_condition(deployment, now) {
-        Some(update) => Some(Plan::of(vec![Action::update_status(&update)])),
+        Some(update) => Some(Plan::of(vec![packed::update_status(&update)])),
         None => create::plan_revision_update(deployment, &sets, now),
     };
     let mut writes = bookkeeping.iter().flat_map(|plan| &plan.actions);
@@ -220,7 +220,7 @@ fn selects_all(deployment: &Deployment) -> Plan {
         plan.note(Note::warning(deployment, "SelectingAll", message));
         let mut updated = deployment.clone();
         updated.status.get_or_insert_default().observed_generation = deployment.metadata.generation;
-        plan.status = Some(Action::update_status(&updated));
+        plan.status = Some(packed::update_status(&updated));
     }
     plan
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use keelson_controller::{Action, Note};
+use keelson_controller::{Action, Note, packed};
 
 use super::find::{self, DESIRED, MAX, size_annotations};
 use super::strategy::{is_recreate, max_surge};
@@ -31,7 +31,7 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
     let mut updated = set.clone();
     updated.spec.get_or_insert_default().replicas = Some(to);
     updated.metadata.annotations.get_or_insert_default().extend(sizes);
-    let action = Action::update(&updated);
+    let action = packed::update(&updated);
     if from == to {
         return Some(action);
     }

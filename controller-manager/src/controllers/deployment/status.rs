@@ -6,9 +6,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_controller::{Action, Plan};
+use keelson_controller::{Action, Plan, packed};
 
-use super::strategy::max_unavailable;
+use super::strategy::{is_recreate, max_unavailable};
 use super::{Sets, available, name_of, size, spec_of, total_size, wanted};
 
 pub(super) const PROGRESSING: &str = "Progressing";
@@ -94,13 +94,12 @@ pub(super) fn paused_condition(deployment: &Deployment, now: Timestamp) -> Optio
 }
 
 /// The replica counts and the Available condition.
-fn calculate_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
+pub(super) fn calculate_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
     let all = sets.all();
     let sum = |count: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|set| count(set)).sum::<i32>();
     let some = |number: i32| (number != 0).then_some(number);
     let total_available = sum(&available);
     let replicas = sum(&replicas);
-    let terminating = |set: &ReplicaSet| set.status.as_ref().and_then(|s| s.terminating_replicas);
     let before = deployment.status.clone().unwrap_or_default();
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
@@ -136,6 +135,15 @@ fn calculate_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Dep
     status
 }
 
+/// `None` if the ReplicaSet's controller does not count them. One that was never synced has no pods.
+fn terminating(set: &ReplicaSet) -> Option<i32> {
+    let status = set.status.as_ref();
+    let is_synced = status.is_some_and(|status| status.observed_generation > Some(0));
+    status
+        .and_then(|status| status.terminating_replicas)
+        .or((!is_synced).then_some(0))
+}
+
 fn replicas(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
@@ -154,7 +162,10 @@ pub(super) fn plan_rollout_status(deployment: &Deployment, sets: &Sets, now: Tim
     let mut status = calculate_status(deployment, sets, now);
     let existing = find(deployment, PROGRESSING).cloned();
     let reason = existing.as_ref().and_then(|c| c.reason.as_deref());
-    let settled = status.replicas == status.updated_replicas && reason == Some(NEW_SET_AVAILABLE);
+    // All old pods of a Recreate rollout can go between two syncs. That is its first progress, and starts the deadline.
+    let has_stopped_old_pods =
+        is_recreate(deployment) && deployment.status.as_ref().is_some_and(|s| old_pods(s) > 0);
+    let settled = old_pods(&status) == 0 && reason == Some(NEW_SET_AVAILABLE) && !has_stopped_old_pods;
     match deadline_s(deployment) {
         None => remove(&mut status, PROGRESSING),
         Some(deadline_s) if !settled => {
@@ -174,13 +185,13 @@ pub(super) fn plan_rollout_status(deployment: &Deployment, sets: &Sets, now: Tim
     }
 }
 
-fn status_update(deployment: &Deployment, status: DeploymentStatus) -> Option<Action> {
+pub(super) fn status_update(deployment: &Deployment, status: DeploymentStatus) -> Option<Action> {
     if deployment.status.as_ref() == Some(&status) {
         return None;
     }
     let mut updated = deployment.clone();
     updated.status = Some(status);
-    Some(Action::update_status(&updated))
+    Some(packed::update_status(&updated))
 }
 
 fn progress(
@@ -231,9 +242,12 @@ pub(super) fn is_complete(deployment: &Deployment, status: Option<&DeploymentSta
     })
 }
 
+fn old_pods(status: &DeploymentStatus) -> i32 {
+    status.replicas.unwrap_or(0) - status.updated_replicas.unwrap_or(0)
+}
+
 fn is_progressing(deployment: &Deployment, new: &DeploymentStatus) -> bool {
     let before = deployment.status.clone().unwrap_or_default();
-    let old_pods = |s: &DeploymentStatus| s.replicas.unwrap_or(0) - s.updated_replicas.unwrap_or(0);
     new.updated_replicas.unwrap_or(0) > before.updated_replicas.unwrap_or(0)
         || old_pods(new) < old_pods(&before)
         || new.ready_replicas.unwrap_or(0) > before.ready_replicas.unwrap_or(0)
@@ -245,7 +259,8 @@ fn is_timed_out(status: &DeploymentStatus, deadline_s: i32, now: Timestamp) -> b
         return false;
     };
     match existing.reason.as_deref() {
-        Some(NEW_SET_AVAILABLE) => false,
+        // The deadline of a resumed Deployment counts from the condition that says so, which may not be stored yet.
+        Some(NEW_SET_AVAILABLE | PAUSED) => false,
         Some(TIMED_OUT) => true,
         _ => existing
             .last_update_time

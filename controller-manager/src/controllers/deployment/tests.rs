@@ -388,3 +388,70 @@ fn ignores_a_negative_number_of_replicas_in_an_annotation() {
         None
     );
 }
+
+fn written_status(plans: Vec<Plan>) -> Value {
+    merged(plans).status.unwrap().body["status"].take()
+}
+
+#[test]
+fn time_of_a_pause_does_not_count_while_the_resumed_condition_is_refused() {
+    let mut resumed = deployment(4, "new", "RollingUpdate");
+    resumed.status = crate::testing::object(serde_json::json!({
+        "replicas": 4, "updatedReplicas": 4,
+        "conditions": [{"type": "Progressing", "status": "Unknown", "reason": "DeploymentPaused",
+            "lastUpdateTime": Timestamp::UNIX_EPOCH}],
+    }));
+    let refused = [crate::testing::failure(Verb::Update, "Deployment", 500)];
+    let status = written_status(plans(&resumed, &[set("b", "new", 4, 0, 4, 5)], false, &refused));
+    assert_eq!(status["conditions"][0]["reason"], "DeploymentPaused");
+}
+
+#[test]
+fn replica_set_without_a_status_has_no_terminating_pods() {
+    let mut old = set("a", "old", 4, 4, 4, 5);
+    Arc::make_mut(&mut old)
+        .status
+        .as_mut()
+        .unwrap()
+        .terminating_replicas = Some(2);
+    let mut sets = [old, set("b", "new", 0, 0, 4, 5)];
+    let terminating = |sets: &[Arc<ReplicaSet>]| {
+        let rolling = deployment(4, "new", "RollingUpdate");
+        let plan = status::plan_status(
+            &rolling,
+            &find::split_new_and_old(&rolling, sets),
+            Timestamp::UNIX_EPOCH,
+        );
+        written_status(vec![plan])["terminatingReplicas"].as_i64()
+    };
+    assert_eq!(terminating(&sets), Some(2));
+    // A controller that does not count them has synced this one.
+    Arc::make_mut(&mut sets[1])
+        .status
+        .as_mut()
+        .unwrap()
+        .observed_generation = Some(1);
+    assert_eq!(terminating(&sets), None);
+}
+
+#[test]
+fn status_counts_pods_while_the_new_replica_set_is_refused() {
+    let refused = [crate::testing::failure(Verb::Create, "ReplicaSet", 403)];
+    let (rolling, old) = (
+        deployment(4, "new", "RollingUpdate"),
+        [set("a", "old", 4, 1, 4, 5)],
+    );
+    let status = written_status(plans(&rolling, &old, false, &refused));
+    assert_eq!(status["availableReplicas"], 1);
+    assert_eq!(status["conditions"][1]["reason"], "ReplicaSetCreateError");
+}
+
+#[test]
+fn recreate_is_progressing_when_all_old_pods_stop_at_once() {
+    let mut edited = deployment(4, "new", "Recreate");
+    let available =
+        serde_json::json!({"type": "Progressing", "status": "True", "reason": "NewReplicaSetAvailable"});
+    edited.status = crate::testing::object(serde_json::json!({"replicas": 4, "conditions": [available]}));
+    let status = written_status(plans(&edited, &[set("a", "old", 0, 0, 4, 4)], true, &[]));
+    assert_eq!(status["conditions"][1]["reason"], "ReplicaSetUpdated");
+}
