@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::{ObjectReference, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use keelson_client::Informer;
-use keelson_controller::{Action, Goal, Plan, Verb};
+use keelson_client::{EventType, Informer};
+use keelson_controller::{Action, Goal, Note, Plan, Verb, packed};
 use keelson_rules::selector::Labels;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -76,6 +76,16 @@ pub(crate) fn goal(
     is_missing.then(|| Goal::new(owner.clone(), "ControllerRevision", progress, HashSet::new()))
 }
 
+/// Oldest first. Numbers can be equal after a restore or an adoption.
+fn order(revision: &ControllerRevision) -> (i64, Option<&Time>, Option<&String>) {
+    let meta = &revision.metadata;
+    (
+        revision.revision,
+        meta.creation_timestamp.as_ref(),
+        meta.name.as_ref(),
+    )
+}
+
 fn digest(data: &Value) -> String {
     format!("{:x}", Sha256::digest(data.to_string()))
 }
@@ -114,7 +124,7 @@ fn accept_new_defaults(
     data: &Value,
     digest: &str,
 ) -> Option<Current> {
-    let latest = revisions.iter().max_by_key(|revision| revision.revision)?;
+    let latest = revisions.iter().max_by_key(|revision| order(revision))?;
     if owner.observed_generation? != owner.meta.generation?
         || !template::is_subset(&latest.data.as_ref()?.0, data)
     {
@@ -136,13 +146,13 @@ pub fn current(
     let digest = digest(&data);
     let highest = revisions.iter().map(|r| r.revision).max().unwrap_or(0);
     let equal = revisions.iter().filter(|r| holds(r, &data, &digest));
-    if let Some(found) = equal.max_by_key(|r| r.revision) {
-        if found.revision == highest {
+    if let Some(found) = equal.max_by_key(|r| order(r)) {
+        if revisions.iter().all(|other| order(other) <= order(found)) {
             return Current::Is(found.clone());
         }
         let mut raised = found.as_ref().clone();
         raised.revision = highest.saturating_add(1);
-        return Current::Amend(found.clone(), Box::new(Action::update(&raised)));
+        return Current::Amend(found.clone(), Box::new(packed::update(&raised)));
     }
     if let Some(accepted) = accept_new_defaults(owner, revisions, &data, &digest) {
         return accepted;
@@ -185,7 +195,26 @@ pub fn current(
         data: Some(RawExtension(stored)),
         revision: highest.saturating_add(1),
     };
-    Current::Create(Box::new(Action::create(&revision)))
+    Current::Create(Box::new(
+        packed::create(&revision).on_failure(creation_failure(owner)),
+    ))
+}
+
+/// The owner does nothing else until its revision exists, so it has to say why.
+fn creation_failure(owner: &Owner) -> Note {
+    Note {
+        object: ObjectReference {
+            api_version: Some(owner.reference.api_version.clone()),
+            kind: Some(owner.reference.kind.clone()),
+            namespace: owner.meta.namespace.clone(),
+            name: owner.meta.name.clone(),
+            uid: owner.meta.uid.clone(),
+            ..ObjectReference::default()
+        },
+        type_: EventType::Warning,
+        reason: "FailedCreate",
+        message: "Error creating ControllerRevision {name}: {error}".to_owned(),
+    }
 }
 
 fn patch_of(template: &PodTemplateSpec) -> Value {
@@ -217,7 +246,7 @@ pub fn cleanup(
             !live_hashes.contains(hash(r)) && !keep.contains(&r.metadata.name.as_deref().unwrap_or_default())
         })
         .collect();
-    old.sort_by_key(|r| r.revision);
+    old.sort_by(|a, b| order(a).cmp(&order(b)));
     let surplus = old.len().saturating_sub(limit);
     old.iter()
         .take(surplus)
@@ -379,5 +408,26 @@ mod tests {
     fn long_name_is_cut() {
         let name = created(&"a".repeat(253), &json!({})).metadata.name.unwrap();
         assert_eq!(name.len(), 253);
+    }
+
+    #[test]
+    fn revisions_with_the_same_number_are_ordered_by_name() {
+        let meta = ObjectMeta::default();
+        let owner = Owner {
+            meta: &meta,
+            reference: OwnerReference::default(),
+            collisions: None,
+            observed_generation: None,
+        };
+        let all = [revision(1, "b"), revision(1, "a")];
+        assert!(matches!(
+            current(&owner, &template("b"), &all, |_| None),
+            Current::Is(_)
+        ));
+        assert!(matches!(
+            current(&owner, &template("a"), &all, |_| None),
+            Current::Amend(..)
+        ));
+        assert_eq!(cleanup(&all, &HashSet::new(), &[], Some(1))[0].target.name, "a");
     }
 }
