@@ -3,10 +3,12 @@
 mod autoscaler;
 mod budgets;
 mod collection;
+mod large_objects;
 mod mock;
 mod network;
 mod quota;
 mod volumes;
+mod workloads;
 
 use serde_json::{Value, json};
 
