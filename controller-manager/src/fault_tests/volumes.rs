@@ -43,7 +43,7 @@ async fn attaches_a_shared_volume_although_one_node_is_refused() {
 async fn claim_of_a_half_expanded_volume_gets_the_earlier_capacity() {
     let [mut volume, mut claim] = bound_pair();
     volume["metadata"]["annotations"] = json!({"volume.alpha.kubernetes.io/pre-resize-capacity": "1Gi"});
-    claim["status"] = json!({"phase": "Pending"});
+    (claim["status"], volume["status"]) = (json!({"phase": "Pending"}), json!({"phase": "Bound"}));
     let mut api = Mock::new(&[volume, claim], &[], |_| None).running(persistentvolume_binder::start);
     let updated = api
         .next("PUT /api/v1/namespaces/n/persistentvolumeclaims/c/status")

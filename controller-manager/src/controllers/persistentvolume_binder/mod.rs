@@ -1,13 +1,14 @@
 //! PersistentVolume binder: binds claims to volumes and releases volumes whose claim is gone.
 //!
-//! A binding takes three writes: the volume's `claimRef`, the claim's `volumeName`, the claim's status. When claims compete,
-//! the volume's resourceVersion decides the first. External provisioners create and delete volumes, and the scheduler
-//! chooses for `WaitForFirstConsumer` claims. Recycling is not implemented.
+//! A binding takes four writes: the volume's `claimRef` and status, then the claim's `volumeName` and status. When claims
+//! compete, the volume's resourceVersion decides the first. External provisioners create and delete volumes, and the
+//! scheduler chooses for `WaitForFirstConsumer` claims. Recycling is not implemented.
 
 mod available;
 mod default_class;
 #[cfg(test)]
 mod tests;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use keelson_rules::volumes::{self as matching, BIND_COMPLETED, BOUND_BY_CONTROLL
 use parking_lot::Mutex;
 
 use self::available::Available;
+use self::volume::{phase, reconcile_volume};
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
@@ -33,9 +35,6 @@ const SOURCE: &str = "persistentvolume-controller";
 /// The number of workers.
 const WORKERS: usize = 4;
 
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Names the CSI driver that reclaims an in-tree volume.
-const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 /// The size of a volume's file system while an expansion is unfinished.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 const PROVISIONERS: [&str; 2] = [
@@ -242,7 +241,7 @@ fn reconcile_claim(
                 "ClaimLost",
                 "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
             ),
-            Some(volume) if claim_of(volume).is_none() || is_held_by(volume, claim) => bind(volume, claim),
+            Some(volume) if is_unreserved(volume) || is_held_by(volume, claim) => bind(volume, claim),
             Some(_) => lost(
                 claim,
                 "ClaimMisbound",
@@ -364,6 +363,10 @@ fn request_external_provisioning(claim: &PersistentVolumeClaim, provisioner: &st
     pending(claim, Some(Note::normal(claim, "ExternalProvisioning", text)))
 }
 
+fn is_unreserved(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_none())
+}
+
 /// Whether the volume's `claimRef` has this claim's name and UID.
 fn is_held_by(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -386,6 +389,11 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
         updated.spec.get_or_insert_default().claim_ref = Some(keelson_client::events::reference(claim));
         return Plan::of(vec![Action::update(&updated)]);
     }
+    // Only the phase Bound keeps a volume from being deleted, so no pod may use the claim before that.
+    let protection = phase(volume, "Bound", None);
+    if protection.status.is_some() {
+        return protection;
+    }
     let mut updated = claim.clone();
     let mut changed = annotate(&mut updated.metadata.annotations, BIND_COMPLETED, "yes");
     if volume_of(claim) != volume.metadata.name.as_deref() {
@@ -402,6 +410,8 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
         // A later expansion is reported by the resizer, once the file system has grown.
         if before != Some("Bound") {
             status.capacity = usable_capacity(volume);
+        }
+        if !matches!(before, Some("Bound" | "Lost")) {
             status.current_volume_attributes_class_name =
                 spec.and_then(|spec| spec.volume_attributes_class_name.clone());
         }
@@ -444,6 +454,7 @@ fn unbound_status(claim: &PersistentVolumeClaim, phase: &str) -> Plan {
     status(claim, phase, |status| {
         status.access_modes = None;
         status.capacity = None;
+        status.current_volume_attributes_class_name = None;
     })
 }
 
@@ -459,130 +470,4 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> P
     let note = Note::warning(claim, reason, message);
     plan.status = plan.status.map(|action| action.on_success(note));
     plan
-}
-
-/// Decides on a volume, given the claim that has the name in its `claimRef`.
-fn reconcile_volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Plan {
-    let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    let uid = reference
-        .and_then(|reference| reference.uid.as_deref())
-        .unwrap_or_default();
-    if uid.is_empty() {
-        // Unbound, or pre-bound to a claim that does not exist yet.
-        return phase(volume, "Available", None);
-    }
-    // A recreated claim has the same name but another UID.
-    let claim = claim.filter(|claim| claim.metadata.uid.as_deref() == Some(uid));
-    match claim.map(volume_of) {
-        None => release_unless_claimed(volume, uid),
-        // The claim's plan completes the binding, if it can.
-        Some(None) => claim.map_or_else(Plan::nothing, |claim| report_mode_mismatch(volume, claim)),
-        Some(name) if name == volume.metadata.name.as_deref() => phase(volume, "Bound", None),
-        // The claim is bound to another volume. The provisioner deletes the one that it created for it.
-        Some(_) if has(&volume.metadata.annotations, PROVISIONED_BY) && policy(volume) == "Delete" => {
-            release(volume)
-        }
-        Some(_) => unbind(volume),
-    }
-}
-
-/// Records an event on both if the volume is reserved for a claim of another `volumeMode`.
-fn report_mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
-    let offered = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
-    let mut plan = Plan::nothing();
-    if (offered == Some("Block")) != (wanted == Some("Block")) {
-        let text = format!(
-            "Cannot bind PersistentVolume to requested PersistentVolumeClaim \"{}\" due to incompatible volumeMode.",
-            claim.metadata.name.as_deref().unwrap_or_default()
-        );
-        plan.note(Note::warning(volume, "VolumeMismatch", text));
-        let text = format!(
-            "Cannot bind PersistentVolume \"{}\" to requested PersistentVolumeClaim due to incompatible volumeMode.",
-            volume.metadata.name.as_deref().unwrap_or_default()
-        );
-        plan.note(Note::warning(claim, "VolumeMismatch", text));
-    }
-    plan
-}
-
-fn policy(volume: &PersistentVolume) -> &str {
-    let spec = volume.spec.as_ref();
-    spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref())
-        .unwrap_or("Retain")
-}
-
-fn phase(volume: &PersistentVolume, phase: &str, note: Option<Note>) -> Plan {
-    let before = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    if before == Some(phase) {
-        return Plan::nothing();
-    }
-    let mut updated = volume.clone();
-    let status = updated.status.get_or_insert_default();
-    status.phase = Some(phase.to_owned());
-    status.message = note.as_ref().map(|note| note.message.clone());
-    let mut action = Action::update_status(&updated);
-    action.on_success = note;
-    Plan {
-        status: Some(action),
-        ..Plan::default()
-    }
-}
-
-/// Releases the volume of a deleted claim. The `claimRef` stays, so that no other claim gets the data. A released
-/// volume may be deleted, so the claim's absence is confirmed by a live read.
-fn release_unless_claimed(volume: &PersistentVolume, uid: &str) -> Plan {
-    let Some(key) = claim_of(volume).filter(|key| !key.name.is_empty()) else {
-        return Plan::waiting("the claimRef names no claim");
-    };
-    let mut plan = release(volume);
-    plan.status = plan
-        .status
-        .map(|action| action.if_gone::<PersistentVolumeClaim>(&key, uid));
-    plan
-}
-
-fn release(volume: &PersistentVolume) -> Plan {
-    let now = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    if !matches!(now, Some("Released" | "Failed")) {
-        return phase(volume, "Released", None);
-    }
-    let mut annotations = volume.metadata.annotations.iter().flatten();
-    if annotations.any(|(name, driver)| name == MIGRATED_TO && !driver.is_empty()) {
-        return Plan::nothing();
-    }
-    let name = volume.metadata.name.as_deref().unwrap_or_default();
-    let is_csi = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
-    let failed = match policy(volume) {
-        "Delete" if !is_csi && !has(&volume.metadata.annotations, PROVISIONED_BY) => Note::warning(
-            volume,
-            "VolumeFailedDelete",
-            format!(
-                "error getting deleter volume plugin for volume \"{name}\": no deletable volume plugin matched"
-            ),
-        ),
-        "Recycle" => Note::warning(
-            volume,
-            "VolumeFailedRecycle",
-            "No recycler plugin found for the volume!",
-        ),
-        _ => return Plan::nothing(),
-    };
-    phase(volume, "Failed", Some(failed))
-}
-
-/// Reverts a binding whose claim is bound to another volume.
-fn unbind(volume: &PersistentVolume) -> Plan {
-    let mut updated = volume.clone();
-    let spec = updated.spec.get_or_insert_default();
-    if has(&volume.metadata.annotations, BOUND_BY_CONTROLLER) {
-        spec.claim_ref = None;
-        if let Some(annotations) = &mut updated.metadata.annotations {
-            annotations.remove(BOUND_BY_CONTROLLER);
-        }
-    } else if let Some(reference) = &mut spec.claim_ref {
-        // The user pre-bound it, so it stays reserved for this name.
-        reference.uid = None;
-    }
-    Plan::of(vec![Action::update(&updated)])
 }

@@ -4,6 +4,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_controller::Verb;
 use serde_json::{Value, json};
 
+use super::volume::{MIGRATED_TO, PROVISIONED_BY, release};
 use super::*;
 
 fn volume(name: &str, size: &str, rest: Value) -> Arc<PersistentVolume> {
@@ -108,8 +109,11 @@ fn binding_takes_one_write_per_plan() {
             }
         }
     }
-    assert_eq!(steps, ["Update v", "Update data", "data is Bound", "", ""]);
-    assert_eq!(writes(&reconcile_volume(&other, Some(&one))), "v is Bound");
+    assert_eq!(
+        steps,
+        ["Update v", "v is Bound", "Update data", "data is Bound", ""]
+    );
+    assert_eq!(writes(&reconcile_volume(&other, Some(&one))), "");
     assert_eq!(
         one.status.as_ref().unwrap().capacity.as_ref().unwrap()["storage"].0,
         "5Gi"
@@ -348,5 +352,57 @@ fn reserved_volume_of_another_mode_is_reported() {
     for (mode, expected) in [("Filesystem", ""), ("Block", "VolumeMismatch, VolumeMismatch")] {
         let unbound = claim(json!({"spec": {"volumeMode": mode}}));
         assert_eq!(writes(&reconcile_volume(&reserved, Some(&unbound))), expected);
+    }
+}
+
+fn bound_claim(status: Value) -> PersistentVolumeClaim {
+    let metadata = json!({"annotations": {BIND_COMPLETED: "yes"}});
+    claim(json!({"metadata": metadata, "spec": {"volumeName": "v"}, "status": status}))
+}
+
+#[test]
+fn bound_claim_does_not_take_a_volume_reserved_without_a_namespace() {
+    let reserved = volume("v", "5Gi", json!({"spec": {"claimRef": {"name": "other"}}}));
+    let plan = reconcile_claim(
+        &bound_claim(json!({"phase": "Bound"})),
+        &[reserved],
+        None,
+        None,
+        &[],
+    );
+    assert_eq!(writes(&plan), "data is Lost, ClaimMisbound");
+}
+
+#[test]
+fn only_the_first_binding_sets_the_attributes_class_and_a_loss_clears_it() {
+    let mut held = reference("data", "uid-data");
+    merge(
+        &mut held,
+        json!({"spec": {"volumeAttributesClassName": "fast"}, "status": {"phase": "Bound"}}),
+    );
+    let class = |status: Value, volumes: &[Arc<PersistentVolume>]| {
+        let plan = reconcile_claim(&bound_claim(status), volumes, None, None, &[]);
+        plan.status.unwrap().body["status"]["currentVolumeAttributesClassName"].take()
+    };
+    let volumes = [volume("v", "5Gi", held)];
+    assert_eq!(class(json!({"phase": "Pending"}), &volumes), "fast");
+    assert_eq!(class(json!({"phase": "Lost"}), &volumes), Value::Null);
+    let bound = json!({"phase": "Bound", "currentVolumeAttributesClassName": "fast"});
+    assert_eq!(class(bound, &[]), Value::Null);
+}
+
+#[test]
+fn in_tree_finalizer_stays_only_while_a_plugin_has_to_delete_the_disk() {
+    for (provisioner, policy, expected) in [
+        ("kubernetes.io/aws-ebs", "Delete", "Update v"),
+        ("kubernetes.io/host-path", "Retain", "Update v"),
+        ("kubernetes.io/host-path", "Delete", ""),
+        ("example.com/disk", "Retain", ""),
+    ] {
+        let metadata = json!({"annotations": {PROVISIONED_BY: provisioner},
+            "finalizers": ["kubernetes.io/pv-controller"]});
+        let fields = json!({"metadata": metadata, "spec": {"persistentVolumeReclaimPolicy": policy}});
+        let plan = reconcile_volume(&volume("v", "5Gi", fields), None);
+        assert_eq!(writes(&plan), expected, "{provisioner} {policy}");
     }
 }
