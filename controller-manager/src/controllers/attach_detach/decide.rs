@@ -13,7 +13,7 @@ use keelson_controller::{Action, Note, Plan, Verb};
 use keelson_rules::taints::{self, OUT_OF_SERVICE};
 use serde_json::json;
 
-use super::{names, refusal};
+use super::{brake, names, refusal};
 use crate::clock::{Now, time_left};
 use crate::controllers::node_lifecycle::ready;
 use crate::pod_cache::CachedPod;
@@ -254,7 +254,8 @@ pub fn unmount_wait_left(idle_since: Instant, now: Instant) -> Option<Duration> 
     Some(time_left(UNMOUNT_WAIT, idle_since, now)).filter(|left| !left.is_zero())
 }
 
-/// Whether an unneeded volume can be detached from the node now. If not, the plan waits.
+/// Whether an unneeded volume can be detached from the node now. If not, the plan waits. A forced detach
+/// gets an event, by which the brake finds it.
 pub fn may_detach(
     node: &Node,
     is_it: impl Fn(&String) -> bool,
@@ -262,15 +263,21 @@ pub fn may_detach(
     left: Option<Duration>,
     plan: &mut Plan,
 ) -> bool {
-    if !in_use(node).iter().any(is_it) || is_out_of_service(node) {
+    let used = in_use(node).iter().find(|volume| is_it(volume));
+    let Some(volume) = used.filter(|_| !is_out_of_service(node)) else {
         return true;
-    }
+    };
     match left {
         _ if ready(node) == "True" || !forces => {
             plan.report.waiting = Some("the node still uses the volume".into())
         }
         Some(left) => plan.again_after(left),
-        None => return true,
+        None => {
+            let message =
+                format!("Detaching volume {volume}, which the unready node has not unmounted in time");
+            plan.note(Note::warning(node, brake::FORCED, message));
+            return true;
+        }
     }
     false
 }

@@ -163,18 +163,18 @@ mod tests {
 
     #[test]
     fn detaches_after_the_unmount_or_the_timeout_of_an_unready_node() {
-        for (ready, in_use, seconds, detaches) in [
-            ("True", "", 0, true),
-            ("True", DISK, 999, false),
-            ("Unknown", DISK, 359, false),
-            ("Unknown", DISK, 360, true),
+        for (ready, in_use, seconds, detach) in [
+            ("True", "", 0, &["tell a 0"][..]),
+            ("True", DISK, 999, &[]),
+            ("Unknown", DISK, 359, &[]),
+            ("Unknown", DISK, 360, &["tell a 0", "ForcedDetach"]),
         ] {
             let seen = observed(
                 "ReadWriteOnce",
                 &["b"],
                 Some(node("a", ready, &[in_use], &[DISK])),
             );
-            let expected = &["tell a 0", "FailedAttachVolume"][usize::from(!detaches)..];
+            let expected = [detach, &["FailedAttachVolume"]].concat();
             assert_eq!(after(seconds, &seen, &[]), expected, "{ready} {seconds}");
         }
     }

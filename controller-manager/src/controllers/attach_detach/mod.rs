@@ -4,6 +4,7 @@
 //! resourceVersion that the decision used, so a detach cannot race with a mount. The only in-tree type is iSCSI.
 
 mod aliases;
+mod brake;
 mod decide;
 mod iscsi;
 mod names;
@@ -21,6 +22,7 @@ use keelson_controller::{Failure, Plan, Planner, Queue};
 use keelson_rules::taints;
 use parking_lot::Mutex;
 
+use self::brake::Brake;
 use self::decide::{Attachment, Observed, Wanted};
 use self::users::UsedClaim;
 use super::{node_lifecycle, persistentvolume_binder as binder};
@@ -54,6 +56,7 @@ pub fn start(context: &Context) {
         attachments: context.informer(),
         drivers: context.informer(),
         forces: !context.config.disable_force_detach_on_timeout,
+        brake: Mutex::default(),
         idle: Mutex::default(),
         holders: Mutex::default(),
     };
@@ -99,6 +102,7 @@ struct Attacher {
     attachments: Informer<VolumeAttachment>,
     drivers: Informer<CSIDriver>,
     forces: bool,
+    brake: Mutex<Brake>,
     /// Since when no pod has needed each attachment, by name.
     idle: Mutex<HashMap<String, Instant>>,
     /// The nodes that had each iSCSI volume when it was last planned.
@@ -476,7 +480,7 @@ impl Planner for Attacher {
     }
 
     fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
-        match key.namespace.as_str() {
+        let mut plans = match key.namespace.as_str() {
             iscsi::INDEX => self.plan_iscsi(&key.name, now.monotonic),
             ATTACHMENT_CHANGED => vec![self.record_on_pods(&key.name)],
             NODE => Vec::from_iter(
@@ -486,7 +490,11 @@ impl Planner for Attacher {
             ),
             aliases::INDEX => self.plan_disk(&key.name, now),
             _ => self.plan_volume(&key.name, now),
+        };
+        for plan in &mut plans {
+            self.brake.lock().apply(plan, || self.nodes.list(), now.monotonic);
         }
+        plans
     }
 }
 

@@ -144,7 +144,10 @@ fn detaches_after_unmount() {
         (events(&early).len(), early.retry_after),
         (0, Some(Duration::from_secs(300)))
     );
-    assert_eq!(events(&gone(&silent, 360)), ["tell a 0", "Delete on-a"]);
+    assert_eq!(
+        events(&gone(&silent, 360)),
+        ["tell a 0", "Delete on-a", "ForcedDetach"]
+    );
 
     let lost = |seconds| {
         let mut lost = attachment(&silent, true);
