@@ -77,11 +77,12 @@ fn reconcile(namespace: &str, current: Option<&ConfigMap>, root_ca: &str) -> Pla
         ..ConfigMap::default()
     });
     wanted.data = Some([(DATA.to_owned(), root_ca.to_owned())].into());
-    wanted
-        .metadata
-        .annotations
-        .get_or_insert_default()
-        .insert(DESCRIPTION.to_owned(), DESCRIPTION_TEXT.to_owned());
+    // Another description stays, so that this controller does not fight with whoever writes it.
+    let annotations = wanted.metadata.annotations.get_or_insert_default();
+    let description = annotations.entry(DESCRIPTION.to_owned()).or_default();
+    if description.is_empty() {
+        DESCRIPTION_TEXT.clone_into(description);
+    }
     match current {
         // 404: the namespace went away meanwhile.
         None => Plan::of(vec![Action::create(&wanted).tolerating(&[404, 409])]),
@@ -102,5 +103,15 @@ mod tests {
         let map: ConfigMap = serde_json::from_value(plan.actions[0].body.clone()).unwrap();
         assert!(reconcile("ns", Some(&map), "PEM").actions.is_empty());
         assert_eq!(reconcile("ns", Some(&map), "OTHER").actions[0].verb, Verb::Update);
+    }
+
+    #[test]
+    fn only_an_empty_description_is_replaced() {
+        for (description, writes) in [("", 1), ("another", 0)] {
+            let metadata = serde_json::json!({"annotations": {DESCRIPTION: description}});
+            let map =
+                crate::testing::object(serde_json::json!({"metadata": metadata, "data": {DATA: "PEM"}}));
+            assert_eq!(reconcile("ns", Some(&map), "PEM").actions.len(), writes);
+        }
     }
 }
