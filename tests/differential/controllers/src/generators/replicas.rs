@@ -18,6 +18,10 @@ pub fn deployment(script: &mut Script) {
     object["spec"]["strategy"] = strategy(random);
     object["spec"]["revisionHistoryLimit"] = random.one_of(json!([null, 0, 1]));
     object["spec"]["progressDeadlineSeconds"] = random.pick(&[86_400, 86_400, i32::MAX]).into();
+    // Upstream notices the progress of a Recreate rollout only if its cache shows the old pods' deletions one by one.
+    if object["spec"]["strategy"]["type"] == "Recreate" {
+        object["spec"]["progressDeadlineSeconds"] = i32::MAX.into();
+    }
     object["spec"]["paused"] = random.chance(5).into();
     let recreate = random.chance(30).then(|| Operation::create(KIND, object.clone()));
     script.step(vec![Operation::create(KIND, object)]);

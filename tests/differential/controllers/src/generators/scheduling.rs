@@ -204,7 +204,8 @@ pub fn preemption(script: &mut Script) {
     if script.random.chance(50) {
         let spec =
             json!({"selector": {"matchLabels": {"app": "db"}}, "minAvailable": script.random.pick(&[2, 8])});
-        residents.push(Operation::create(
+        // In the step of its pods, upstream's late cache could give the budget a NoPods event.
+        starts.push(Operation::create(
             "PodDisruptionBudget",
             json!({"metadata": {"name": "db"}, "spec": spec}),
         ));
