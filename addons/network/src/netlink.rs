@@ -26,9 +26,8 @@ use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 use crate::host::Host;
 use crate::paths::Path;
 use crate::plan::{Desired, Link, Tunnel, Via};
-use crate::render::{BRIDGE, PROTOCOL, VXLAN, VXLAN_PORT, WIREGUARD};
+use crate::render::{BRIDGE, PROTOCOL, VXLAN, VXLAN_ID, VXLAN_PORT, WIREGUARD};
 
-const VXLAN_ID: u32 = 75;
 /// Loopback reports an MTU that a veth device does not accept.
 const MTU_MAX: u32 = 65_000;
 /// The metric of the unreachable routes. Any other route to the same range wins.

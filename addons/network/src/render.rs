@@ -21,6 +21,7 @@ pub const TABLE: &str = "keelson-network";
 pub const PROTOCOL: u8 = 75;
 /// Linux's default port, which Flannel also uses. IANA's 4789 stays free for other tunnels.
 pub(crate) const VXLAN_PORT: u16 = 8472;
+pub(crate) const VXLAN_ID: u32 = 75;
 pub(crate) const WIREGUARD: &str = "keelson.wg";
 /// WireGuard's usual port stays free for the host's own VPN.
 pub(crate) const WIREGUARD_PORT: u16 = 8473;
@@ -95,12 +96,14 @@ pub fn masquerade(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
 }
 
 /// Chains to append to [`masquerade`]. They fit TCP segments to the routes between nodes, which needs no ICMP. They
-/// also drop the probes that pods send, and those that the prober has already seen.
+/// also drop the probes that pods send, and those that the prober has already seen. Last, they drop VXLAN frames that
+/// a pod sends to a node, directly or through a Service, because the packet inside could have any source.
 pub(crate) fn path_rules(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
     let ip = keyword(pod_cidr.addr());
     let cluster = cluster_cidrs.iter().filter(|cidr| keyword(cidr.addr()) == ip);
     let cluster = Vec::from_iter(cluster.map(|cidr| cidr.trunc().to_string())).join(", ");
     let probe = format!("udp dport {VXLAN_PORT} @th,64,32 {PROBE_MAGIC:#x}");
+    let frame = format!("udp dport {VXLAN_PORT} @th,96,24 {VXLAN_ID}");
     let [to_others, from_others] = ["daddr", "saddr"].map(|side| {
         format!("{ip} {side} {{ {cluster} }} {ip} {side} != {pod_cidr} tcp option maxseg size set rt mtu")
     });
@@ -119,6 +122,17 @@ pub(crate) fn path_rules(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
   chain probes-out {{
     type filter hook output priority raw; policy accept;
     {probe} notrack
+  }}
+  chain frames-in {{
+    type filter hook input priority filter; policy accept;
+    {frame} iifname "{BRIDGE}" drop
+    {frame} {ip} daddr {pod_cidr} drop
+    {frame} ct status dnat drop
+  }}
+  chain frames-through {{
+    type filter hook forward priority filter; policy accept;
+    {frame} {ip} daddr != {{ {cluster} }} iifname "{BRIDGE}" drop
+    {frame} {ip} daddr != {{ {cluster} }} ct status dnat drop
   }}
 }}
 "#

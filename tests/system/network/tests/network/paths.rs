@@ -1,8 +1,8 @@
 //! Networks that drop pod addresses or large packets.
 
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 
-use crate::bed::{Bed, DUAL_STACK, Node, Pod};
+use crate::bed::{Bed, DUAL_STACK, Node, Pod, host_ips};
 use crate::eventually;
 use crate::netns::carries;
 
@@ -123,4 +123,47 @@ fn a_pods_probes_do_not_leave_its_node() {
     let mut first = [0; 4];
     eventually(true, || listener.recv(&mut first).is_ok());
     assert_eq!(&first, b"else");
+}
+
+/// The header carries the pod network's identifier, so a node would deliver the inner packet with any source address.
+#[test]
+fn pods_cannot_send_into_the_tunnel() {
+    let bed = Bed::new();
+    let _networks = bed.networks(&[DUAL_STACK, "--backend=vxlan"]);
+    let [a, b] = bed.nodes.each_ref().map(|node| node.pod("x", "p"));
+    wait_for_transfers(&a, &b);
+    for node in &bed.nodes {
+        node.netns
+            .sh("nft 'table inet witness { counter ours {}; counter other {}
+            chain in { type filter hook input priority 100
+                udp dport 8472 udp length 16 @th,96,24 75 counter name ours
+                udp dport 8472 udp length 16 @th,96,24 76 counter name other; }
+            chain service { type nat hook prerouting priority -100; udp dport 30000 redirect to 8472; }; }'");
+    }
+    let packets = |counter: &str| -> usize {
+        let of = |node: &Node| {
+            let listed = node
+                .netns
+                .sh(&format!("nft -j list counter inet witness {counter}"));
+            let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+            listed["nftables"][1]["counter"]["packets"].as_u64().unwrap()
+        };
+        bed.nodes.iter().map(of).sum::<u64>().try_into().unwrap()
+    };
+    let gateway = bed.nodes[1]
+        .netns
+        .sh("ip -o -4 address show cni0 | awk -F '[ /]+' '{ print $4 }'");
+    let gateway: IpAddr = gateway.trim().parse().unwrap();
+    let nodes = [host_ips(1), host_ips(2), vec![gateway]].concat();
+    let targets = Vec::from_iter(nodes.into_iter().flat_map(|ip| [(ip, 8472), (ip, 30000)]));
+    let socket = a.netns.enter(|| UdpSocket::bind("[::]:0")).unwrap();
+    for identifier in [75, 76] {
+        for target in &targets {
+            socket
+                .send_to(&[8, 0, 0, 0, 0, 0, identifier, 0], target)
+                .unwrap();
+        }
+    }
+    eventually(targets.len(), || packets("other"));
+    assert_eq!(packets("ours"), 0);
 }
