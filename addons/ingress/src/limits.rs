@@ -90,7 +90,7 @@ pub const COMPRESSIONS_MAX: usize = 128;
 /// The further addresses that a node publishes, and how often it looks for new ones.
 pub(crate) const NODE_ADDRESSES_MAX: usize = 64;
 pub(crate) const NODE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a node compares its published endpoints with the cache, if nothing changes.
+/// How often the routes and the published endpoints are derived from the caches again, if nothing changes.
 pub(crate) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// If more Services that lead to the proxy share an address, every port of it counts as the proxy.
 pub(crate) const SERVICES_PER_ADDRESS_MAX: usize = 64;

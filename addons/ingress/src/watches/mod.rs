@@ -16,12 +16,13 @@ use kube::runtime::watcher;
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::MissedTickBehavior;
 
 use crate::cache::{Cache, Changes};
 use crate::credentials;
 use crate::ingress::compile::Compiler;
 use crate::ingress::tenant::Tenants;
-use crate::limits::UPDATE_INTERVAL_MIN;
+use crate::limits::{SLOW_PASS_INTERVAL, UPDATE_INTERVAL_MIN};
 use crate::program::COMPONENT;
 use crate::routing::backend::service_of;
 use crate::routing::challenges;
@@ -173,8 +174,12 @@ impl Watches {
         tokio::spawn(lanes.run());
         tokio::spawn(gateways::run(self.clone()));
         tokio::spawn(async move {
+            let first_pass = tokio::time::Instant::now() + SLOW_PASS_INTERVAL;
+            let mut slow_pass = tokio::time::interval_at(first_pass, SLOW_PASS_INTERVAL);
+            slow_pass.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
+                    _ = slow_pass.tick() => self.configure(),
                     () = reconfigured.notified() => self.configure(),
                     () = self.table_outdated.notified() => compiler = self.update_routes(compiler).await,
                 }
@@ -183,6 +188,7 @@ impl Watches {
         });
     }
 
+    /// Reads the settings, and has all routes built again from the caches. New routes wake the controller's tasks.
     fn configure(&self) {
         let configuration = Arc::new(Configuration::read(&self.settings(), &self.classes.list()));
         self.ingresses.configure(&configuration.settings);
