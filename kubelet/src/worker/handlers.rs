@@ -1,6 +1,6 @@
 //! Exec, HTTP, TCP and gRPC handlers for lifecycle hooks and probes. Callers set the deadlines.
 
-use super::http_exchange;
+use super::http_exchange::{self, Exchange};
 use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
 use crate::rules::http_get::{self, HOOK_AGENT};
@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Empty};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use rustls_pki_types::ServerName;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -89,7 +90,6 @@ impl Error {
 pub struct HttpAnswer {
     pub status: u16,
     pub body: String,
-    location: Option<String>,
     /// Why the body could not be read to its end or to the limit.
     pub(super) body_error: Option<String>,
 }
@@ -189,13 +189,23 @@ pub(crate) async fn tcp(host: &str, port: u16) -> Result<(), Error> {
         .map_err(|e| Error::Dial(address, e))
 }
 
-/// Requests a URL of the container and follows redirects to the same host.
+/// Requests a URL of the container and reads the reply.
 pub(crate) async fn http_get(
     container: &Container,
     get: &HTTPGetAction,
     ip: &str,
     agent: &str,
 ) -> Result<HttpAnswer, Error> {
+    Ok(read(final_reply(container, get, ip, agent).await?).await)
+}
+
+/// Follows redirects to the same host, and returns the last reply without reading its body.
+pub(super) async fn final_reply(
+    container: &Container,
+    get: &HTTPGetAction,
+    ip: &str,
+    agent: &str,
+) -> Result<Exchange, Error> {
     let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
     let scheme = get.scheme.as_deref().unwrap_or("HTTP");
     let mut target = http_get::target(get.path.as_deref().unwrap_or_default());
@@ -211,26 +221,37 @@ pub(crate) async fn http_get(
     };
     let mut url = Url::parse(&text).map_err(|e| fail(e.into()))?;
     let (mut referer, mut last_location) = (None, String::new());
+    let mut get = Cow::Borrowed(get);
     for _ in 0..REDIRECTS_MAX {
-        let answer = request(&url, &target, get, agent, referer.as_deref())
+        let reply = request(&url, &target, &get, agent, referer.as_deref())
             .await
             .map_err(fail)?;
-        let location = answer
-            .location
-            .as_ref()
-            .filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
-        match location.map(|location| url.join(location)) {
-            Some(Ok(next)) if next.host() == url.host() => {
-                let is_downgrade = url.scheme() == "https" && next.scheme() == "http";
-                referer = (!is_downgrade).then(|| format!("{}{shown}", &url[..Position::BeforePath]));
-                target = next[Position::BeforePath..Position::AfterQuery].to_owned();
-                next[Position::BeforePath..].clone_into(&mut shown);
-                url = next;
-                last_location = answer.location.unwrap_or_default();
-            }
-            Some(Err(error)) => return Err(fail(Error::Location(error))),
-            _ => return Ok(answer),
+        let is_redirect = matches!(reply.0.status().as_u16(), 301..=303 | 307 | 308);
+        let header = reply
+            .0
+            .headers()
+            .get(http::header::LOCATION)
+            .filter(|_| is_redirect);
+        let Some(location) = header.and_then(|value| value.to_str().ok()).map(str::to_owned) else {
+            return Ok(reply);
+        };
+        let next = match url.join(&location) {
+            Ok(next) if next.host() == url.host() => next,
+            // For Go an empty host is another host.
+            Ok(_) | Err(url::ParseError::EmptyHost) => return Ok(reply),
+            Err(error) => return Err(fail(Error::Location(error))),
+        };
+        // As in Go, only a relative redirect keeps the handler's own Host header.
+        if Url::parse(&location).is_ok()
+            && let Some(headers) = &mut get.to_mut().http_headers
+        {
+            headers.retain(|header| !header.name.eq_ignore_ascii_case("host"));
         }
+        let is_downgrade = url.scheme() == "https" && next.scheme() == "http";
+        referer = (!is_downgrade).then(|| format!("{}{shown}", &url[..Position::BeforePath]));
+        target = next[Position::BeforePath..Position::AfterQuery].to_owned();
+        next[Position::BeforePath..].clone_into(&mut shown);
+        (url, last_location) = (next, location);
     }
     Err(Error::Get {
         url: last_location,
@@ -244,7 +265,7 @@ async fn request(
     get: &HTTPGetAction,
     agent: &str,
     referer: Option<&str>,
-) -> Result<HttpAnswer, Error> {
+) -> Result<Exchange, Error> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = join(host, url.port_or_known_default().unwrap_or_default());
     let mut request = http::Request::get(target);
@@ -258,7 +279,7 @@ async fn request(
     // Hooks have no timeout, so only keepalive notices a peer that has vanished.
     keelson_base::socket::long_lived(&stream);
     if url.scheme() != "https" {
-        return read(http_exchange::over_http1(stream, request).await).await;
+        return check_reply(http_exchange::over_http1(stream, request).await);
     }
     let name = ServerName::try_from(host.to_owned())?;
     // As upstream, only probes offer HTTP/2.
@@ -266,9 +287,9 @@ async fn request(
     let stream = connector.connect(name, stream).await.map_err(handshake_error)?;
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let request = http_exchange::for_http2(request)?;
-        return read(http_exchange::over_http2(stream, request).await).await;
+        return check_reply(http_exchange::over_http2(stream, request).await);
     }
-    read(http_exchange::over_http1(stream, request).await).await
+    check_reply(http_exchange::over_http1(stream, request).await)
 }
 
 fn handshake_error(error: std::io::Error) -> Error {
@@ -278,17 +299,22 @@ fn handshake_error(error: std::io::Error) -> Error {
     }
 }
 
-async fn read(exchange: hyper::Result<http_exchange::Exchange>) -> Result<HttpAnswer, Error> {
-    let (answer, _connection) = exchange.map_err(|error| match error.is_incomplete_message() {
+fn check_reply(exchange: hyper::Result<Exchange>) -> Result<Exchange, Error> {
+    let exchange = exchange.map_err(|error| match error.is_incomplete_message() {
         true => Error::Eof,
         false => error.into(),
     })?;
-    let (head, mut body) = answer.into_parts();
-    if let Some(encoding) = head.headers.get(http::header::TRANSFER_ENCODING)
+    if let Some(encoding) = exchange.0.headers().get(http::header::TRANSFER_ENCODING)
         && !encoding.as_bytes().eq_ignore_ascii_case(b"chunked")
     {
         return Err(Error::TransferEncoding(encoding.clone()));
     }
+    Ok(exchange)
+}
+
+/// Reads a reply's body up to the limit.
+pub(super) async fn read((reply, _connection): Exchange) -> HttpAnswer {
+    let (head, mut body) = reply.into_parts();
     let (mut bytes, mut body_error) = (Vec::new(), None);
     while bytes.len() < limits::PROBE_BODY_BYTES_MAX && body_error.is_none() {
         match body.frame().await {
@@ -298,16 +324,11 @@ async fn read(exchange: hyper::Result<http_exchange::Exchange>) -> Result<HttpAn
         }
     }
     bytes.truncate(limits::PROBE_BODY_BYTES_MAX);
-    let location = head
-        .headers
-        .get(http::header::LOCATION)
-        .and_then(|value| value.to_str().ok());
-    Ok(HttpAnswer {
+    HttpAnswer {
         status: head.status.as_u16(),
         body: String::from_utf8_lossy(&bytes).into_owned(),
-        location: location.map(str::to_owned),
         body_error,
-    })
+    }
 }
 
 /// An OS error in the words of Go's net package.
@@ -386,6 +407,7 @@ mod tests {
             let answer = match head.split(' ').nth(1).unwrap() {
                 "/local" => "302 Found\r\nLocation: /failing",
                 "/remote" => "302 Found\r\nLocation: http://other.invalid/",
+                "/hostless" => "302 Found\r\nLocation: https:///",
                 "/loop" => "302 Found\r\nLocation: /loop",
                 "/folded" => "200 OK\r\nPolicy: a;\r\n  b",
                 "/short" => "200 OK\r\nContent-Length: 10",
@@ -405,7 +427,12 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(serve_redirects(listener));
-        for (path, status) in [("/local", Some(500)), ("remote", Some(302)), ("/loop", None)] {
+        for (path, status) in [
+            ("/local", Some(500)),
+            ("remote", Some(302)),
+            ("/hostless", Some(302)),
+            ("/loop", None),
+        ] {
             let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
             let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
             assert_eq!(answer.ok().map(|answer| answer.status), status, "{path}");

@@ -4,10 +4,14 @@ use crate::resources::cri::{self, Cri};
 use crate::rules::runtime::expansion::expand;
 use crate::worker::handlers;
 use k8s_openapi::api::core::v1::{Container, Probe};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A timeout that is noticed this late shows that the kubelet itself did not run.
 const STALL: Duration = Duration::from_secs(1);
+const BODY_TIMEOUT: &str =
+    "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
 
 /// What one probe found.
 pub(super) enum Outcome {
@@ -36,9 +40,19 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
             .collect();
         return exec_once(cri, id, command, timeout_s).await;
     }
+    let (deadline, has_reply) = (Instant::now() + limit, AtomicBool::new(false));
     let attempt = async {
         if let Some(get) = &probe.http_get {
-            return http_once(container, get, ip).await;
+            return match handlers::final_reply(container, get, ip, handlers::PROBE_AGENT).await {
+                Ok(reply) => {
+                    has_reply.store(true, Ordering::Relaxed);
+                    http_outcome(handlers::read(reply).await)
+                }
+                Err(why @ (handlers::Error::PortName(_) | handlers::Error::PortNumber(_))) => {
+                    Outcome::Unknown(why.to_string())
+                }
+                Err(why) => failure(why),
+            };
         }
         if let Some(tcp) = &probe.tcp_socket {
             let host = tcp.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
@@ -60,10 +74,11 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
         }
         Outcome::Unknown("missing probe handler".into())
     };
-    let began = std::time::Instant::now();
-    match tokio::time::timeout(limit, attempt).await {
+    match tokio::time::timeout_at(deadline, attempt).await {
         Ok(outcome) => outcome,
-        Err(_) if began.elapsed() > limit + STALL => Outcome::Unknown("the kubelet was stalled".into()),
+        // As upstream, no error after the reply's headers counts against the container.
+        Err(_) if has_reply.load(Ordering::Relaxed) => Outcome::Unknown(BODY_TIMEOUT.into()),
+        Err(_) if deadline.elapsed() > STALL => Outcome::Unknown("the kubelet was stalled".into()),
         Err(_) => Outcome::Failure(timed_out(container, ip, probe)),
     }
 }
@@ -86,29 +101,18 @@ async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) ->
     }
 }
 
-async fn http_once(
-    container: &Container,
-    get: &k8s_openapi::api::core::v1::HTTPGetAction,
-    ip: &str,
-) -> Outcome {
-    match handlers::http_get(container, get, ip, handlers::PROBE_AGENT).await {
-        Ok(handlers::HttpAnswer {
-            body_error: Some(why),
-            ..
-        }) => Outcome::Unknown(why),
-        Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
-        Ok(answer) if (300..400).contains(&answer.status) => Outcome::Warning(format!(
+fn http_outcome(answer: handlers::HttpAnswer) -> Outcome {
+    match (answer.body_error, answer.status) {
+        (Some(why), _) => Outcome::Unknown(why),
+        (None, 200..300) => Outcome::Success,
+        (None, 300..400) => Outcome::Warning(format!(
             "Probe terminated redirects, Response body: {}",
             answer.body
         )),
-        Ok(answer) => {
-            tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe failed");
-            Outcome::Failure(format!("HTTP probe failed with statuscode: {}", answer.status))
+        (None, status) => {
+            tracing::debug!(status, body = %answer.body, "HTTP probe failed");
+            Outcome::Failure(format!("HTTP probe failed with statuscode: {status}"))
         }
-        Err(why @ (handlers::Error::PortName(_) | handlers::Error::PortNumber(_))) => {
-            Outcome::Unknown(why.to_string())
-        }
-        Err(why) => failure(why),
     }
 }
 
@@ -184,5 +188,39 @@ mod tests {
         };
         assert!(matches!(dial(libc::EMFILE), Outcome::Unknown(_)));
         assert!(matches!(dial(libc::ECONNREFUSED), Outcome::Failure(_)));
+    }
+
+    async fn probe_loopback(probe: serde_json::Value) -> Outcome {
+        let config = crate::settings::RuntimeConfig {
+            socket: "unused".into(),
+            image_socket: None,
+            timeout: Duration::ZERO,
+            cgroup_driver: None,
+        };
+        let cri = Cri::new(
+            &config,
+            crate::resources::metrics::Metrics::new(Default::default()),
+        );
+        let probe = serde_json::from_value(probe).unwrap();
+        once(&cri, &Container::default(), "c", "127.0.0.1", &probe).await
+    }
+
+    #[tokio::test]
+    async fn timeout_while_reading_the_body_is_no_failure() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = server.local_addr().unwrap().port();
+        let answering = tokio::spawn(async move {
+            let (mut stream, _) = server.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
+                .await
+                .unwrap();
+            stream
+        });
+        let outcome = probe_loopback(serde_json::json!({"httpGet": {"port": port}})).await;
+        assert!(matches!(outcome, Outcome::Unknown(why) if why.contains("while reading body")));
+        answering.await.unwrap();
     }
 }
