@@ -10,7 +10,6 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use rustls_pki_types::ServerName;
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use url::{Position, Url};
@@ -283,7 +282,7 @@ async fn request(
     }
     let name = ServerName::try_from(host.to_owned())?;
     // As upstream, only probes offer HTTP/2.
-    let connector = tokio_rustls::TlsConnector::from(unverified(agent != HOOK_AGENT));
+    let connector = tokio_rustls::TlsConnector::from(super::probe_tls::config(agent != HOOK_AGENT));
     let stream = connector.connect(name, stream).await.map_err(handshake_error)?;
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let request = http_exchange::for_http2(request)?;
@@ -339,18 +338,6 @@ fn os_text(error: &std::io::Error) -> String {
         std::io::ErrorKind::TimedOut => "i/o timeout".into(),
         _ => error.to_string(),
     }
-}
-
-/// As upstream, probes do not verify server certificates.
-fn unverified(offers_http2: bool) -> Arc<rustls::ClientConfig> {
-    static CONFIGS: std::sync::LazyLock<[Arc<rustls::ClientConfig>; 2]> = std::sync::LazyLock::new(|| {
-        [vec![], vec![b"h2".to_vec(), b"http/1.1".to_vec()]].map(|protocols| {
-            let mut config = keelson_base::any_server_config(None).expect("it depends on no file");
-            config.alpn_protocols = protocols;
-            Arc::new(config)
-        })
-    });
-    CONFIGS[usize::from(offers_http2)].clone()
 }
 
 /// `grpc.health.v1.Health/Check`.

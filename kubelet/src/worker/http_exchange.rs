@@ -77,8 +77,44 @@ impl<R: AsyncRead + Unpin> AsyncRead for Scanned<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
+        match ready!(Pin::new(&mut self.0).poll_read(context, buffer)) {
+            // Go accepts a TLS stream that ends without `close_notify`. hyper still notices a short body.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+            read => read?,
+        }
         let scanned = self.1.scan(&mut buffer.filled_mut()[start..]);
         Poll::Ready(scanned.map_err(io::Error::other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ends as a TLS stream does when its peer closes the socket without `close_notify`.
+    struct Abrupt;
+
+    impl AsyncRead for Abrupt {
+        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
+        }
+    }
+
+    #[tokio::test]
+    async fn closing_without_close_notify_ends_only_an_unsized_body() {
+        use http_body_util::BodyExt;
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        for (length, is_complete) in [("", true), ("Content-Length: 9\r\n", false)] {
+            let (client, mut server) = tokio::io::duplex(1024);
+            tokio::spawn(async move {
+                server.read_u8().await.unwrap();
+                let reply = format!("HTTP/1.0 200 OK\r\n{length}\r\nok");
+                server.write_all(reply.as_bytes()).await.unwrap();
+            });
+            let (reader, writer) = tokio::io::split(client);
+            let stream = tokio::io::join(reader.chain(Abrupt), writer);
+            let (reply, _driver) = over_http1(stream, Request::default()).await.unwrap();
+            assert_eq!(reply.into_body().collect().await.is_ok(), is_complete, "{length}");
+        }
     }
 }

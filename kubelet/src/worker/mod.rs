@@ -11,6 +11,7 @@ mod host;
 mod http_exchange;
 mod mailbox;
 mod observe;
+mod probe_tls;
 pub(crate) mod probes;
 mod pruning;
 mod reclaim;
