@@ -74,12 +74,21 @@ pub(crate) enum Error {
 impl Error {
     /// Whether the node lacked the means to connect, which says nothing about the container.
     pub(super) fn is_local(&self) -> bool {
-        match self {
-            Self::Get { source, .. } => source.is_local(),
-            Self::Dial(_, error) => matches!(
+        let lacks_resources = |error: &std::io::Error| {
+            matches!(
                 error.raw_os_error(),
                 Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM)
-            ),
+            )
+        };
+        match self {
+            Self::Get { source, .. } => source.is_local(),
+            Self::Dial(_, error) => lacks_resources(error),
+            Self::GrpcConnect(_, error) => {
+                let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
+                causes
+                    .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+                    .any(lacks_resources)
+            }
             _ => false,
         }
     }

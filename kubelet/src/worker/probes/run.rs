@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 /// A timeout that is noticed this late shows that the kubelet itself did not run.
 const STALL: Duration = Duration::from_secs(1);
+const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 const BODY_TIMEOUT: &str =
     "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
 
@@ -68,9 +69,7 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
                 return Outcome::Unknown("invalid port".into());
             };
             let service = grpc.service.as_deref().unwrap_or_default();
-            return handlers::grpc(ip, port, service)
-                .await
-                .map_or_else(failure, |()| Outcome::Success);
+            return grpc_once(ip, port, service, deadline).await;
         }
         Outcome::Unknown("missing probe handler".into())
     };
@@ -98,6 +97,18 @@ async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) ->
             crate::rules::pod::go_duration_s(timeout_s)
         )),
         Err(status) => Outcome::Unknown(cri::describe(&status)),
+    }
+}
+
+/// As upstream, a connection that fails is tried again until the probe's timeout.
+async fn grpc_once(ip: &str, port: u16, service: &str, deadline: Instant) -> Outcome {
+    loop {
+        match handlers::grpc(ip, port, service).await {
+            Err(handlers::Error::GrpcConnect(..)) if Instant::now() + REDIAL_PAUSE < deadline => {
+                tokio::time::sleep(REDIAL_PAUSE).await;
+            }
+            result => return result.map_or_else(failure, |()| Outcome::Success),
+        }
     }
 }
 
@@ -222,5 +233,23 @@ mod tests {
         let outcome = probe_loopback(serde_json::json!({"httpGet": {"port": port}})).await;
         assert!(matches!(outcome, Outcome::Unknown(why) if why.contains("while reading body")));
         answering.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn grpc_probe_dials_again_within_its_timeout() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let late_server = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            socket.listen(1).unwrap().accept().await.is_ok()
+        };
+        let probe = serde_json::json!({"grpc": {"port": port}, "timeoutSeconds": 60});
+        let was_dialed = tokio::select! {
+            biased;
+            accepted = late_server => accepted,
+            _ = probe_loopback(probe) => false,
+        };
+        assert!(was_dialed);
     }
 }
