@@ -1,5 +1,6 @@
 //! Runs the liveness, readiness and startup probes of a pod, one task per probe and container instance.
 
+mod pace;
 pub mod remembered;
 mod run;
 pub mod verdict;
@@ -19,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use verdict::Counter;
+
+const ATTEMPTS_MAX: usize = 3;
 
 /// Which probe of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -237,18 +240,14 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
     }
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut counter = Counter::new(&probe);
+    let (mut counter, mut pace) = (
+        Counter::new(&probe),
+        pace::Pace::new(target.type_, !target.is_urgent),
+    );
     loop {
         ticks.tick().await;
         let started = std::time::Instant::now();
-        let outcome = run::once(
-            &inputs.cri,
-            &target.container,
-            &target.container_id,
-            &target.ip,
-            &probe,
-        )
-        .await;
+        let outcome = attempt(&inputs, &target, &probe).await;
         record_event(&inputs, &target, &outcome);
         let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         let is_unknown = matches!(outcome, Outcome::Unknown(_));
@@ -256,7 +255,11 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
         if success {
             target.results.time(started.elapsed());
         }
-        if let Some(verdict) = counter.count(success, is_unknown) {
+        let verdict = counter.count(success, !pace.counts(success) || is_unknown);
+        if let Some(pause) = pace.pause_after(verdict).filter(|pause| *pause < period) {
+            ticks.reset_after(pause);
+        }
+        if let Some(verdict) = verdict {
             let verdict = Verdict {
                 container_id: target.container_id.clone(),
                 probe: target.type_,
@@ -271,6 +274,26 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
             }
         }
     }
+}
+
+/// As upstream, a probe that could not be made is tried again at once.
+async fn attempt(inputs: &Inputs, target: &Target, probe: &Probe) -> Outcome {
+    let once = || {
+        run::once(
+            &inputs.cri,
+            &target.container,
+            &target.container_id,
+            &target.ip,
+            probe,
+        )
+    };
+    for _ in 1..ATTEMPTS_MAX {
+        match once().await {
+            Outcome::Unknown(_) => {}
+            outcome => return outcome,
+        }
+    }
+    once().await
 }
 
 fn record_event(inputs: &Inputs, target: &Target, outcome: &Outcome) {
