@@ -232,11 +232,11 @@ impl Worker {
     ///
     /// A cancelled create or start call can leave a process in the pod's cgroup that the runtime no longer lists.
     async fn uninterrupted<T: Send + 'static>(
-        &self,
+        &mut self,
         call: impl Future<Output = Result<T, tonic::Status>> + Send + 'static,
     ) -> Result<T, tonic::Status> {
-        self.in_flight
-            .spawn(call)
+        let task = self.in_flight.spawn(call);
+        self.reporting(task)
             .await
             .map_err(|error| tonic::Status::internal(error.to_string()))?
     }

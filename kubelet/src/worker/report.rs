@@ -70,6 +70,8 @@ impl Worker {
                 Progress::Mail => {
                     has_mail = true;
                     if self.take_verdicts() {
+                        // A startup probe that has succeeded lets the other probes begin.
+                        self.probes.reconcile(&self.pod, &self.seen);
                         self.report();
                     }
                 }

@@ -154,7 +154,8 @@ impl Worker {
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
-        let permit = Some(host.turns.start().await).filter(|_| !Volumes::wait_for_others(&self.pod));
+        let permit = self.reporting(host.turns.start()).await;
+        let permit = Some(permit).filter(|_| !Volumes::wait_for_others(&self.pod));
         let began = Instant::now();
         let id = self.create(start, config).await?;
         let (cri, created) = (host.cri.clone(), id.clone());
