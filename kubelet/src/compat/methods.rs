@@ -1,6 +1,8 @@
 //! Methods whose names or signatures changed.
 
 use crate::pods::Pods;
+use crate::resources::shares::Owner;
+use crate::resources::throttle::{StartPermit, Throttle};
 use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
 use crate::resources::{devices, release};
 use crate::rules::eviction::pressure::{Conditions, Pressure, Scope, Shortage};
@@ -13,6 +15,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::server::TlsStream;
 
 impl Pressure {
@@ -86,6 +89,20 @@ impl Host {
             release::Error::Claims(error) => ReleaseError::Claims(error),
             release::Error::Volumes(error) => ReleaseError::Volumes(error.to_string()),
         })
+    }
+}
+
+impl Throttle {
+    #[deprecated(since = "0.6.0")]
+    pub async fn start(&self) -> StartPermit<'_> {
+        self.start_for(Owner::default()).await
+    }
+
+    #[deprecated(since = "0.6.0")]
+    pub async fn removal(&self) -> Option<SemaphorePermit<'_>> {
+        static PERMITS: Semaphore = Semaphore::const_new(crate::settings::limits::REMOVALS_MAX);
+        let _share = self.removal_for(Owner::default()).await;
+        PERMITS.acquire().await.ok()
     }
 }
 

@@ -91,7 +91,11 @@ pub mod eviction {
 
 pub mod garbage {
     use super::*;
-    pub use crate::worker::removal::remove_pod;
+
+    #[deprecated(since = "0.6.0")]
+    pub async fn remove_pod(host: &Host, uid: &str) {
+        crate::worker::removal::remove_pod(host, "", uid).await
+    }
 
     #[deprecated(since = "0.4.0")]
     pub async fn collect(host: Arc<Host>, pods: Arc<Pods>) {

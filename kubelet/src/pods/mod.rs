@@ -259,10 +259,10 @@ impl Pods {
         let uid = pod::uid(pod);
         if !pod::is_static(pod) {
             self.remove(uid);
-            return crate::worker::removal::remove_pod(&self.host, uid).await;
+            return crate::worker::removal::remove_pod(&self.host, pod::namespace(pod), uid).await;
         }
         // The successor may have the same uid, so it starts only when nothing of this pod is left.
-        crate::worker::removal::remove_all_but_logs(&self.host, uid).await;
+        crate::worker::removal::remove_all_but_logs(&self.host, pod::namespace(pod), uid).await;
         let successor = self.remove(uid);
         if successor.as_deref().is_some_and(|new| pod::uid(new) == uid) {
             activity::count(&ACTIVITY.restarted_pods, &[("static", "true")]);

@@ -21,6 +21,7 @@ pub mod objects;
 pub(crate) mod placement;
 pub mod release;
 pub mod runtime_events;
+pub(crate) mod shares;
 pub mod throttle;
 pub(crate) mod units;
 pub mod user_namespaces;

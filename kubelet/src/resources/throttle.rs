@@ -2,9 +2,11 @@
 //!
 //! A removal waits at most `REMOVALS_HELD_LONGEST`, and not at all when more than `REMOVALS_HELD_MAX` are queued.
 
+use super::shares::{Owner, Share, Shares};
 use crate::settings::limits;
+use crate::settings::pools::{self, Pool};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The operations in progress.
@@ -22,10 +24,10 @@ impl Load {
     }
 }
 
-/// The limits of one node. The semaphores are never closed.
+/// The limits of one node.
 pub struct Throttle {
-    starts: Semaphore,
-    removals: Semaphore,
+    starts: Shares,
+    removals: Shares,
     load: watch::Sender<Load>,
 }
 
@@ -34,24 +36,24 @@ pub struct Activity<'a>(&'a watch::Sender<Load>);
 
 /// Permission to create one sandbox or container.
 pub struct StartPermit<'a> {
-    _permit: Option<SemaphorePermit<'a>>,
+    _share: Share,
     _active: Activity<'a>,
 }
 
 impl Throttle {
     pub fn new(starts: usize) -> Self {
         Throttle {
-            starts: Semaphore::new(starts),
-            removals: Semaphore::new(limits::REMOVALS_MAX),
+            starts: Shares::new(Pool::slots("starts", starts)),
+            removals: Shares::new(pools::REMOVALS),
             load: watch::Sender::default(),
         }
     }
 
     /// Waits for a permit to create a sandbox or a container.
-    pub async fn start(&self) -> StartPermit<'_> {
+    pub(crate) async fn start_for(&self, owner: Owner) -> StartPermit<'_> {
         let active = self.stop();
         StartPermit {
-            _permit: self.starts.acquire().await.ok(),
+            _share: self.starts.wait(owner, 1).await,
             _active: active,
         }
     }
@@ -63,14 +65,14 @@ impl Throttle {
     }
 
     /// Waits for a permit to remove something dead.
-    pub async fn removal(&self) -> Option<SemaphorePermit<'_>> {
-        self.removal_within(limits::REMOVALS_HELD_LONGEST).await
+    pub(crate) async fn removal_for(&self, owner: Owner) -> Share {
+        self.removal_within(owner, limits::REMOVALS_HELD_LONGEST).await
     }
 
-    async fn removal_within(&self, longest: Duration) -> Option<SemaphorePermit<'_>> {
+    async fn removal_within(&self, owner: Owner, longest: Duration) -> Share {
         let deadline = Instant::now() + longest;
         let _waiting = Waiting::new(&self.load);
-        let permit = self.removals.acquire().await.ok();
+        let permit = self.removals.wait(owner, 1).await;
         let mut load = self.load.subscribe();
         // The removal also proceeds after a timeout.
         let _ = tokio::time::timeout_at(deadline, load.wait_for(|load| load.lets_remove())).await;
@@ -112,10 +114,10 @@ mod tests {
     #[tokio::test]
     async fn removals_wait_for_starts_and_stops() {
         let throttle = Throttle::new(1);
-        let first = throttle.start().await;
-        let mut second = pin!(throttle.start());
+        let first = throttle.start_for(Owner::default()).await;
+        let mut second = pin!(throttle.start_for(Owner::default()));
         assert!(poll!(&mut second).is_pending());
-        let mut removal = pin!(throttle.removal_within(LONG));
+        let mut removal = pin!(throttle.removal_within(Owner::default(), LONG));
         assert!(poll!(&mut removal).is_pending());
         drop(first);
         assert!(
@@ -135,15 +137,16 @@ mod tests {
     #[tokio::test]
     async fn a_removal_is_held_only_so_long() {
         let throttle = Throttle::new(1);
-        let _start = throttle.start().await;
-        assert!(throttle.removal_within(Duration::ZERO).await.is_some());
+        let _start = throttle.start_for(Owner::default()).await;
+        let removal = throttle.removal_within(Owner::default(), Duration::ZERO);
+        assert!(tokio::time::timeout(LONG, removal).await.is_ok());
     }
 
     #[tokio::test]
     async fn so_many_removals_wait_and_no_more() {
         let throttle = Throttle::new(1);
-        let _start = throttle.start().await;
-        let removal = || Box::pin(throttle.removal_within(LONG));
+        let _start = throttle.start_for(Owner::default()).await;
+        let removal = || Box::pin(throttle.removal_within(Owner::default(), LONG));
         let mut held: Vec<_> = (0..limits::REMOVALS_HELD_MAX).map(|_| removal()).collect();
         for one in &mut held {
             assert!(poll!(one).is_pending());

@@ -27,10 +27,11 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
+use crate::resources::shares::Shares;
 use crate::resources::volumes::csi::Drivers;
 use crate::rules::units::stand_in::StandIn;
 use crate::settings::flags::Flags;
-use crate::settings::{Config, ServerConfig, limits};
+use crate::settings::{Config, ServerConfig, limits, pools};
 use crate::worker::status_sender::StatusSender;
 use access::Access;
 use anyhow::Context;
@@ -76,6 +77,7 @@ pub(crate) struct Server {
     access: Access,
     checks: Checks,
     pages: Pages,
+    streams: Shares,
     answers_log_queries: bool,
     volumes: stats::volumes::Cache,
     summary: parking_lot::Mutex<stats::summary::Summary>,
@@ -106,6 +108,7 @@ pub(crate) async fn listen(
             zpages::flag_values::<Flags>(std::env::args_os()),
             &["/configz", "/healthz", "/metrics"],
         ),
+        streams: Shares::new(pools::STREAMS),
         answers_log_queries: config.added().enable_system_log_query,
         volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
         summary: Default::default(),

@@ -3,6 +3,7 @@
 use super::path::RequestPath;
 use super::{Answer, Server, json, log_query, logs, metrics, streams, system_logs, text, with_type};
 use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::shares::Owner;
 use crate::rules::pod;
 use crate::rules::units::stand_in::StandIn;
 use http::{Method, Request, StatusCode};
@@ -57,7 +58,35 @@ pub(super) async fn measured(
     ACTIVITY.requests.get_or_create(&labels).inc();
     ACTIVITY.requests_in_flight.get_or_create(&labels).inc();
     let _in_flight = InFlight(labels, std::time::Instant::now());
-    route(server, path, request).await
+    match *path.segments() {
+        [
+            "attach" | "containerLogs" | "exec" | "portForward" | "run",
+            namespace,
+            ..,
+        ] => route_stream(server, namespace, path, request).await,
+        _ => route(server, path, request).await,
+    }
+}
+
+/// Holds a share of the streams until the response's body ends. An upgraded connection takes it from the request.
+async fn route_stream(
+    server: Arc<Server>,
+    namespace: &str,
+    path: &RequestPath<'_>,
+    mut request: Request<Incoming>,
+) -> Answer {
+    let share = match server.streams.take(Owner::namespace(namespace), 1) {
+        Ok(share) => Arc::new(share),
+        Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+    };
+    request.extensions_mut().insert(share.clone());
+    let hold = move |error: std::io::Error| {
+        let _held = &share;
+        error
+    };
+    route(server, path, request)
+        .await
+        .map(|body| body.map_err(hold).boxed())
 }
 
 /// Records the end of a request, also of one whose client has gone.

@@ -2,6 +2,7 @@
 
 use super::{Answer, Server, forward, text};
 use crate::resources::cri;
+use crate::resources::shares::Share;
 use crate::rules::pod;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
@@ -256,7 +257,9 @@ async fn proxy(url: &str, mut request: Request<Incoming>) -> Result<Answer, Refu
     *reply.headers_mut() = answer.headers().clone();
     let there = hyper::upgrade::on(&mut answer);
     let here = hyper::upgrade::on(&mut request);
+    let share = request.extensions_mut().remove::<std::sync::Arc<Share>>();
     tokio::spawn(async move {
+        let _share = share;
         if let (Ok(here), Ok(there)) = tokio::join!(here, there) {
             let (mut here, mut there) = (TokioIo::new(here), TokioIo::new(there));
             if let Err(error) = tokio::io::copy_bidirectional(&mut here, &mut there).await {

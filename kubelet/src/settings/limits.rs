@@ -1,9 +1,9 @@
-//! Every bound of the kubelet in one place.
+//! The bounds of the kubelet. `pools` divides those that tenants share.
 
 use std::time::Duration;
 
-/// Pods whose sandboxes or containers are being created at once; the runtime gains nothing from more.
-pub const POD_STARTS_MAX: usize = 8;
+/// Pods whose sandboxes or containers are being created at once. One namespace gets 8; the runtime gains nothing from more.
+pub const POD_STARTS_MAX: usize = 10;
 /// Status patches in flight at once.
 pub const STATUS_PATCHES_MAX: usize = 16;
 /// Image pulls at once (`serializeImagePulls: false`).
@@ -32,7 +32,7 @@ pub const PROBE_BODY_BYTES_MAX: usize = 10 * 1024;
 /// Requests to the kubelet's server served at once.
 pub const SERVER_CONNECTIONS_MAX: usize = 512;
 /// Config maps and secrets watched at once.
-pub const WATCHED_OBJECTS_MAX: usize = 2048;
+pub const WATCHED_OBJECTS_MAX: usize = 8192;
 /// Sizes of emptyDirs and static manifests.
 pub const MANIFEST_BYTES_MAX: u64 = 10 << 20;
 /// The default of `nodeStatusMaxImages`.
@@ -92,12 +92,6 @@ pub(crate) const REFUSAL_BYTES_MAX: usize = 1 << 20;
 
 /// The certificates of all ClusterTrustBundles together.
 pub(crate) const TRUST_BUNDLES_BYTES_MAX: usize = 64 << 20;
-/// `podCertificate` sources on the node, and keys that are generated for them at once.
-pub(crate) const POD_CERTIFICATES_MAX: usize = 2048;
-/// The shares of one pod and of one namespace, so that no tenant can take them all.
-pub(crate) const POD_CERTIFICATES_PER_POD_MAX: usize = 128;
-pub(crate) const POD_CERTIFICATES_PER_NAMESPACE_MAX: usize = 1024;
-pub(crate) const KEY_GENERATIONS_MAX: usize = 2;
 
 /// NUMA nodes under the topology or memory manager, which consider every subset.
 pub(crate) const NUMA_NODES_MAX: usize = 16;

@@ -7,6 +7,7 @@ pub(crate) mod file;
 pub mod flags;
 pub(crate) mod limits;
 pub(crate) mod numa;
+pub(crate) mod pools;
 mod sections;
 pub(crate) mod shutdown_stages;
 pub(crate) mod thresholds;

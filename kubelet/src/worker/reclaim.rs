@@ -3,6 +3,7 @@
 //! The containers are the evidence that the pod has run. They go only once its final status is in the API or on disk.
 
 use super::{Worker, removal};
+use crate::resources::shares::Owner;
 use crate::resources::{cri, final_statuses};
 use crate::rules::plan::{PodEvent, next_phase};
 use crate::rules::pod;
@@ -62,7 +63,7 @@ impl Worker {
         }
         // Many finished pods may be asked at once, but a victim must not queue behind them.
         let _permit = match self.evicted.is_empty() {
-            true => host.turns.removal().await,
+            true => Some(host.turns.removal_for(Owner::of(&self.pod)).await),
             false => None,
         };
         Ok(removal::remove_sandboxes(&host.cri, uid).await?)

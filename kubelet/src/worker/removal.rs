@@ -1,5 +1,6 @@
 //! Removes a pod's sandboxes, containers and logs.
 
+use crate::resources::shares::Owner;
 use crate::resources::{cri, final_statuses};
 use crate::rules::runtime::labels;
 use crate::worker::Host;
@@ -8,14 +9,14 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 /// Removes everything the runtime still has of a pod that is gone, its logs and its recorded status.
-pub async fn remove_pod(host: &Host, uid: &str) {
-    remove_all_but_logs(host, uid).await;
+pub(crate) async fn remove_pod(host: &Host, namespace: &str, uid: &str) {
+    remove_all_but_logs(host, namespace, uid).await;
     remove_pod_logs(host, uid);
 }
 
 /// Leaves the logs to garbage collection, so that a static pod that returns continues its restart count.
-pub(crate) async fn remove_all_but_logs(host: &Host, uid: &str) {
-    let _permit = host.turns.removal().await;
+pub(crate) async fn remove_all_but_logs(host: &Host, namespace: &str, uid: &str) {
+    let _permit = host.turns.removal_for(Owner::namespace(namespace)).await;
     if let Err(status) = remove_sandboxes(&host.cri, uid).await {
         tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
     }

@@ -4,6 +4,7 @@ use super::Worker;
 use super::stop::Target;
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::images;
+use crate::resources::shares::Owner;
 use crate::resources::volumes::Volumes;
 use crate::rules::plan::actions::{Start, Waiting};
 use crate::rules::pod;
@@ -154,7 +155,7 @@ impl Worker {
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
-        let permit = self.reporting(host.turns.start()).await;
+        let permit = self.reporting(host.turns.start_for(Owner::of(&self.pod))).await;
         let permit = Some(permit).filter(|_| !Volumes::wait_for_others(&self.pod));
         let began = Instant::now();
         let id = self.create(start, config).await?;

@@ -3,9 +3,10 @@
 //! Fields of the kubelet that another writer changes are restored. After a deleted pod's final status, the pod is removed.
 
 use crate::resources::activity::ACTIVITY;
+use crate::resources::shares::{Owner, Shares};
 use crate::rules::status::patch;
 use crate::rules::{pod, version};
-use crate::settings::limits;
+use crate::settings::pools;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 const FIELD_MANAGER: &str = "kubelet";
 const RETRY_FIRST: Duration = Duration::from_millis(200);
@@ -115,7 +116,7 @@ pub struct StatusSender {
     client: kube::Client,
     /// By pod uid. Guards bookkeeping only; never held across an await.
     slots: Arc<Mutex<HashMap<String, Slot>>>,
-    permits: Arc<Semaphore>,
+    patches: Shares,
     changes: watch::Sender<()>,
     /// The `drain` tasks.
     tasks: tokio_util::task::TaskTracker,
@@ -143,7 +144,7 @@ impl StatusSender {
             slots: Arc::default(),
             tasks: Default::default(),
             changes: Default::default(),
-            permits: Arc::new(Semaphore::new(limits::STATUS_PATCHES_MAX)),
+            patches: Shares::new(pools::STATUS_PATCHES),
         }
     }
 
@@ -294,7 +295,7 @@ impl StatusSender {
         match &step.what {
             What::Patch(body, status) => {
                 let started = std::time::Instant::now();
-                let _permit = self.permits.acquire().await;
+                let _share = self.patches.wait(Owner::namespace(&step.namespace), 1).await;
                 let params = PatchParams {
                     field_manager: Some(FIELD_MANAGER.into()),
                     ..PatchParams::default()

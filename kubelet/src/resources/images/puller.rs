@@ -8,10 +8,12 @@ use super::providers::Providers;
 use super::{credentials, keyring, name};
 use crate::resources::activity;
 use crate::resources::cri::{self, Cri};
+use crate::resources::shares::{Owner, Shares};
 use crate::rules::plan::backoff::{self, Backoff};
 use crate::rules::pod;
 use crate::rules::runtime::security::ImageUser;
 use crate::settings::Config;
+use crate::settings::pools::Pool;
 use crate::settings::values::DEFAULT_BACKOFF;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +26,6 @@ use keelson_proto::cri::v1::{AuthConfig, Image, PodSandboxConfig};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Instant;
-use tokio::sync::Semaphore;
 
 /// An image on the node.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +51,7 @@ pub type EventSink<'a> = &'a (dyn Fn(EventType, &str, String) + Send + Sync);
 pub struct Images {
     cri: Cri,
     providers: Providers,
-    pulls: Semaphore,
+    pulls: Shares,
     root_dir: PathBuf,
     pub(crate) access: Arc<Access>,
     /// When each image was last needed, by id.
@@ -70,7 +71,7 @@ impl Images {
         Images {
             cri,
             providers,
-            pulls: Semaphore::new(config.images.parallel_pulls),
+            pulls: Shares::new(Pool::slots("image pulls", config.images.parallel_pulls)),
             root_dir: config.root_dir.clone(),
             access: Arc::new(Access::load(
                 config.root_dir.join("image_pulls.json"),
@@ -183,8 +184,7 @@ impl Images {
             format!("Pulling image \"{wanted}\""),
         );
         let asked = Instant::now();
-        // The semaphore is never closed.
-        let _permit = self.pulls.acquire().await;
+        let _share = self.pulls.wait(Owner::of(pod), 1).await;
         let started = Instant::now();
         match self.pull_with_any(pod, image, secrets, sandbox).await {
             Ok(found) => {

@@ -1,12 +1,15 @@
 //! Service account tokens bound to pods (TokenRequest), renewed at 80 % of their life or after a day.
 
+use crate::resources::shares::{Exceeded, Owner, Share, Shares};
 use crate::rules::pod;
+use crate::settings::pools;
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 const DAY_S: i64 = 24 * 3600;
 
@@ -20,6 +23,8 @@ pub(crate) enum RequestError {
     Api(#[from] kube::Error),
     #[error("the API server returned no {0}")]
     Incomplete(&'static str),
+    #[error(transparent)]
+    TooMany(Exceeded),
 }
 
 /// There is no token, not even an old one.
@@ -40,7 +45,8 @@ pub struct Token {
 pub struct Tokens {
     client: kube::Client,
     /// Guards the table; never held across a request.
-    held: Mutex<HashMap<Key, Token>>,
+    held: Mutex<HashMap<Key, (Token, Arc<Share>)>>,
+    shares: Shares,
 }
 
 impl Tokens {
@@ -48,6 +54,7 @@ impl Tokens {
         Tokens {
             client,
             held: Mutex::default(),
+            shares: Shares::new(pools::TOKENS),
         }
     }
 
@@ -64,10 +71,14 @@ impl Tokens {
             expiration_s,
         );
         let now = Timestamp::now();
-        let held = self.held.lock().get(&key).cloned();
+        let (held, share) = self.held.lock().get(&key).cloned().unzip();
         if let Some(held) = held.as_ref().filter(|h| now < h.renew_at) {
             return Ok(held.clone());
         }
+        let take = || self.shares.take(Owner::of(pod), 1).map(Arc::new);
+        let share = share
+            .map_or_else(take, Ok)
+            .map_err(|error| Error(RequestError::TooMany(error)))?;
         match self.request(pod, &account, audience, expiration_s).await {
             Ok((token, expires)) => {
                 let held = Token {
@@ -75,7 +86,7 @@ impl Tokens {
                     expires,
                     renew_at: renewal(now, expires),
                 };
-                self.held.lock().insert(key, held.clone());
+                self.held.lock().insert(key, (held.clone(), share));
                 Ok(held)
             }
             Err(error) => match held {

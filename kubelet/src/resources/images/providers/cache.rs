@@ -1,7 +1,8 @@
-//! A bounded cache of credential provider responses. When it is full, the entry that expires first is dropped. Pure.
+//! A bounded cache of credential provider responses. A namespace whose share is full has its responses not cached.
 
 use crate::resources::images::keyring::Credential;
-use crate::settings::limits;
+use crate::resources::shares::{Owner, Share, Shares};
+use crate::settings::pools;
 use jiff::Timestamp;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -32,11 +33,17 @@ type Key = (String, String);
 struct Entry {
     until: Timestamp,
     credentials: Arc<Vec<Credential>>,
+    _share: Share,
 }
 
 /// The answers of one provider.
-#[derive(Default)]
-pub struct Cache(HashMap<Key, Entry>);
+pub struct Cache(HashMap<Key, Entry>, Shares);
+
+impl Default for Cache {
+    fn default() -> Self {
+        Self(HashMap::new(), Shares::new(pools::CACHED_CREDENTIALS))
+    }
+}
 
 impl Cache {
     /// The cached credentials for a repository; `identity` is empty if they do not depend on a service account.
@@ -52,6 +59,7 @@ impl Cache {
 
     pub fn put(
         &mut self,
+        namespace: &str,
         key_type: CacheKeyType,
         repository: &str,
         identity: &str,
@@ -60,14 +68,17 @@ impl Cache {
         until: Timestamp,
     ) {
         self.0.retain(|_, kept| now < kept.until);
-        if self.0.len() >= limits::CREDENTIALS_CACHED_MAX {
-            let first = self.0.iter().min_by_key(|(_, kept)| kept.until);
-            if let Some(key) = first.map(|(key, _)| key.clone()) {
-                self.0.remove(&key);
-            }
-        }
         let key = (key_type.of(repository).to_owned(), identity.to_owned());
-        self.0.insert(key, Entry { until, credentials });
+        if let Ok(share) = self.1.take(Owner::namespace(namespace), 1) {
+            self.0.insert(
+                key,
+                Entry {
+                    until,
+                    credentials,
+                    _share: share,
+                },
+            );
+        }
     }
 }
 
@@ -87,7 +98,7 @@ mod tests {
             (CacheKeyType::Global, [true, true, true]),
         ] {
             let mut cache = Cache::default();
-            cache.put(key_type, "r.io/a", "me", Arc::default(), at(0), at(10));
+            cache.put("n", key_type, "r.io/a", "me", Arc::default(), at(0), at(10));
             let known = ["r.io/a", "r.io/b", "x.io/a"].map(|image| cache.get(image, "me", at(9)).is_some());
             assert_eq!(known, expected, "{key_type:?}");
             assert!(cache.get("r.io/a", "", at(9)).is_none());
@@ -96,23 +107,27 @@ mod tests {
     }
 
     #[test]
-    fn full_cache_drops_the_earliest_expiry() {
+    fn one_namespace_cannot_fill_the_cache_and_expired_entries_make_room() {
         let mut cache = Cache::default();
-        let most = i64::try_from(limits::CREDENTIALS_CACHED_MAX).unwrap();
-        for n in 0..=most {
-            let (image, until) = (format!("r.io/{n}"), at(1000 + n));
-            cache.put(CacheKeyType::Image, &image, "", Arc::default(), at(0), until);
-        }
-        assert_eq!(cache.0.len(), limits::CREDENTIALS_CACHED_MAX);
-        assert!(cache.get("r.io/0", "", at(0)).is_none() && cache.get("r.io/1", "", at(0)).is_some());
-        cache.put(
-            CacheKeyType::Image,
-            "r.io/new",
-            "",
-            Arc::default(),
-            at(5000),
-            at(6000),
+        let mut is_cached = |namespace, image: &str, now| {
+            cache.put(
+                namespace,
+                CacheKeyType::Image,
+                image,
+                "",
+                Arc::default(),
+                at(now),
+                at(now + 10),
+            );
+            cache.get(image, "", at(now)).is_some()
+        };
+        assert_eq!(
+            (0..1100)
+                .filter(|n| is_cached("a", &format!("r.io/{n}"), 0))
+                .count(),
+            512
         );
-        assert_eq!(cache.0.len(), 1, "what has ended is forgotten");
+        assert!(is_cached("b", "r.io/b", 0));
+        assert!(is_cached("a", "r.io/a", 10));
     }
 }

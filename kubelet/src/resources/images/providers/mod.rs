@@ -109,9 +109,15 @@ impl Providers {
         let until = now.checked_add(answer.kept_for.unwrap_or(provider.kept_for));
         if let Some(until) = until.ok().filter(|until| now < *until) {
             let kept = credentials.clone();
-            cache
-                .lock()
-                .put(answer.key_type, repository, &account.identity, kept, now, until);
+            cache.lock().put(
+                pod::namespace(pod),
+                answer.key_type,
+                repository,
+                &account.identity,
+                kept,
+                now,
+                until,
+            );
         }
         Ok(credentials)
     }

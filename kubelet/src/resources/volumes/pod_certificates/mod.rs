@@ -8,8 +8,9 @@ mod renewal;
 
 use super::payload;
 use crate::resources::objects::{Changed, FIRST_ANSWER};
+use crate::resources::shares::{Exceeded, Owner, Share, Shares};
 use crate::rules::pod;
-use crate::settings::limits;
+use crate::settings::pools;
 use credential::{Files, Refusal};
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection};
 use keelson_client::{Informer, Recorder};
@@ -18,7 +19,7 @@ use renewal::Renewal;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,8 +32,8 @@ pub(crate) enum Error {
     Retrying(String),
     #[error(transparent)]
     Refused(Refusal),
-    #[error("too many pod certificates are in use {0}: the limit is {1}")]
-    TooMany(&'static str, usize),
+    #[error(transparent)]
+    TooMany(#[from] Exceeded),
 }
 
 enum State {
@@ -49,7 +50,7 @@ struct Inputs {
     node_name: String,
     recorder: Recorder,
     changed: Changed,
-    key_generations: Arc<Semaphore>,
+    key_generations: Shares,
 }
 
 /// The credential of one source.
@@ -73,32 +74,14 @@ impl Credential {
     }
 }
 
-/// The pod's uid and namespace, the volume's name and the source's index.
-type Key = (String, String, String, usize);
-
-/// Whether the node, the pod and its namespace have room for one more source.
-fn check_shares<'a>(taken: impl Iterator<Item = &'a Key> + Clone, new: &Key) -> Result<(), Error> {
-    let of_pod = taken.clone().filter(|key| key.0 == new.0).count();
-    let of_namespace = taken.clone().filter(|key| key.1 == new.1).count();
-    let shares = [
-        ("by this pod", of_pod, limits::POD_CERTIFICATES_PER_POD_MAX),
-        (
-            "by this namespace on this node",
-            of_namespace,
-            limits::POD_CERTIFICATES_PER_NAMESPACE_MAX,
-        ),
-        ("on this node", taken.count(), limits::POD_CERTIFICATES_MAX),
-    ];
-    match shares.into_iter().find(|(_, count, limit)| count >= limit) {
-        Some((scope, _, limit)) => Err(Error::TooMany(scope, limit)),
-        None => Ok(()),
-    }
-}
+/// The pod's uid, the volume's name and the source's index.
+type Key = (String, String, usize);
 
 /// The certificates of the node's pods.
 pub(super) struct PodCertificates {
     inputs: Arc<Inputs>,
-    sources: Mutex<BTreeMap<Key, (Credential, AbortOnDropHandle<()>)>>,
+    shares: Shares,
+    sources: Mutex<BTreeMap<Key, (Credential, AbortOnDropHandle<()>, Share)>>,
 }
 
 impl PodCertificates {
@@ -115,10 +98,11 @@ impl PodCertificates {
             node_name: node_name.into(),
             recorder,
             changed,
-            key_generations: Arc::new(Semaphore::new(limits::KEY_GENERATIONS_MAX)),
+            key_generations: Shares::new(pools::KEY_GENERATIONS),
         };
         Self {
             inputs: Arc::new(inputs),
+            shares: Shares::new(pools::POD_CERTIFICATES),
             sources: Mutex::default(),
         }
     }
@@ -131,17 +115,12 @@ impl PodCertificates {
         source: &PodCertificateProjection,
         directory: &Path,
     ) -> Result<Credential, Error> {
-        let key = (
-            pod::uid(pod).to_owned(),
-            pod::namespace(pod).to_owned(),
-            volume.to_owned(),
-            index,
-        );
+        let key = (pod::uid(pod).to_owned(), volume.to_owned(), index);
         let mut sources = self.sources.lock();
-        if let Some((credential, _)) = sources.get(&key) {
+        if let Some((credential, ..)) = sources.get(&key) {
             return Ok(credential.clone());
         }
-        check_shares(sources.keys(), &key)?;
+        let share = self.shares.take(Owner::of(pod), 1)?;
         let (sender, state) =
             watch::channel(recover(source, directory).map_or(State::Waiting(None), State::Issued));
         let renewal = Renewal {
@@ -159,6 +138,7 @@ impl PodCertificates {
             (
                 credential.clone(),
                 AbortOnDropHandle::new(tokio::spawn(renewal.run())),
+                share,
             ),
         );
         Ok(credential)
@@ -191,33 +171,4 @@ fn identity(pod: &Pod) -> Pod {
     let account = &mut small.spec.get_or_insert_default().service_account_name;
     account.clone_from(&pod::spec(pod).service_account_name);
     small
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_pod_or_namespace_cannot_take_all_certificates() {
-        let mut taken = Vec::new();
-        let mut granted = |namespace: &str, pods: usize| {
-            let before = taken.len();
-            for (pod, index) in (0..pods).flat_map(|pod| (0..200).map(move |index| (pod, index))) {
-                let key = (
-                    format!("{namespace}-{pod}"),
-                    namespace.to_owned(),
-                    String::new(),
-                    index,
-                );
-                if check_shares(taken.iter(), &key).is_ok() {
-                    taken.push(key);
-                }
-            }
-            taken.len() - before
-        };
-        assert_eq!(
-            [granted("a", 1), granted("b", 10), granted("c", 10)],
-            [128, 1024, 896]
-        );
-    }
 }

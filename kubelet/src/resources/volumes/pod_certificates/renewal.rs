@@ -4,6 +4,7 @@ use super::credential::{self, Answer, Times};
 use super::keys::{self, Key};
 use super::{Inputs, State};
 use crate::resources::activity::{self, ACTIVITY, Counted};
+use crate::resources::shares::Owner;
 use crate::rules::pod;
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -147,7 +148,7 @@ impl Renewal {
     }
 
     async fn generate_key(&self) -> Result<Key, Error> {
-        let permit = self.inputs.key_generations.clone().acquire_owned().await;
+        let permit = self.inputs.key_generations.wait(Owner::of(&self.pod), 1).await;
         let key_type = self.source.key_type.clone();
         let generate = move || {
             let _permit = permit;

@@ -1,0 +1,60 @@
+//! The pools of the node that tenants share, with the part of each that one namespace and one pod may hold.
+
+use super::limits;
+
+const MIB: usize = 1 << 20;
+
+/// The limits of one pool.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pool {
+    /// What is counted, as a refusal names it.
+    pub what: &'static str,
+    pub pod: usize,
+    pub namespace: usize,
+    pub node: usize,
+    /// What a namespace may hold even if others have filled the node. `maxPods` bounds the number of namespaces.
+    pub assured: usize,
+}
+
+impl Pool {
+    /// A pool of things that pods keep while they run.
+    const fn held(what: &'static str, pod: usize, namespace: usize, node: usize) -> Self {
+        Self {
+            what,
+            pod,
+            namespace,
+            node,
+            assured: node / 64,
+        }
+    }
+
+    /// A pool of operations that run at once. One namespace leaves a quarter, rounded down, to the others.
+    pub(crate) const fn slots(what: &'static str, node: usize) -> Self {
+        let namespace = node - node / 4;
+        Self {
+            what,
+            pod: namespace,
+            namespace,
+            node,
+            assured: 0,
+        }
+    }
+}
+
+pub(crate) const WATCHES: Pool =
+    Pool::held("ConfigMaps and Secrets", 1024, 4096, limits::WATCHED_OBJECTS_MAX);
+pub(crate) const WATCHED_BYTES: Pool =
+    Pool::held("bytes of ConfigMaps and Secrets", 64 * MIB, 256 * MIB, 1024 * MIB);
+pub(crate) const TOKENS: Pool = Pool::held("service account tokens", 256, 8192, 16_384);
+pub(crate) const POD_CERTIFICATES: Pool = Pool::held("pod certificates", 128, 1024, 2048);
+pub(crate) const CACHED_CREDENTIALS: Pool =
+    Pool::held("cached credentials", 512, 512, limits::CREDENTIALS_CACHED_MAX);
+
+pub(crate) const KEY_GENERATIONS: Pool = Pool::slots("key generations", 2);
+pub(crate) const STATUS_PATCHES: Pool = Pool::slots("status patches", limits::STATUS_PATCHES_MAX);
+pub(crate) const REMOVALS: Pool = Pool::slots("removals", limits::REMOVALS_MAX);
+/// Each takes a connection of the server, and some must remain for other requests.
+pub(crate) const STREAMS: Pool = Pool::slots(
+    "log, exec, attach and port-forward streams",
+    limits::SERVER_CONNECTIONS_MAX - 32,
+);
