@@ -58,7 +58,7 @@ pub mod probes {
 }
 
 pub mod runtime {
-    pub use crate::compat::string_errors::{env, security};
+    pub use crate::compat::string_errors::{container_config, env, security};
     pub use crate::rules::runtime::*;
 
     pub mod dns {

@@ -52,6 +52,18 @@ pub mod claims {
     }
 }
 
+pub mod container_config {
+    use super::*;
+    use crate::rules::runtime::container_config as current;
+    pub use crate::rules::runtime::container_config::*;
+    use keelson_proto::cri::v1::ContainerConfig;
+
+    #[deprecated(since = "0.6.0")]
+    pub fn render(pod: &Pod, container: &Container, inputs: ContainerInputs<'_>) -> ContainerConfig {
+        current::render(pod, container, inputs, usize::MAX).expect("no command is that long")
+    }
+}
+
 pub mod credential_providers {
     use super::*;
     use crate::settings::credential_providers as current;
@@ -77,7 +89,27 @@ pub mod driver {
 pub mod env {
     use super::*;
     use crate::rules::runtime::env as current;
-    pub use crate::rules::runtime::env::*;
+    use k8s_openapi::api::core::v1::Service;
+    use std::collections::HashMap;
+
+    /// Everything outside the pod that its environment may name.
+    #[derive(Clone, Default)]
+    pub struct Sources {
+        pub config_maps: HashMap<String, ConfigMap>,
+        pub secrets: HashMap<String, Secret>,
+        pub files: HashMap<(String, String), String>,
+        pub services: Vec<Arc<Service>>,
+        pub host_ips: Vec<String>,
+        pub pod_ips: Vec<String>,
+        pub allocatable: BTreeMap<String, Quantity>,
+    }
+
+    fn shared<K>(objects: HashMap<String, K>) -> HashMap<String, Arc<K>> {
+        objects
+            .into_iter()
+            .map(|(name, object)| (name, Arc::new(object)))
+            .collect()
+    }
 
     #[deprecated(since = "0.4.0")]
     pub fn of_container(
@@ -85,7 +117,17 @@ pub mod env {
         container: &Container,
         from: &Sources,
     ) -> Result<Vec<(String, String)>, String> {
-        current::of_container(pod, container, from).map_err(text)
+        let from = from.clone();
+        let from = current::Sources {
+            config_maps: shared(from.config_maps),
+            secrets: shared(from.secrets),
+            files: from.files,
+            services: from.services,
+            host_ips: from.host_ips,
+            pod_ips: from.pod_ips,
+            allocatable: from.allocatable,
+        };
+        current::of_container(pod, container, &from).map_err(text)
     }
 
     #[deprecated(since = "0.4.0")]

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_machinery::time::format_duration;
 use std::borrow::Cow;
+use std::collections::HashMap;
 
 /// Annotation that says where a pod came from: `api`, `file`.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
@@ -95,6 +96,12 @@ pub fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
         .iter()
         .flatten()
         .find(|volume| volume.name == name)
+}
+
+/// The pod's volumes by name, for many look-ups.
+pub(crate) fn volumes_by_name(pod: &Pod) -> HashMap<&str, &Volume> {
+    let volumes = spec(pod).volumes.iter().flatten();
+    volumes.map(|volume| (volume.name.as_str(), volume)).collect()
 }
 
 /// Every container: init, regular, ephemeral.

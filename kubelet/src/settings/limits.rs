@@ -81,6 +81,15 @@ pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
 /// The sum of such files for one container. Sparse ones cost a pod nothing.
 pub(crate) const ENV_FILES_BYTES_MAX: usize = 4 << 20;
 
+/// A container's environment, and its command with its arguments. Linux takes at most 6 MiB for both together.
+pub(crate) const PROCESS_TEXT_BYTES_MAX: usize = 8 << 20;
+/// What a variable counts besides its name and value, which bounds their number.
+pub(crate) const VARIABLE_OVERHEAD_BYTES: usize = 48;
+/// All values that are computed for one environment, including those that later ones replace.
+pub(crate) const ENV_WORK_BYTES_MAX: usize = 256 << 20;
+/// A `subPathExpr` after expansion: Linux's `PATH_MAX`.
+pub(crate) const SUB_PATH_BYTES_MAX: usize = 4096;
+
 /// Delays between the attempts of a request that arrives before the Node authorizer knows its pod.
 pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(50),

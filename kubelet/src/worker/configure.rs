@@ -9,6 +9,7 @@ use crate::rules::plan::Start;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::container_config::{self, ContainerInputs};
 use crate::rules::runtime::{env, hosts_file, sandbox_config, security};
+use crate::settings::limits;
 use crate::system::{thermal, topology};
 use k8s_openapi::api::core::v1::{Container, Service};
 use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
@@ -28,6 +29,8 @@ pub(super) enum Error {
     Environment(#[from] env::Error),
     #[error(transparent)]
     Mount(#[from] container_mounts::Error),
+    #[error(transparent)]
+    TooLarge(#[from] crate::rules::budget::TooLarge),
     #[error("{0}")]
     ObjectUnavailable(String),
     #[error("unable to find target container {0}")]
@@ -91,7 +94,8 @@ impl Worker {
                 node: &settings.limits,
                 security: &settings.security,
             };
-            let mut config = container_config::render(&pod, &container, inputs);
+            let mut config =
+                container_config::render(&pod, &container, inputs, limits::PROCESS_TEXT_BYTES_MAX)?;
             let linux = config.linux.get_or_insert_default();
             host.cgroups
                 .adapt(&pod, &container, linux.resources.get_or_insert_default());
@@ -169,7 +173,7 @@ impl Worker {
         );
         for name in maps {
             match self.host.objects.config_maps.get(uid, namespace, name).await {
-                Ok(map) => drop(sources.config_maps.insert(name.clone(), (*map).clone())),
+                Ok(map) => drop(sources.config_maps.insert(name.clone(), map)),
                 Err(Missing::NotFound) => {}
                 Err(Missing::Failed(why)) => return Err(Error::ObjectUnavailable(why)),
             }
@@ -177,7 +181,7 @@ impl Worker {
         let secrets = vars.filter_map(|v| v.secret_key_ref.as_ref().map(|r| &r.name));
         for name in secrets.chain(from.filter_map(|f| f.secret_ref.as_ref().map(|r| &r.name))) {
             match self.host.objects.secrets.get(uid, namespace, name).await {
-                Ok(secret) => drop(sources.secrets.insert(name.clone(), (*secret).clone())),
+                Ok(secret) => drop(sources.secrets.insert(name.clone(), secret)),
                 Err(Missing::NotFound) => {}
                 Err(Missing::Failed(why)) => return Err(Error::ObjectUnavailable(why)),
             }

@@ -2,12 +2,14 @@
 
 use super::{beneath, host_path, mount, pod_dir};
 use super::{layout, mount_points, selinux};
+use crate::rules::budget::Budget;
 use crate::rules::pod;
-use crate::rules::runtime::expansion::expand;
+use crate::rules::runtime::expansion::{by_name, expand_within};
 use crate::settings::limits;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
 use keelson_base::untrusted;
 use keelson_proto::cri::v1::{Device, ImageSpec, Mount, MountPropagation};
+use prost::Message;
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -63,8 +65,16 @@ pub(crate) fn prepare_volumes(
 ) -> Result<Vec<Mount>, Error> {
     let mut mounts = Vec::new();
     let list = container.volume_mounts.as_deref().unwrap_or_default();
+    let (volumes, env) = (pod::volumes_by_name(pod), by_name(inputs.env));
+    // Each mount of an image repeats the pod's annotations.
+    let budget = Budget::new("the container's mounts", limits::CRI_MESSAGE_BYTES_MAX);
     for (index, m) in list.iter().enumerate() {
-        mounts.push(volume_mount(pod, container, m, index, inputs)?);
+        let located = locate(inputs.root, pod, &volumes, container, &m.name)?;
+        let sub = resolve_sub_path(container, m, &env)?;
+        let mount = volume_mount(pod, container, (m, index), located, sub, inputs)?;
+        let charged = budget.charge(mount.encoded_len());
+        charged.map_err(|error| Error::File(format!("volume {:?}", m.name), io::Error::other(error)))?;
+        mounts.push(mount);
     }
     if let Some(text) = &inputs.hosts
         && !list.iter().any(|m| m.mount_path == "/etc/hosts")
@@ -109,12 +119,13 @@ pub(crate) fn complete(
 
 /// The raw block devices of the container.
 pub fn block_devices(root: &Path, pod: &Pod, container: &Container) -> Result<Vec<Device>, Error> {
+    let volumes = pod::volumes_by_name(pod);
     container
         .volume_devices
         .iter()
         .flatten()
         .map(|device| {
-            let (volume, link) = locate(root, pod, container, &device.name)?;
+            let (volume, link) = locate(root, pod, &volumes, container, &device.name)?;
             let path = link
                 .canonicalize()
                 .map_err(|e| Error::File(link.display().to_string(), e))?;
@@ -135,6 +146,7 @@ pub fn env_files(
     container: &Container,
 ) -> Result<HashMap<(String, String), String>, Error> {
     let (mut files, mut bytes) = (HashMap::new(), 0);
+    let volumes = pod::volumes_by_name(pod);
     for file in container
         .env
         .iter()
@@ -145,7 +157,7 @@ pub fn env_files(
         if files.contains_key(&key) {
             continue;
         }
-        let (_, base) = locate(root, pod, container, &file.volume_name)?;
+        let (_, base) = locate(root, pod, &volumes, container, &file.volume_name)?;
         match beneath::read(&base, file.path.as_ref(), limits::ENV_FILE_BYTES_MAX) {
             Ok(text) => {
                 bytes += text.len();
@@ -165,11 +177,14 @@ pub fn env_files(
 
 fn locate<'a>(
     root: &Path,
-    pod: &'a Pod,
+    pod: &Pod,
+    volumes: &HashMap<&str, &'a Volume>,
     container: &Container,
     name: &str,
 ) -> Result<(&'a Volume, PathBuf), Error> {
-    let found = pod::volume(pod, name).and_then(|volume| Some((volume, host_path(root, pod, volume)?)));
+    let found = volumes
+        .get(name)
+        .and_then(|&volume| Some((volume, host_path(root, pod, volume)?)));
     found.ok_or_else(|| Error::NoVolume {
         volume: name.into(),
         container: container.name.clone(),
@@ -177,17 +192,29 @@ fn locate<'a>(
 }
 
 /// The mount's validated subPath; empty for the whole volume.
-fn resolve_sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, Error> {
+fn resolve_sub_path(
+    container: &Container,
+    mount: &VolumeMount,
+    env: &HashMap<&str, &str>,
+) -> Result<String, Error> {
     let mut missing = std::collections::BTreeSet::new();
     let path = match mount.sub_path_expr.as_deref().unwrap_or_default() {
         "" => mount.sub_path.clone().unwrap_or_default(),
-        expression => expand(expression, |name| {
-            let found = env.iter().find(|(key, value)| key == name && !value.is_empty());
-            if found.is_none() {
-                missing.insert(name.to_owned());
-            }
-            found.map(|(_, value)| value.clone())
-        }),
+        expression => {
+            let lookup = |name: &str| {
+                let found = env.get(name).copied().filter(|value| !value.is_empty());
+                if found.is_none() {
+                    missing.insert(name.to_owned());
+                }
+                found
+            };
+            let budget = Budget::new("subPathExpr", limits::SUB_PATH_BYTES_MAX);
+            expand_within(expression, &budget, lookup).map_err(|error| Error::SubPath {
+                volume: mount.name.clone(),
+                container: container.name.clone(),
+                source: io::Error::other(error),
+            })?
+        }
     };
     if !missing.is_empty() {
         return Err(Error::EmptyVariables(Vec::from_iter(missing).join(", ")));
@@ -223,12 +250,11 @@ fn is_read_only(volume: &Volume) -> bool {
 fn volume_mount(
     pod: &Pod,
     container: &Container,
-    m: &VolumeMount,
-    index: usize,
+    (m, index): (&VolumeMount, usize),
+    (volume, base): (&Volume, PathBuf),
+    sub: String,
     inputs: &MountInputs<'_>,
 ) -> Result<Mount, Error> {
-    let (volume, base) = locate(inputs.root, pod, container, &m.name)?;
-    let sub = resolve_sub_path(m, inputs.env)?;
     let target = if m.mount_path.starts_with('/') {
         m.mount_path.clone()
     } else {
@@ -417,21 +443,58 @@ mod tests {
     fn mount_with(mut mount: serde_json::Value, recursive_read_only: bool) -> Result<Mount, Error> {
         mount["name"] = "v".into();
         let pod = serde_json::from_value(json!({"spec": {"volumes": [{"name": "v"}]}})).unwrap();
-        let env = [("EMPTY".to_owned(), String::new())];
+        let env = [
+            ("EMPTY".to_owned(), String::new()),
+            ("LONG".to_owned(), "x".repeat(3000)),
+        ];
+        let root = tempfile::tempdir().unwrap();
         let inputs = MountInputs {
-            root: Path::new("/nonexistent"),
+            root: root.path(),
             env: &env,
             hosts: None,
             restart_count: 0,
             recursive_read_only,
         };
-        volume_mount(
-            &pod,
-            &Container::default(),
-            &serde_json::from_value(mount).unwrap(),
-            0,
-            &inputs,
-        )
+        let container = serde_json::from_value(json!({"name": "c", "volumeMounts": [mount]})).unwrap();
+        Ok(prepare_volumes(&pod, &container, &inputs)?.remove(0))
+    }
+
+    #[test]
+    fn sub_path_expression_is_bounded_by_the_longest_path() {
+        let error = mount_with(json!({"subPathExpr": "$(LONG)$(LONG)"}), false)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.ends_with("subPathExpr would exceed the limit of 4096 bytes"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn annotations_repeated_in_image_mounts_are_bounded() {
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"annotations": {"a": "x".repeat(250_000)}},
+            "spec": {
+                "containers": [{"name": "c", "volumeMounts": vec![json!({"name": "v"}); 100]}],
+                "volumes": [{"name": "v", "image": {}}],
+            },
+        }))
+        .unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let inputs = MountInputs {
+            root: root.path(),
+            env: &[],
+            hosts: None,
+            restart_count: 0,
+            recursive_read_only: false,
+        };
+        let error = prepare(&pod, &pod::containers(&pod)[0], &inputs)
+            .map(drop)
+            .unwrap_err();
+        assert!(
+            error.to_string().ends_with("the limit of 16777216 bytes"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -473,7 +536,7 @@ mod tests {
             }}))
             .unwrap();
             let container = &pod::spec(&pod).containers[0];
-            let (_, volume) = locate(root.path(), &pod, container, "v").unwrap();
+            let (_, volume) = locate(root.path(), &pod, &pod::volumes_by_name(&pod), container, "v").unwrap();
             fs::create_dir_all(&volume).unwrap();
             for name in 0..count {
                 let file = fs::File::create(volume.join(name.to_string())).unwrap();

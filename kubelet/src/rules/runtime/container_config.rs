@@ -1,7 +1,8 @@
 //! The CRI description of a container.
 
-use super::expansion::expand;
+use super::expansion::{by_name, expand_words};
 use super::{labels, resources, security};
+use crate::rules::budget::{Budget, TooLarge};
 use crate::rules::pod::Kind;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -29,11 +30,15 @@ pub fn log_path(container_name: &str, restart_count: u32) -> String {
     format!("{container_name}/{restart_count}.log")
 }
 
-pub fn render(pod: &Pod, container: &Container, inputs: ContainerInputs<'_>) -> ContainerConfig {
-    let lookup = |name: &str| inputs.env.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone());
-    let expanded = |list: &Option<Vec<String>>| -> Vec<String> {
-        list.iter().flatten().map(|text| expand(text, lookup)).collect()
-    };
+/// `command_bytes_max` bounds the command and its arguments after expansion.
+pub(crate) fn render(
+    pod: &Pod,
+    container: &Container,
+    inputs: ContainerInputs<'_>,
+    command_bytes_max: usize,
+) -> Result<ContainerConfig, TooLarge> {
+    let budget = Budget::new("the container's command and arguments", command_bytes_max);
+    let variables = by_name(inputs.env);
     let security = security::of_container(
         pod,
         container,
@@ -42,7 +47,7 @@ pub fn render(pod: &Pod, container: &Container, inputs: ContainerInputs<'_>) -> 
         inputs.target_id,
         inputs.security,
     );
-    ContainerConfig {
+    Ok(ContainerConfig {
         metadata: Some(ContainerMetadata {
             name: container.name.clone(),
             attempt: inputs.restart_count,
@@ -52,8 +57,8 @@ pub fn render(pod: &Pod, container: &Container, inputs: ContainerInputs<'_>) -> 
             user_specified_image: container.image.clone().unwrap_or_default(),
             ..ImageSpec::default()
         }),
-        command: expanded(&container.command),
-        args: expanded(&container.args),
+        command: expand_words(&container.command, &budget, &variables)?,
+        args: expand_words(&container.args, &budget, &variables)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: inputs
             .env
@@ -81,5 +86,5 @@ pub fn render(pod: &Pod, container: &Container, inputs: ContainerInputs<'_>) -> 
             .and_then(Signal::from_str_name)
             .unwrap_or(Signal::RuntimeDefault) as i32,
         ..ContainerConfig::default()
-    }
+    })
 }

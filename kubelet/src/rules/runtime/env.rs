@@ -3,14 +3,18 @@
 //! Pure: config maps, secrets and services were fetched before. Precedence is upstream's: `envFrom` in order, then
 //! `env` in order (later wins, earlier may be referenced), then service variables for names not taken.
 
-use super::expansion::expand;
+use super::env_file::Index;
+use super::expansion::expand_within;
 use super::service_env;
 use crate::quantity;
+use crate::rules::budget::{Budget, TooLarge};
 use crate::rules::pod;
+use crate::settings::limits;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, EnvFromSource, EnvVarSource, Pod, ResourceFieldSelector, Secret, Service,
 };
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 
 /// Why a variable or a downward API file has no value.
 #[derive(Debug, thiserror::Error)]
@@ -37,17 +41,19 @@ pub(crate) enum Error {
     NoContainer(String),
     #[error("unsupported container resource : {0}")]
     Resource(String),
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
 }
 
 /// Everything outside the pod that its environment may name.
-#[derive(Clone, Default)]
-pub struct Sources {
-    pub config_maps: HashMap<String, ConfigMap>,
-    pub secrets: HashMap<String, Secret>,
+#[derive(Default)]
+pub(crate) struct Sources {
+    pub config_maps: HashMap<String, Arc<ConfigMap>>,
+    pub secrets: HashMap<String, Arc<Secret>>,
     /// Contents of the `fileKeyRef` files that exist, by volume name and path.
     pub files: HashMap<(String, String), String>,
     /// Services of the pod's namespace, and `kubernetes` of `default`.
-    pub services: Vec<std::sync::Arc<Service>>,
+    pub services: Vec<Arc<Service>>,
     pub host_ips: Vec<String>,
     pub pod_ips: Vec<String>,
     /// Allocatable of the node: the value of a limit that is not set.
@@ -60,73 +66,149 @@ pub(crate) fn of_container(
     container: &Container,
     from: &Sources,
 ) -> Result<Vec<(String, String)>, Error> {
+    let mut vars = Variables::new();
+    let linked = service_env::count_at_least(pod, &from.services) * limits::VARIABLE_OVERHEAD_BYTES;
+    vars.size.charge(linked)?;
+    vars.size.refund(linked);
     let services = service_env::variables(pod, &from.services);
-    let mut vars: Vec<(String, String)> = Vec::new();
-    for source in container.env_from.iter().flatten() {
-        for (name, value) in env_from(source, from)? {
-            set(&mut vars, name, value);
-        }
+    for source in last_occurrences(container.env_from.as_deref().unwrap_or_default()) {
+        env_from(source, from, &mut vars)?;
     }
+    let files = index_files(container, from);
     for var in container.env.iter().flatten() {
         let value = match &var.value_from {
-            Some(source) => match value_from(pod, container, source, from)? {
-                Some(value) => value,
-                None => continue,
-            },
-            None => expand(var.value.as_deref().unwrap_or_default(), |n| {
-                find(&vars, n).or_else(|| services.get(n).cloned())
-            }),
+            Some(source) => value_from(pod, container, source, from, &files)?,
+            None => {
+                let lookup = |name: &str| vars.get(name).or_else(|| services.get(name).map(String::as_str));
+                Some(expand_within(
+                    var.value.as_deref().unwrap_or_default(),
+                    &size_budget(),
+                    lookup,
+                )?)
+            }
         };
-        set(&mut vars, var.name.clone(), value);
-    }
-    for (name, value) in services {
-        if !vars.iter().any(|(n, _)| *n == name) {
-            vars.push((name, value));
+        if let Some(value) = value {
+            vars.set(var.name.clone(), value)?;
         }
     }
-    Ok(vars)
+    for (name, value) in services {
+        if vars.get(&name).is_none() {
+            vars.set(name, value)?;
+        }
+    }
+    Ok(vars.list)
 }
 
-fn find(vars: &[(String, String)], name: &str) -> Option<String> {
-    vars.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone())
+fn size_budget() -> Budget {
+    Budget::new("the container's environment", limits::PROCESS_TEXT_BYTES_MAX)
 }
 
-fn set(vars: &mut Vec<(String, String)>, name: String, value: String) {
-    match vars.iter_mut().find(|(n, _)| *n == name) {
-        Some(slot) => slot.1 = value,
-        None => vars.push((name, value)),
+/// An environment that is being built.
+struct Variables {
+    list: Vec<(String, String)>,
+    /// The index in `list` of each name.
+    positions: HashMap<String, usize>,
+    size: Budget,
+    work: Budget,
+}
+
+impl Variables {
+    fn new() -> Self {
+        Self {
+            list: Vec::new(),
+            positions: HashMap::new(),
+            size: size_budget(),
+            work: Budget::new(
+                "the values of the container's variables, including replaced ones,",
+                limits::ENV_WORK_BYTES_MAX,
+            ),
+        }
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.positions.get(name).map(|at| self.list[*at].1.as_str())
+    }
+
+    fn set(&mut self, name: String, value: String) -> Result<(), TooLarge> {
+        let bytes = name.len() + value.len() + limits::VARIABLE_OVERHEAD_BYTES;
+        self.work.charge(bytes)?;
+        if let Some(&at) = self.positions.get(&name) {
+            self.size.refund(self.list[at].1.len());
+            self.size.charge(value.len())?;
+            self.list[at].1 = value;
+        } else {
+            self.size.charge(bytes)?;
+            self.positions.insert(name.clone(), self.list.len());
+            self.list.push((name, value));
+        }
+        Ok(())
     }
 }
 
-fn env_from(source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, String)>, Error> {
+/// Leaves out each source that an equal later one overrides.
+fn last_occurrences(sources: &[EnvFromSource]) -> impl Iterator<Item = &EnvFromSource> {
+    let mut later = HashSet::new();
+    let mut kept = Vec::new();
+    for source in sources.iter().rev() {
+        let map = source.config_map_ref.as_ref().map(|it| (&it.name, it.optional));
+        let secret = source.secret_ref.as_ref().map(|it| (&it.name, it.optional));
+        if later.insert((&source.prefix, map, secret)) {
+            kept.push(source);
+        }
+    }
+    kept.into_iter().rev()
+}
+
+fn env_from(source: &EnvFromSource, from: &Sources, vars: &mut Variables) -> Result<(), Error> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
-    let mut out = Vec::new();
+    let mut set = |key: &str, value: &[u8]| {
+        let name = format!("{prefix}{key}");
+        match is_env_name(&name) {
+            true => vars.set(name, String::from_utf8_lossy(value).into_owned()),
+            false => vars.work.charge(name.len() + limits::VARIABLE_OVERHEAD_BYTES),
+        }
+    };
     if let Some(reference) = &source.config_map_ref {
         match from.config_maps.get(&reference.name) {
-            Some(map) => out.extend(map.data.iter().flatten().map(|(k, v)| (k.clone(), v.clone()))),
+            Some(map) => map
+                .data
+                .iter()
+                .flatten()
+                .try_for_each(|(key, value)| set(key, value.as_bytes()))?,
             None if reference.optional.unwrap_or(false) => {}
             None => return Err(Error::NoConfigMap(reference.name.clone())),
         }
     }
     if let Some(reference) = &source.secret_ref {
         match from.secrets.get(&reference.name) {
-            Some(secret) => out.extend(
-                secret
-                    .data
-                    .iter()
-                    .flatten()
-                    .map(|(k, v)| (k.clone(), String::from_utf8_lossy(&v.0).into_owned())),
-            ),
+            Some(secret) => secret
+                .data
+                .iter()
+                .flatten()
+                .try_for_each(|(key, value)| set(key, &value.0))?,
             None if reference.optional.unwrap_or(false) => {}
             None => return Err(Error::NoSecret(reference.name.clone())),
         }
     }
+    Ok(())
+}
 
-    Ok(out
-        .into_iter()
-        .map(|(k, v)| (format!("{prefix}{k}"), v))
-        .filter(|(k, _)| is_env_name(k))
-        .collect())
+/// The files of `Sources`, by volume name and path.
+type Files<'a> = HashMap<(&'a str, &'a str), Index<'a>>;
+
+fn index_files<'a>(container: &Container, from: &'a Sources) -> Files<'a> {
+    let variables = container.env.iter().flatten();
+    let references = variables.filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
+    let keys: HashSet<&str> = references.map(|reference| reference.key.as_str()).collect();
+    let files = from.files.iter();
+    files
+        .map(|((volume, path), text)| {
+            (
+                (volume.as_str(), path.as_str()),
+                Index::new(text, |key| keys.contains(key)),
+            )
+        })
+        .collect()
 }
 
 /// What the API accepts as a variable's name: printable ASCII without `=`.
@@ -139,6 +221,7 @@ fn value_from(
     container: &Container,
     source: &EnvVarSource,
     from: &Sources,
+    files: &Files<'_>,
 ) -> Result<Option<String>, Error> {
     if let Some(field) = &source.field_ref {
         return field_value(pod, &field.field_path, &from.host_ips, &from.pod_ips).map(Some);
@@ -147,11 +230,8 @@ fn value_from(
         return resource_value(pod, container, resource, &from.allocatable).map(Some);
     }
     if let Some(r) = &source.file_key_ref {
-        let text = from
-            .files
-            .get(&(r.volume_name.clone(), r.path.clone()))
-            .map_or("", String::as_str);
-        return match super::env_file::lookup(text, &r.key) {
+        let file = files.get(&(r.volume_name.as_str(), r.path.as_str()));
+        return match file.map_or(Ok(None), |file| file.get(&r.key)) {
             Ok(None) if r.optional != Some(true) => Err(Error::NoFileKey(r.key.clone(), r.path.clone())),
             Ok(value) => Ok(value.map(str::to_owned)),
             Err(error) => Err(Error::File(r.path.clone(), error)),
@@ -265,14 +345,16 @@ pub(crate) fn resource_value(
         }
         _ => container,
     };
-    let resources = target.resources.clone().unwrap_or_default();
     let (side, name) = selector
         .resource
         .split_once('.')
         .ok_or_else(|| Error::Resource(selector.resource.clone()))?;
     let amount = match side {
         "limits" => super::resources::effective_limit(pod, target, name).or_else(|| allocatable.get(name)),
-        "requests" => quantity::get(&resources.requests, name),
+        "requests" => target
+            .resources
+            .as_ref()
+            .and_then(|own| quantity::get(&own.requests, name)),
         _ => return Err(Error::Resource(selector.resource.clone())),
     };
     let milli = amount.map_or(0, quantity::milli);
@@ -310,7 +392,7 @@ mod tests {
         })).unwrap();
         let cm: ConfigMap = serde_json::from_value(json!({"data": {"k": "v", "bad=": "x"}})).unwrap();
         let mut from = Sources::default();
-        from.config_maps.insert("cm".into(), cm);
+        from.config_maps.insert("cm".into(), Arc::new(cm));
         let c = &pod::containers(&pod)[0];
         let vars = of_container(&pod, c, &from).unwrap();
         let text: Vec<_> = vars.iter().map(|(k, v)| format!("{k}={v}")).collect();
@@ -329,5 +411,47 @@ mod tests {
     fn quotes_annotations_as_go_does() {
         let map = BTreeMap::from([("k".to_owned(), "\x1b[1m\u{a0}é\"\n".to_owned())]);
         assert_eq!(format_map(&Some(map)), r#"k="\x1b[1m\u00a0é\"\n""#);
+    }
+
+    /// The result for a container that can see the ConfigMap `map`, whose key `k` has 100,000 bytes.
+    fn variables_of(mut container: serde_json::Value) -> Result<usize, String> {
+        container["name"] = "c".into();
+        let container = serde_json::from_value(container).unwrap();
+        let map = json!({"data": {"k": "x".repeat(100_000)}});
+        let mut from = Sources::default();
+        from.config_maps
+            .insert("map".into(), Arc::new(serde_json::from_value(map).unwrap()));
+        let variables = of_container(&Pod::default(), &container, &from);
+        variables.map(|all| all.len()).map_err(|error| error.to_string())
+    }
+
+    fn key_ref(name: &str) -> serde_json::Value {
+        json!({"name": name, "valueFrom": {"configMapKeyRef": {"name": "map", "key": "k"}}})
+    }
+
+    #[test]
+    fn refuses_an_environment_that_no_kernel_would_take() {
+        let mut doubling = vec![json!({"name": "A", "value": "$(A)$(A)"}); 8];
+        doubling.insert(0, key_ref("A"));
+        let prefixed = |at| json!({"prefix": format!("P{at}"), "configMapRef": {"name": "map"}});
+        for container in [
+            json!({"env": doubling}),
+            json!({"env": Vec::from_iter((0..100).map(|at| key_ref(&format!("A{at}"))))}),
+            json!({"envFrom": Vec::from_iter((0..100).map(prefixed))}),
+        ] {
+            let refusal = "the container's environment would exceed the limit of 8388608 bytes";
+            assert_eq!(variables_of(container), Err(refusal.into()));
+        }
+    }
+
+    #[test]
+    fn replaced_values_count_only_as_work() {
+        let sources = vec![json!({"configMapRef": {"name": "map"}}); 5000];
+        assert_eq!(
+            variables_of(json!({"envFrom": sources, "env": vec![key_ref("A"); 500]})),
+            Ok(2)
+        );
+        let refusal = variables_of(json!({"env": vec![key_ref("A"); 3000]})).unwrap_err();
+        assert!(refusal.ends_with("the limit of 268435456 bytes"), "{refusal}");
     }
 }

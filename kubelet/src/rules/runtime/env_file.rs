@@ -1,5 +1,7 @@
 //! Parses the files that `fileKeyRef` reads: `NAME='value'` lines, where a quoted value may span lines.
 
+use std::collections::HashMap;
+
 /// The file is malformed. The message never quotes its content, which may be secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid environment variable format at line {0}")]
@@ -7,32 +9,65 @@ pub struct SyntaxError(usize);
 
 /// The first value of `key`.
 pub fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, SyntaxError> {
-    let split_line = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
-    let mut rest = text.trim_start_matches('\u{feff}').trim_start();
-    while !rest.is_empty() {
-        let offset = text.len() - rest.len();
-        let error = || SyntaxError(text[..offset].matches('\n').count() + 1);
-        if rest.starts_with('#') {
-            rest = split_line(rest).1.trim_start();
-            continue;
-        }
-        let assignment = rest
-            .split_once('=')
-            .filter(|(name, _)| !name.contains(char::is_whitespace));
-        let (name, after) = assignment.ok_or_else(error)?;
-        let (value, after) = match after.strip_prefix('\'') {
-            Some(quoted) => quoted.split_once('\'').ok_or_else(error)?,
-            None => {
-                let (line, after) = split_line(after);
-                (line.trim(), after)
-            }
+    Index::new(text, |name| name == key).get(key)
+}
+
+/// The wanted keys of a file, which is parsed once for all of them.
+pub(crate) struct Index<'a> {
+    values: HashMap<&'a str, &'a str>,
+    /// The first malformed line. Keys before it can still be read.
+    bad_line: Option<usize>,
+}
+
+impl<'a> Index<'a> {
+    pub(crate) fn new(text: &'a str, is_wanted: impl Fn(&str) -> bool) -> Self {
+        let mut index = Self {
+            values: HashMap::new(),
+            bad_line: None,
         };
-        if name == key {
-            return Ok(Some(value));
+        let mut rest = text.trim_start_matches('\u{feff}').trim_start();
+        while !rest.is_empty() {
+            if rest.starts_with('#') {
+                rest = split_line(rest).1.trim_start();
+                continue;
+            }
+            let Some((name, value, after)) = assignment(rest) else {
+                index.bad_line = Some(text[..text.len() - rest.len()].matches('\n').count() + 1);
+                break;
+            };
+            if is_wanted(name) {
+                index.values.entry(name).or_insert(value);
+            }
+            rest = after.trim_start();
         }
-        rest = after.trim_start();
+        index
     }
-    Ok(None)
+
+    pub(crate) fn get(&self, key: &str) -> Result<Option<&'a str>, SyntaxError> {
+        match (self.values.get(key), self.bad_line) {
+            (None, Some(line)) => Err(SyntaxError(line)),
+            (value, _) => Ok(value.copied()),
+        }
+    }
+}
+
+/// The name and value at the start of `text`, and what follows them.
+fn assignment(text: &str) -> Option<(&str, &str, &str)> {
+    let (name, after) = text
+        .split_once('=')
+        .filter(|(name, _)| !name.contains(char::is_whitespace))?;
+    let (value, after) = match after.strip_prefix('\'') {
+        Some(quoted) => quoted.split_once('\'')?,
+        None => {
+            let (line, after) = split_line(after);
+            (line.trim(), after)
+        }
+    };
+    Some((name, value, after))
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
 }
 
 #[cfg(test)]

@@ -29,6 +29,18 @@ pub fn variables(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, Strin
     out
 }
 
+/// How many variables the ports of the pod's linked services give at least, without making them.
+pub(crate) fn count_at_least(pod: &Pod, services: &[Arc<Service>]) -> usize {
+    let links = pod::spec(pod).enable_service_links.unwrap_or(true);
+    let own = services
+        .iter()
+        .filter(|service| links && key(service).0 == pod::namespace(pod));
+    own.filter_map(|service| service.spec.as_ref())
+        .filter(|spec| !matches!(spec.cluster_ip.as_deref(), None | Some("" | "None")))
+        .map(|spec| 4 * spec.ports.as_ref().map_or(0, Vec::len))
+        .sum()
+}
+
 fn key(service: &Service) -> (&str, &str) {
     (
         service.metadata.namespace.as_deref().unwrap_or_default(),

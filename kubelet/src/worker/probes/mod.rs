@@ -278,6 +278,7 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
 
 /// As upstream, a probe that could not be made is tried again at once.
 async fn attempt(inputs: &Inputs, target: &Target, probe: &Probe) -> Outcome {
+    let container_count = pod::workload_containers(&target.pod).count();
     let once = || {
         run::once(
             &inputs.cri,
@@ -285,6 +286,7 @@ async fn attempt(inputs: &Inputs, target: &Target, probe: &Probe) -> Outcome {
             &target.container_id,
             &target.ip,
             probe,
+            container_count,
         )
     };
     for _ in 1..ATTEMPTS_MAX {

@@ -1,7 +1,9 @@
 //! Performs one probe, with the texts upstream puts into Unhealthy events.
 
 use crate::resources::cri::{self, Cri};
-use crate::rules::runtime::expansion::expand;
+use crate::rules::budget::{Budget, TooLarge};
+use crate::rules::runtime::expansion::expand_words;
+use crate::settings::limits;
 use crate::worker::handlers;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,22 +26,22 @@ pub(super) enum Outcome {
     Unknown(String),
 }
 
-pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, probe: &Probe) -> Outcome {
+/// `container_count` is the number of the pod's containers.
+pub(super) async fn once(
+    cri: &Cri,
+    container: &Container,
+    id: &str,
+    ip: &str,
+    probe: &Probe,
+    container_count: usize,
+) -> Outcome {
     let timeout_s = i64::from(probe.timeout_seconds.unwrap_or(1).max(1));
     let limit = Duration::from_secs(timeout_s.unsigned_abs());
     if let Some(exec) = &probe.exec {
-        // As upstream, only literal values are substituted.
-        let lookup = |name: &str| {
-            let var = container.env.iter().flatten().rfind(|var| var.name == name)?;
-            Some(var.value.clone().unwrap_or_default())
+        return match command(container, &exec.command, container_count) {
+            Ok(command) => exec_once(cri, id, command, timeout_s).await,
+            Err(error) => Outcome::Unknown(error.to_string()),
         };
-        let command = exec
-            .command
-            .iter()
-            .flatten()
-            .map(|word| expand(word, lookup))
-            .collect();
-        return exec_once(cri, id, command, timeout_s).await;
     }
     let (deadline, has_reply) = (Instant::now() + limit, AtomicBool::new(false));
     let attempt = async {
@@ -82,13 +84,30 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
     }
 }
 
+/// The probes of all containers may run at once, so they divide the bytes that expansion may add.
+fn command(
+    container: &Container,
+    words: &Option<Vec<String>>,
+    container_count: usize,
+) -> Result<Vec<String>, TooLarge> {
+    let written: usize = words.iter().flatten().map(String::len).sum();
+    let budget = Budget::new(
+        "the probe's command",
+        written + limits::PROCESS_TEXT_BYTES_MAX / container_count.max(1),
+    );
+    // As upstream, only literal values are substituted.
+    let variables = container.env.iter().flatten();
+    let variables = variables.map(|var| (var.name.as_str(), var.value.as_deref().unwrap_or_default()));
+    expand_words(words, &budget, &variables.collect())
+}
+
 async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) -> Outcome {
     match cri.exec_sync(id, command.clone(), timeout_s).await {
         Ok(answer) if answer.exit_code == 0 => Outcome::Success,
         Ok(answer) => {
             let mut output = answer.stdout.to_vec();
             output.extend_from_slice(&answer.stderr);
-            output.truncate(crate::settings::limits::PROBE_BODY_BYTES_MAX);
+            output.truncate(limits::PROBE_BODY_BYTES_MAX);
             Outcome::Failure(String::from_utf8_lossy(&output).into_owned())
         }
         Err(status) if status.code() == tonic::Code::DeadlineExceeded => Outcome::Failure(format!(
@@ -184,7 +203,7 @@ mod tests {
             &config,
             crate::resources::metrics::Metrics::new(Default::default()),
         );
-        let outcome = once(&cri, &Container::default(), "c", "127.0.0.1", &probe).await;
+        let outcome = once(&cri, &Container::default(), "c", "127.0.0.1", &probe, 1).await;
         assert!(matches!(outcome, Outcome::Unknown(_)));
         stall.await.unwrap().unwrap();
     }
@@ -213,7 +232,7 @@ mod tests {
             crate::resources::metrics::Metrics::new(Default::default()),
         );
         let probe = serde_json::from_value(probe).unwrap();
-        once(&cri, &Container::default(), "c", "127.0.0.1", &probe).await
+        once(&cri, &Container::default(), "c", "127.0.0.1", &probe, 1).await
     }
 
     #[tokio::test]
@@ -251,5 +270,17 @@ mod tests {
             _ = probe_loopback(probe) => false,
         };
         assert!(was_dialed);
+    }
+
+    #[test]
+    fn containers_divide_the_bytes_for_probe_commands() {
+        let container =
+            serde_json::json!({"name": "c", "env": [{"name": "A", "value": "x".repeat(100_000)}]});
+        let (container, words) = (
+            serde_json::from_value(container).unwrap(),
+            Some(vec!["$(A)".to_owned(); 10]),
+        );
+        assert_eq!(command(&container, &words, 1).unwrap().concat().len(), 1_000_000);
+        assert!(command(&container, &words, 10).is_err());
     }
 }
