@@ -4,6 +4,7 @@
 
 mod methods;
 mod moved;
+mod payloads;
 mod string_errors;
 mod topology;
 mod wrappers;

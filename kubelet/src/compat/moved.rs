@@ -94,7 +94,8 @@ pub mod turns {
 }
 
 pub mod volumes {
-    pub use crate::compat::string_errors::{claims, ownership, payload};
+    pub use crate::compat::payloads::{atomic_writer, payload};
+    pub use crate::compat::string_errors::{claims, ownership};
     pub use crate::resources::volumes::*;
 
     pub mod tokens {

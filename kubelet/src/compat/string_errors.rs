@@ -13,8 +13,8 @@ use crate::resources::volumes::{
     tokens::{Token, Tokens},
 };
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, DownwardAPIVolumeFile, HTTPGetAction, LifecycleHandler, PersistentVolume,
-    PersistentVolumeClaim, Pod, ResourceFieldSelector, Secret, Volume,
+    ConfigMap, Container, HTTPGetAction, LifecycleHandler, PersistentVolume, PersistentVolumeClaim, Pod,
+    ResourceFieldSelector, Secret, Volume,
 };
 use k8s_openapi::api::storage::v1::CSIDriver;
 use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, util::intstr::IntOrString};
@@ -218,38 +218,6 @@ pub mod ownership {
     #[deprecated(since = "0.4.0")]
     pub async fn give_for(pod: &Pod, root: PathBuf, group: u32) -> Result<(), String> {
         current::apply_for_pod(pod, root, group).await.map_err(text)
-    }
-}
-
-pub mod payload {
-    use super::*;
-    use crate::resources::volumes::payload as current;
-    pub use crate::resources::volumes::payload::*;
-
-    #[deprecated(since = "0.4.0")]
-    pub fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, String> {
-        current::config_map(map, select).map_err(text)
-    }
-
-    #[deprecated(since = "0.4.0")]
-    pub fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, String> {
-        current::secret(secret, select).map_err(text)
-    }
-
-    #[deprecated(since = "0.4.0")]
-    pub fn downward(
-        pod: &Pod,
-        items: &[DownwardAPIVolumeFile],
-        default_mode: u32,
-        addresses: (&[String], &[String]),
-        allocatable: &BTreeMap<String, Quantity>,
-    ) -> Result<Payload, String> {
-        current::downward(pod, items, default_mode, addresses, allocatable).map_err(text)
-    }
-
-    #[deprecated(since = "0.4.0")]
-    pub fn clean(path: &str) -> Result<String, String> {
-        current::clean(path).map_err(text)
     }
 }
 

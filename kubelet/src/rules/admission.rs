@@ -7,7 +7,7 @@ use crate::rules::{pod, sysctls};
 use k8s_openapi::api::core::v1::{AppArmorProfile, ContainerPort, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_rules::{node_affinity, taints};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a pod is refused: `status.reason` and `status.message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,10 +45,7 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
     check_resources(pod, others, node)?;
     check_node(pod, node.name, Some(node.labels), node.taints)?;
     let taken: Vec<_> = others.iter().flat_map(|p| host_ports(p)).collect();
-    if host_ports(pod)
-        .iter()
-        .any(|p| taken.iter().any(|t| conflict(p, t)))
-    {
+    if first_conflict(&host_ports(pod), &taken).is_some() {
         return Err(predicate(
             "NodePorts",
             "node(s) didn't have free ports for the requested pod ports",
@@ -259,9 +256,18 @@ pub(crate) fn host_port(port: &ContainerPort) -> Option<HostPort> {
     ))
 }
 
-pub(crate) fn conflict(a: &HostPort, b: &HostPort) -> bool {
-    let any = |ip: &str| matches!(ip, "0.0.0.0" | "::");
-    a.1 == b.1 && a.2 == b.2 && (a.0 == b.0 || any(&a.0) || any(&b.0))
+/// The first of the wanted ports that overlaps with a taken one.
+pub(crate) fn first_conflict<'a>(wanted: &'a [HostPort], taken: &[HostPort]) -> Option<&'a HostPort> {
+    const ANY: [&str; 2] = ["0.0.0.0", "::"];
+    let mut addresses = BTreeMap::<(&str, i32), BTreeSet<&str>>::new();
+    for (ip, protocol, number) in taken {
+        addresses.entry((protocol, *number)).or_default().insert(ip);
+    }
+    wanted.iter().find(|(ip, protocol, number)| {
+        addresses.get(&(protocol.as_str(), *number)).is_some_and(|held| {
+            held.contains(ip.as_str()) || ANY.iter().any(|any| ip.as_str() == *any || held.contains(any))
+        })
+    })
 }
 
 #[cfg(test)]

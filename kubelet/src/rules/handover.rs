@@ -49,8 +49,7 @@ pub(crate) fn obstacle(pod: &Pod, leaving: &[Leaving], sharers: &Sharers) -> Opt
     let ports = admission::host_ports(pod);
     let mut others = leaving.iter().filter(|old| old.uid != pod::uid(pod));
     others.find_map(|old| {
-        let is_taken = |port: &&HostPort| old.ports.iter().any(|held| admission::conflict(port, held));
-        let what = if let Some((_, protocol, number)) = ports.iter().find(is_taken) {
+        let what = if let Some((_, protocol, number)) = admission::first_conflict(&ports, &old.ports) {
             format!("the host port {number}/{protocol}")
         } else if sharers.cpus.contains(&old.uid) {
             "this pod's exclusive CPUs".into()

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_machinery::time::format_duration;
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Annotation that says where a pod came from: `api`, `file`.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
@@ -124,7 +124,26 @@ pub fn members(pod: &Pod) -> impl Iterator<Item = Member<'_>> {
 
 /// The container of that name, whichever list holds it.
 pub fn find<'a>(pod: &'a Pod, name: &str) -> Option<Member<'a>> {
-    members(pod).find(|m| m.container.name == name)
+    let listed = |kind, list: &'a [Container]| {
+        let container = list.iter().find(|container| container.name == name)?;
+        Some(Member {
+            kind,
+            container: Cow::Borrowed(container),
+        })
+    };
+    // An ephemeral container has to be copied, so only the one that is asked for is.
+    let ephemeral = || {
+        let container = ephemeral_containers(pod)
+            .iter()
+            .find(|container| container.name == name)?;
+        Some(Member {
+            kind: Kind::Ephemeral,
+            container: Cow::Owned(from_ephemeral(container)),
+        })
+    };
+    listed(Kind::Init, init_containers(pod))
+        .or_else(|| listed(Kind::Regular, containers(pod)))
+        .or_else(ephemeral)
 }
 
 /// An init container that keeps running beside the others (KEP-753).
@@ -234,27 +253,22 @@ pub(crate) fn annotate_source(pod: &mut Pod) {
 
 /// The volumes that a container refers to. Others are not set up.
 pub(crate) fn used_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    let uses = |container: &Container, name: &str| {
-        let sources = container
-            .env
+    let workload = workload_containers(pod).map(|c| (&c.env, &c.volume_mounts, &c.volume_devices));
+    let ephemeral = ephemeral_containers(pod)
+        .iter()
+        .map(|c| (&c.env, &c.volume_mounts, &c.volume_devices));
+    let mut used = HashSet::new();
+    for (env, mounts, devices) in workload.chain(ephemeral) {
+        let files = env
             .iter()
             .flatten()
-            .filter_map(|var| var.value_from.as_ref());
-        let mut files = sources.filter_map(|source| source.file_key_ref.as_ref());
-        container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .any(|mount| mount.name == name)
-            || container
-                .volume_devices
-                .iter()
-                .flatten()
-                .any(|device| device.name == name)
-            || files.any(|file| file.volume_name == name)
-    };
+            .filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
+        used.extend(files.map(|file| &file.volume_name));
+        used.extend(mounts.iter().flatten().map(|mount| &mount.name));
+        used.extend(devices.iter().flatten().map(|device| &device.name));
+    }
     let volumes = spec(pod).volumes.iter().flatten();
-    volumes.filter(move |volume| members(pod).any(|member| uses(&member.container, &volume.name)))
+    volumes.filter(move |volume| used.contains(&volume.name))
 }
 
 /// Whether the pod is exempt from eviction and may preempt others: it is static or has a system priority.

@@ -90,6 +90,9 @@ pub(crate) const ENV_WORK_BYTES_MAX: usize = 256 << 20;
 /// A `subPathExpr` after expansion: Linux's `PATH_MAX`.
 pub(crate) const SUB_PATH_BYTES_MAX: usize = 4096;
 
+/// Volumes of one pod that are set up at once, and its claims that are read at once.
+pub(crate) const VOLUME_SETUPS_MAX: usize = 16;
+
 /// Delays between the attempts of a request that arrives before the Node authorizer knows its pod.
 pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(50),

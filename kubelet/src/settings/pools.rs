@@ -45,6 +45,10 @@ pub(crate) const WATCHES: Pool =
     Pool::held("ConfigMaps and Secrets", 1024, 4096, limits::WATCHED_OBJECTS_MAX);
 pub(crate) const WATCHED_BYTES: Pool =
     Pool::held("bytes of ConfigMaps and Secrets", 64 * MIB, 256 * MIB, 1024 * MIB);
+/// The files of ConfigMap, Secret, downward API and projected volumes. Most are in memory that no pod is charged for.
+pub(crate) const VOLUME_BYTES: Pool = Pool::held("bytes of volume files", 96 * MIB, 2048 * MIB, 8192 * MIB);
+/// Linux allows 100,000 mounts by default.
+pub(crate) const MOUNTS: Pool = Pool::held("volumes and subPath mounts", 4096, 32_768, 65_536);
 pub(crate) const TOKENS: Pool = Pool::held("service account tokens", 256, 8192, 16_384);
 pub(crate) const POD_CERTIFICATES: Pool = Pool::held("pod certificates", 128, 1024, 2048);
 pub(crate) const CACHED_CREDENTIALS: Pool =

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::ContainerConfig;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
 /// How soon a container is tried again that could not be created, and one that could not be started.
@@ -113,8 +113,9 @@ impl Worker {
         };
         activity::count(&ACTIVITY.started_containers, &[("container_type", kind)]);
         let mounts = container.volume_mounts.iter().flatten();
+        let volumes = pod::volumes_by_name(&self.pod);
         let images = mounts
-            .filter_map(|mount| pod::volume(&self.pod, &mount.name)?.image.as_ref())
+            .filter_map(|mount| volumes.get(mount.name.as_str())?.image.as_ref())
             .count() as u64;
         ACTIVITY.image_volumes.inc_by(images);
         let Some(failure) = failure else {
@@ -281,9 +282,14 @@ impl Worker {
     ) -> Result<HashMap<String, String>, Failure> {
         let (pod, mut ids) = (self.pod.clone(), HashMap::new());
         let is_first = self.seen.runtime.containers.is_empty();
+        let mounted: HashSet<_> = container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .map(|mount| &mount.name)
+            .collect();
         for volume in pod::spec(&pod).volumes.iter().flatten() {
-            let mut mounts = container.volume_mounts.iter().flatten();
-            let is_mounted = mounts.any(|mount| mount.name == volume.name);
+            let is_mounted = mounted.contains(&volume.name);
             let source = volume.image.as_ref().filter(|_| is_mounted || is_first);
             if let Some(source) = source.filter(|_| self.host.cri.features().image_volumes) {
                 let pulled = Container {

@@ -23,7 +23,7 @@ pub struct Owner {
 }
 
 /// Writes `payload` below `dir`; true when anything changed.
-pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io::Result<bool> {
+pub(crate) fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io::Result<bool> {
     let current = fs::read_link(dir.join(DATA)).ok();
     if let Some(current) = &current
         && same(&dir.join(current), payload, owner)
@@ -124,7 +124,7 @@ fn same(dir: &Path, payload: &Payload, owner: Owner) -> bool {
         meta.permissions().mode() & 0o7777 == effective_mode(file.mode, owner)
             && file.uid.or(owner.uid).is_none_or(|uid| uid == meta.uid())
             && owner.gid.is_none_or(|gid| gid == meta.gid())
-            && untrusted::read_tail(&target, file.data.len() + 1).is_ok_and(|data| data == file.data)
+            && untrusted::read_tail(&target, file.data.len() + 1).is_ok_and(|data| file.data == data)
     })
 }
 
@@ -140,7 +140,7 @@ mod tests {
                     (*path).to_owned(),
                     File {
                         uid: None,
-                        data: text.as_bytes().to_vec(),
+                        data: text.as_bytes().to_vec().into(),
                         mode: 0o644,
                     },
                 )

@@ -108,10 +108,15 @@ pub(crate) fn complete(
     if !selinux::is_enabled() {
         mounts.iter_mut().for_each(|mount| mount.selinux_relabel = false);
     }
-    for (wanted, outer) in list.iter().zip(&mounts) {
-        if pod::volume(pod, &wanted.name).is_some_and(is_projection) {
-            mount_points::create(outer, &mounts)
-                .map_err(|e| Error::File(format!("the mount points in volume {:?}", wanted.name), e))?;
+    let volumes = pod::volumes_by_name(pod);
+    for nested in mount_points::nested(mounts.iter().map(|mount| mount.container_path.as_str())) {
+        let outer = list
+            .get(nested.outer)
+            .and_then(|wanted| volumes.get(wanted.name.as_str()));
+        if let Some(volume) = outer.filter(|volume| is_projection(volume)) {
+            nested
+                .create(&mounts)
+                .map_err(|e| Error::File(format!("the mount points in volume {:?}", volume.name), e))?;
         }
     }
     Ok(mounts)
@@ -343,7 +348,10 @@ fn sub_path(
         if identity(&target).ok() == Some(identity(&real)?) {
             return Ok(target);
         }
-        mount::unmount_below(&target)?;
+        // Reading the mount table for each of many new subPaths would be quadratic.
+        if !matches!(target.try_exists(), Ok(false)) {
+            mount::unmount_below(&target)?;
+        }
         if real.is_dir() {
             layout::create_private(&target)?;
         } else {

@@ -25,6 +25,8 @@ pub(crate) enum Error {
     #[error(transparent)]
     Payload(#[from] payload::Error),
     #[error(transparent)]
+    TooMany(#[from] crate::resources::shares::Exceeded),
+    #[error(transparent)]
     Token(#[from] tokens::Error),
     #[error("{0} volumes are not supported by this kubelet; use a CSI driver")]
     Unsupported(String),

@@ -7,6 +7,7 @@ pub mod beneath;
 mod claim_paths;
 pub mod claims;
 pub mod container_mounts;
+mod contents;
 pub(crate) mod csi;
 mod empty_dir;
 mod error;

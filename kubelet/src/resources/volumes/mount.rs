@@ -174,14 +174,21 @@ pub fn mounts_below(dir: &Path) -> io::Result<Vec<String>> {
 /// Unmounts everything at or below `dir`. The sources of bind mounts keep the mounts inside them.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
     let points = mounts_below(dir)?;
-    let contains = |outer: &str, inner: &str| outer != inner && Path::new(inner).starts_with(outer);
-    for point in &points {
-        let is_outermost = !points.iter().any(|other| contains(other, point));
+    let mut sorted = Vec::from_iter(points.iter().map(Path::new));
+    sorted.sort();
+    sorted.dedup();
+    let mut rest = sorted.as_slice();
+    while let [outermost, later @ ..] = rest {
+        let inside = later
+            .iter()
+            .take_while(|point| point.starts_with(outermost))
+            .count();
         // A bind mount is a peer of its source, so unmounting inside it would unmount there as well.
-        if is_outermost && points.iter().any(|other| contains(point, other)) {
+        if inside > 0 {
             let flags = MsFlags::MS_SLAVE | MsFlags::MS_REC;
-            mount(None::<&str>, point.as_str(), None::<&str>, flags, None::<&str>)?;
+            mount(None::<&str>, *outermost, None::<&str>, flags, None::<&str>)?;
         }
+        rest = &later[inside..];
     }
     // A busy mount does not keep the others.
     let results = Vec::from_iter(points.iter().map(|point| unmount(point)));

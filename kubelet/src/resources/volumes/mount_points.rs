@@ -4,68 +4,83 @@ use super::{beneath, claims};
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use keelson_proto::cri::v1::Mount;
+use std::collections::{BTreeSet, HashMap};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-/// Creates a mount point in `outer` for each of `all` that is mounted directly inside it. The kubelet must own the volume.
-pub(super) fn create(outer: &Mount, all: &[Mount]) -> io::Result<()> {
-    let base = normalize(&outer.container_path);
-    let inside = |mount: &Mount| {
-        Some(
-            normalize(&mount.container_path)
-                .strip_prefix(&base)
-                .ok()?
-                .to_owned(),
-        )
-    };
-    let nested: Vec<(PathBuf, &Mount)> = all
-        .iter()
-        .filter_map(|mount| Some((inside(mount)?, mount)))
-        .filter(|(path, _)| path != Path::new(""))
-        .collect();
-    for (path, mount) in &nested {
-        if !nested
-            .iter()
-            .any(|(other, _)| other != path && path.starts_with(other))
-        {
-            let is_file = fs::metadata(&mount.host_path).is_ok_and(|source| !source.is_dir());
-            create_one(Path::new(&outer.host_path), path, is_file)?;
-        }
-    }
-    Ok(())
+/// A mount that lies directly inside another. Both are given by their index.
+pub(super) struct Nested {
+    pub outer: usize,
+    inner: usize,
+    /// Relative to the outer mount.
+    path: PathBuf,
 }
 
-/// Creates the mount points in a volume that are known to be directories before any container is configured.
-pub(super) fn create_directories(pod: &Pod, volume: &str, directory: &Path) -> io::Result<()> {
+impl Nested {
+    /// Creates the mount point. The kubelet must own the outer mount's volume.
+    pub(super) fn create(&self, mounts: &[Mount]) -> io::Result<()> {
+        let is_file = fs::metadata(&mounts[self.inner].host_path).is_ok_and(|source| !source.is_dir());
+        create_one(Path::new(&mounts[self.outer].host_path), &self.path, is_file)
+    }
+}
+
+/// Finds the nested ones among a container's mount paths. Of several mounts on one path, the last is visible.
+pub(super) fn nested<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<Nested> {
+    // Paths are ordered by their components, so the mounts inside one follow it directly.
+    let mut sorted = Vec::from_iter(paths.map(normalize).zip(0usize..));
+    sorted.sort();
+    let (mut found, mut around) = (Vec::new(), Vec::<&(PathBuf, usize)>::new());
+    for entry in &sorted {
+        let (path, inner) = entry;
+        while let Some((base, outer)) = around.last().copied() {
+            if let Some(rest) = path.strip_prefix(base).ok().filter(|_| path != base) {
+                found.push(Nested {
+                    outer: *outer,
+                    inner: *inner,
+                    path: rest.into(),
+                });
+                break;
+            }
+            around.pop();
+        }
+        around.push(entry);
+    }
+    found
+}
+
+/// The mount points that are known to be directories before any container is configured, by the outer volume's name.
+pub(super) fn directories(pod: &Pod) -> HashMap<String, BTreeSet<PathBuf>> {
+    let volumes = pod::volumes_by_name(pod);
     let is_directory = |mount: &&VolumeMount| {
         let sub_paths = [&mount.sub_path, &mount.sub_path_expr];
-        let source = pod::volume(pod, &mount.name);
+        let source = volumes.get(mount.name.as_str());
         sub_paths.into_iter().flatten().all(String::is_empty)
             && source.is_some_and(|source| source.host_path.is_none() && claims::name(pod, source).is_none())
     };
-    let as_mount = |mount: &VolumeMount| Mount {
-        container_path: mount.mount_path.clone(),
-        host_path: directory.to_string_lossy().into_owned(),
-        ..Mount::default()
-    };
+    let mut found = HashMap::<String, BTreeSet<PathBuf>>::new();
     for member in pod::members(pod) {
-        let whole = member
-            .container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .filter(is_directory);
-        let all = Vec::from_iter(whole.clone().map(as_mount));
-        for outer in whole.filter(|mount| mount.name == volume) {
-            create(&as_mount(outer), &all)?;
+        let whole = Vec::from_iter(
+            member
+                .container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .filter(is_directory),
+        );
+        for one in nested(whole.iter().map(|mount| mount.mount_path.as_str())) {
+            found
+                .entry(whole[one.outer].name.clone())
+                .or_default()
+                .insert(one.path);
         }
     }
-    Ok(())
+    found
 }
 
-fn create_one(volume: &Path, path: &Path, is_file: bool) -> io::Result<()> {
+/// Creates one mount point in a volume's directory.
+pub(super) fn create_one(volume: &Path, path: &Path, is_file: bool) -> io::Result<()> {
     if is_file && volume.join(path).is_file() {
         return Ok(());
     }
@@ -131,7 +146,10 @@ mod tests {
         });
         // A restart repeats it.
         for _ in 0..2 {
-            create(&mounts[0], &mounts).unwrap();
+            let all = nested(mounts.iter().map(|mount| mount.container_path.as_str()));
+            for one in all.iter().filter(|one| one.outer == 0) {
+                one.create(&mounts).unwrap();
+            }
         }
         assert_eq!(fs::read_dir(dir.join("a/keys")).unwrap().count(), 0);
         assert!(dir.join("b/file").is_file() && dir.join("hidden").is_dir());
@@ -154,11 +172,7 @@ mod tests {
                 {"name": "host", "hostPath": {"path": "/file"}},
             ],
         }}));
-        let volume = tempfile::tempdir().unwrap();
-        create_directories(&pod.unwrap(), "config", volume.path()).unwrap();
-        let made = fs::read_dir(volume.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name());
-        assert_eq!(Vec::from_iter(made), ["keys"]);
+        let expected = HashMap::from([("config".to_owned(), BTreeSet::from(["keys".into()]))]);
+        assert_eq!(directories(&pod.unwrap()), expected);
     }
 }

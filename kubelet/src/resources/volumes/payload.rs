@@ -1,10 +1,17 @@
 //! What the files of configMap, secret, downwardAPI and projected volumes contain. Pure.
+//!
+//! Files share the bytes of their source, and each is charged to a budget for the space that it will take.
 
+use crate::rules::budget::{Budget, TooLarge};
 use crate::rules::pod;
 use crate::rules::runtime::env;
+use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+const PAGE_BYTES: usize = 4096;
 
 /// Why the files of a volume cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -17,19 +24,21 @@ pub(crate) enum Error {
     InvalidPath(String),
     #[error(transparent)]
     Downward(#[from] env::Error),
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
 }
 
 /// One file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct File {
-    pub data: Vec<u8>,
+pub(crate) struct File {
+    pub data: Bytes,
     pub mode: u32,
     /// The owning user, if not the volume's.
     pub uid: Option<u32>,
 }
 
 /// Files by path relative to the volume.
-pub type Payload = BTreeMap<String, File>;
+pub(crate) type Payload = BTreeMap<String, File>;
 
 /// Modes and selection that apply to one source.
 #[derive(Clone, Copy)]
@@ -39,77 +48,92 @@ pub struct Select<'a> {
     pub optional: bool,
 }
 
-pub(crate) fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, Error> {
-    let mut all: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
-    all.extend(
-        map.data
-            .iter()
-            .flatten()
-            .map(|(k, v)| (k.as_str(), v.as_bytes().to_vec())),
-    );
-    all.extend(
-        map.binary_data
-            .iter()
-            .flatten()
-            .map(|(k, v)| (k.as_str(), v.0.clone())),
-    );
-    pick(all, select, Error::NoConfigMapKey)
+/// The bytes that a file counts: whole pages, and an amount for its directories that grows as the work to create them.
+pub(super) fn cost(path: &str, file: &File) -> usize {
+    let depth = path.matches('/').count();
+    file.data.len().max(1).next_multiple_of(PAGE_BYTES) + 16 * depth * (depth + 63)
 }
 
-pub(crate) fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, Error> {
-    pick(
-        secret
-            .data
-            .iter()
-            .flatten()
-            .map(|(k, v)| (k.as_str(), v.0.clone()))
-            .collect(),
-        select,
-        Error::NoSecretKey,
-    )
+/// Adds a file, which replaces an earlier one of that path.
+pub(super) fn add(payload: &mut Payload, path: &str, file: File, budget: &Budget) -> Result<(), Error> {
+    budget.charge(cost(path, &file))?;
+    payload.insert(clean(path)?, file);
+    Ok(())
 }
 
-fn pick(
-    all: BTreeMap<&str, Vec<u8>>,
+/// A ConfigMap or a Secret.
+pub(crate) trait Keyed: Send + Sync + 'static {
+    const NO_KEY: fn(String) -> Error;
+    fn keys(&self) -> impl Iterator<Item = &String>;
+    fn value(&self, key: &str) -> Option<&[u8]>;
+}
+
+impl Keyed for ConfigMap {
+    const NO_KEY: fn(String) -> Error = Error::NoConfigMapKey;
+
+    fn keys(&self) -> impl Iterator<Item = &String> {
+        let binary = self.binary_data.iter().flat_map(BTreeMap::keys);
+        self.data.iter().flat_map(BTreeMap::keys).chain(binary)
+    }
+
+    fn value(&self, key: &str) -> Option<&[u8]> {
+        match self.binary_data.as_ref().and_then(|all| all.get(key)) {
+            Some(binary) => Some(&binary.0),
+            None => Some(self.data.as_ref()?.get(key)?.as_bytes()),
+        }
+    }
+}
+
+impl Keyed for Secret {
+    const NO_KEY: fn(String) -> Error = Error::NoSecretKey;
+
+    fn keys(&self) -> impl Iterator<Item = &String> {
+        self.data.iter().flat_map(BTreeMap::keys)
+    }
+
+    fn value(&self, key: &str) -> Option<&[u8]> {
+        Some(&self.data.as_ref()?.get(key)?.0)
+    }
+}
+
+/// Lends the value of one key to `Bytes`.
+struct Value<K>(Arc<K>, String);
+
+impl<K: Keyed> AsRef<[u8]> for Value<K> {
+    fn as_ref(&self) -> &[u8] {
+        self.0.value(&self.1).unwrap_or_default()
+    }
+}
+
+/// The selected keys of a ConfigMap or a Secret.
+pub(crate) fn of_object<K: Keyed>(
+    object: &Arc<K>,
     select: Select<'_>,
-    missing: fn(String) -> Error,
+    budget: &Budget,
 ) -> Result<Payload, Error> {
-    let Some(items) = select.items.filter(|i| !i.is_empty()) else {
-        let mode = select.default_mode;
-        return Ok(all
-            .into_iter()
-            .map(|(key, data)| {
-                (
-                    key.to_owned(),
-                    File {
-                        data,
-                        mode,
-                        uid: None,
-                    },
-                )
-            })
-            .collect());
+    let file = |key: &str, mode: Option<i32>| File {
+        data: Bytes::from_owner(Value(object.clone(), key.to_owned())),
+        mode: mode.map_or(select.default_mode, i32::cast_unsigned),
+        uid: None,
     };
-    let mut out = Payload::new();
+    let (mut out, items) = (Payload::new(), select.items.unwrap_or_default());
+    if items.is_empty() {
+        object
+            .keys()
+            .try_for_each(|key| add(&mut out, key, file(key, None), budget))?;
+    }
     for item in items {
-        match all.get(item.key.as_str()) {
-            Some(data) => {
-                let mode = item.mode.map_or(select.default_mode, i32::cast_unsigned);
-                out.insert(
-                    clean(&item.path)?,
-                    File {
-                        data: data.clone(),
-                        mode,
-                        uid: None,
-                    },
-                );
-            }
+        match object.value(&item.key) {
+            Some(_) => add(&mut out, &item.path, file(&item.key, item.mode), budget)?,
             None if select.optional => {}
-            None => return Err(missing(item.key.clone())),
+            None => return Err((K::NO_KEY)(item.key.clone())),
         }
     }
     Ok(out)
 }
+
+/// Contents that were computed for one file of a pod and serve its others too, by a text that names their source.
+pub(crate) type Computed = HashMap<String, Bytes>;
 
 /// Files of the downward API. `addresses` are the host's and the pod's.
 pub(crate) fn downward(
@@ -118,27 +142,38 @@ pub(crate) fn downward(
     default_mode: u32,
     addresses: (&[String], &[String]),
     allocatable: &BTreeMap<String, Quantity>,
+    computed: &mut Computed,
+    budget: &Budget,
 ) -> Result<Payload, Error> {
     let mut out = Payload::new();
     for item in items {
-        let text = if let Some(field) = &item.field_ref {
-            env::field_value(pod, &field.field_path, addresses.0, addresses.1)?
+        let data = if let Some(field) = &item.field_ref {
+            let path = &field.field_path;
+            if !computed.contains_key(path) {
+                computed.insert(
+                    path.clone(),
+                    env::field_value(pod, path, addresses.0, addresses.1)?.into(),
+                );
+            }
+            computed[path].clone()
         } else if let Some(resource) = &item.resource_field_ref {
             let name = resource.container_name.as_deref().unwrap_or_default();
             let member = pod::find(pod, name).ok_or_else(|| env::Error::NoContainer(name.into()))?;
-            env::resource_value(pod, &member.container, resource, allocatable)?
+            env::resource_value(pod, &member.container, resource, allocatable)?.into()
         } else {
             continue;
         };
         let mode = item.mode.map_or(default_mode, i32::cast_unsigned);
-        out.insert(
-            clean(&item.path)?,
+        add(
+            &mut out,
+            &item.path,
             File {
-                data: text.into_bytes(),
+                data,
                 mode,
                 uid: None,
             },
-        );
+            budget,
+        )?;
     }
     Ok(out)
 }
@@ -168,30 +203,36 @@ pub(super) fn encode_certificates<'a>(certificates: impl IntoIterator<Item = &'a
         .into_bytes()
 }
 
-/// A service account token.
-pub fn token(pod: &Pod, token: String, default_mode: u32) -> File {
-    private(pod, token.into_bytes(), default_mode)
+/// Makes tokens, keys and trust bundles private to the pod's user or `fsGroup`, where the spec determines one.
+pub(crate) struct Privacy {
+    uid: Option<u32>,
+    has_group: bool,
 }
 
-/// A file that is private to the pod's user or `fsGroup` where the spec determines one.
-pub(super) fn private(pod: &Pod, data: Vec<u8>, default_mode: u32) -> File {
-    let context = pod::spec(pod).security_context.clone().unwrap_or_default();
-    let mut users = pod::workload_containers(pod).map(|c| {
-        c.security_context
-            .as_ref()
-            .and_then(|own| own.run_as_user)
-            .or(context.run_as_user)
-    });
-    let shared = users
-        .next()
-        .flatten()
-        .filter(|first| users.all(|user| user == Some(*first)));
-    let uid = shared.and_then(|uid| u32::try_from(uid).ok());
-    let is_private = uid.is_some() || context.fs_group.is_some();
-    File {
-        data,
-        mode: if is_private { 0o600 } else { default_mode },
-        uid,
+impl Privacy {
+    pub(crate) fn of(pod: &Pod) -> Self {
+        let context = pod::spec(pod).security_context.as_ref();
+        let mut users = pod::workload_containers(pod).map(|c| {
+            let own = c.security_context.as_ref().and_then(|own| own.run_as_user);
+            own.or(context.and_then(|context| context.run_as_user))
+        });
+        let shared = users
+            .next()
+            .flatten()
+            .filter(|first| users.all(|user| user == Some(*first)));
+        Self {
+            uid: shared.and_then(|uid| u32::try_from(uid).ok()),
+            has_group: context.is_some_and(|context| context.fs_group.is_some()),
+        }
+    }
+
+    pub(crate) fn file(&self, data: Bytes, default_mode: u32) -> File {
+        let is_private = self.uid.is_some() || self.has_group;
+        File {
+            data,
+            mode: if is_private { 0o600 } else { default_mode },
+            uid: self.uid,
+        }
     }
 }
 
@@ -199,6 +240,59 @@ pub(super) fn private(pod: &Pod, data: Vec<u8>, default_mode: u32) -> File {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, Error> {
+        of_object(&Arc::new(map.clone()), select, &Budget::new("the files", 1 << 20))
+    }
+
+    #[test]
+    fn items_share_one_value_and_are_charged_for_each_copy() {
+        let map: Arc<ConfigMap> =
+            Arc::new(serde_json::from_value(json!({"data": {"k": "x".repeat(5000)}})).unwrap());
+        let item = |at: usize| KeyToPath {
+            key: "k".into(),
+            path: at.to_string(),
+            mode: None,
+        };
+        let items = Vec::from_iter((0..10).map(item));
+        let select = Select {
+            items: Some(&items),
+            default_mode: 0o644,
+            optional: false,
+        };
+        let within = |limit| of_object(&map, select, &Budget::new("the files", limit));
+        let source = map.value("k").unwrap().as_ptr();
+        let files = within(81_920).unwrap();
+        assert_eq!(
+            files.values().filter(|file| file.data.as_ptr() == source).count(),
+            10
+        );
+        assert_eq!(
+            within(81_919).unwrap_err().to_string(),
+            "the files would exceed the limit of 81919 bytes"
+        );
+    }
+
+    #[test]
+    fn downward_items_share_one_value() {
+        let pod = serde_json::from_value(json!({"metadata": {"annotations": {"a": "b"}}})).unwrap();
+        let items =
+            ["x", "y"].map(|path| json!({"path": path, "fieldRef": {"fieldPath": "metadata.annotations"}}));
+        let items: Vec<_> = serde_json::from_value(json!(items)).unwrap();
+        let (budget, mut computed) = (Budget::new("the files", 8192), Computed::new());
+        let files = downward(
+            &pod,
+            &items,
+            0,
+            (&[], &[]),
+            &BTreeMap::new(),
+            &mut computed,
+            &budget,
+        )
+        .unwrap();
+        assert_eq!(files["x"].data.as_ptr(), files["y"].data.as_ptr());
+        assert!(budget.charge(1).is_err());
+    }
 
     #[test]
     fn items_select_and_rename() {
@@ -231,7 +325,7 @@ mod tests {
             some["x/y"],
             File {
                 uid: None,
-                data: b"1".to_vec(),
+                data: "1".into(),
                 mode: 0o400
             }
         );

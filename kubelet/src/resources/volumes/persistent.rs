@@ -92,7 +92,12 @@ impl Volumes {
                 users.entry(name).or_default().push(volume);
             }
         }
-        let check = async |(name, users): (String, Vec<_>)| self.check(pod, users, &name).await;
+        let reads = tokio::sync::Semaphore::new(crate::settings::limits::VOLUME_SETUPS_MAX);
+        let check = async |(name, users): (String, Vec<_>)| {
+            // The semaphore is never closed.
+            let _permit = reads.acquire().await;
+            Box::pin(self.check(pod, users, &name)).await
+        };
         let (mut checked, mut results) = (Vec::new(), Vec::new());
         for claim in join_all(users.into_iter().map(check)).await {
             match claim {

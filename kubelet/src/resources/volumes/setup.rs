@@ -1,13 +1,13 @@
 //! Sets up, refreshes and removes a pod's volumes.
 
 use super::Error;
-use super::atomic_writer::{self, Owner};
+use super::container_mounts::is_projection;
+use super::contents::{Holdings, Pass};
 use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
 use super::local_device::LocalDevices;
 use super::metrics::Metrics;
 use super::nfs::Export;
-use super::payload::{self, Payload, Select};
 use super::pod_certificates::PodCertificates;
 use super::teardown::{unmount_except_csi, unmount_pod};
 use super::tokens::Tokens;
@@ -15,24 +15,24 @@ use super::trust_bundles::TrustBundles;
 use super::users::{self, Users};
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
-use crate::resources::objects::{Missing, Objects};
+use crate::resources::objects::Objects;
 use crate::resources::volumes::csi::Csi;
 use crate::resources::volumes::csi::source::Source;
 use crate::rules::pod;
+use crate::settings::{limits, pools};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, HostPathVolumeSource, Node, Pod, Secret, Volume, VolumeProjection,
-};
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, Node, Pod, Volume, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::metrics::Registry;
 use keelson_base::untrusted;
 use keelson_client::Informer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::Semaphore;
 
 /// Why a volume is not there: the text of the FailedMount event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,10 +74,12 @@ pub struct Volumes {
     pub(super) node: Informer<Node>,
     pub(super) users: Arc<parking_lot::Mutex<Users>>,
     pub(super) local_devices: Arc<LocalDevices>,
-    objects: Arc<Objects>,
-    tokens: Arc<Tokens>,
-    trust_bundles: Arc<TrustBundles>,
-    certificates: Arc<PodCertificates>,
+    pub(super) objects: Arc<Objects>,
+    pub(super) tokens: Arc<Tokens>,
+    pub(super) trust_bundles: Arc<TrustBundles>,
+    pub(super) certificates: Arc<PodCertificates>,
+    pub(super) file_bytes: Arc<Holdings>,
+    mounts: Arc<Holdings>,
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
     /// The groups that mounted PersistentVolumes ask for, by pod uid and PersistentVolume.
@@ -102,6 +104,8 @@ impl Volumes {
         Volumes {
             certificates: Arc::new(certificates),
             trust_bundles: Arc::new(TrustBundles::new(client.clone(), changed)),
+            file_bytes: Arc::new(Holdings::new(pools::VOLUME_BYTES)),
+            mounts: Arc::new(Holdings::new(pools::MOUNTS)),
             iscsi: Iscsi::new(root.clone()),
             node: node.clone(),
             users: Arc::new(Users::load(&root).into()),
@@ -138,13 +142,17 @@ impl Volumes {
             // Whatever needs these directories fails with its own message.
             tracing::warn!(pod = %pod::full_name(pod), %error, "cannot create the pod's directories");
         }
+        self.reserve_mounts(pod).map_err(|error| vec![error])?;
+        let (pass, setups) = (Pass::new(pod, context), Semaphore::new(limits::VOLUME_SETUPS_MAX));
         let volumes: Vec<Volume> = pod::used_volumes(pod)
             .filter(|volume| claims::name(pod, volume).is_none())
             .cloned()
             .collect();
         let inline = futures::future::join_all(volumes.iter().map(async |volume| {
+            // The semaphore is never closed. The step is boxed, so that waiting volumes take little memory.
+            let _permit = setups.acquire().await;
             let started = Instant::now();
-            let result = self.ensure_one(pod, volume, context).await;
+            let result = Box::pin(self.ensure_one(&pass, volume)).await;
             self.metrics
                 .mounted(pod::uid(pod), &volume.name, started.elapsed(), result.is_ok());
             result
@@ -169,15 +177,10 @@ impl Volumes {
 
     /// Rewrites the changed or missing files of the volumes that are made from cached objects.
     pub(crate) async fn repair(&self, pod: &Pod, context: &Context) -> Result<(), Error> {
-        let has_files = |volume: &&Volume| {
-            volume.config_map.is_some()
-                || volume.secret.is_some()
-                || volume.downward_api.is_some()
-                || volume.projected.is_some()
-        };
+        let pass = Pass::new(pod, context);
         let mut result = Ok(());
-        for volume in Vec::from_iter(pod::used_volumes(pod).filter(has_files)) {
-            result = result.and(self.own(pod, volume, context).await.map(drop));
+        for volume in Vec::from_iter(pod::used_volumes(pod).filter(|volume| is_projection(volume))) {
+            result = result.and(self.own(&pass, volume).await.map(drop));
         }
         result
     }
@@ -196,6 +199,8 @@ impl Volumes {
         let unpublished = self.csi.unpublish_all(pod_uid).await;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
+        self.file_bytes.release(pod_uid);
+        self.mounts.release(pod_uid);
         self.local_devices.users.lock().remove(pod_uid);
         self.claim_groups.lock().retain(|(uid, _), _| uid != pod_uid);
         self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
@@ -230,12 +235,8 @@ impl Volumes {
         users::file_names(&self.root.join("pods"))
     }
 
-    async fn ensure_one(
-        &self,
-        pod: &Pod,
-        volume: &Volume,
-        context: &Context,
-    ) -> Result<Option<Timestamp>, MountError> {
+    async fn ensure_one(&self, pass: &Pass<'_>, volume: &Volume) -> Result<Option<Timestamp>, MountError> {
+        let pod = pass.pod;
         if let Some(plugin) = super::plugin(volume) {
             self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
         }
@@ -247,7 +248,7 @@ impl Volumes {
             let target = claim_paths::in_plugin(&self.root, pod::uid(pod), iscsi::DIRECTORY, &volume.name);
             return self.mount_iscsi(pod, volume, source, target).await.map(|_| None);
         }
-        let made = self.own(pod, volume, context).await;
+        let made = self.own(pass, volume).await;
         made.map_err(|error| MountError::set_up(volume, &error))
     }
 
@@ -297,7 +298,8 @@ impl Volumes {
     }
 
     /// A volume that the kubelet makes.
-    async fn own(&self, pod: &Pod, volume: &Volume, context: &Context) -> Result<Option<Timestamp>, Error> {
+    async fn own(&self, pass: &Pass<'_>, volume: &Volume) -> Result<Option<Timestamp>, Error> {
+        let pod = pass.pod;
         if let Some(source) = &volume.host_path {
             return check_host_path_off_thread(source).await.map(|()| None);
         }
@@ -310,192 +312,38 @@ impl Volumes {
             let mounted = Export::new(source, Vec::new(), false).mount(&dir).await;
             return mounted.map(|()| None).map_err(Error::from);
         }
-        let group = group(pod);
-        let (payload, refresh) = match self.contents(pod, volume, &dir, context).await? {
-            Some(found) => found,
-            None => {
-                let source = volume.empty_dir.clone().unwrap_or_default();
-                let is_ready = super::layout::is_ready(&self.root, pod::uid(pod), volume);
-                return Medium::of(pod, &source, context.allocatable.get("memory"))
-                    .and_then(|medium| medium.create(&dir, group, is_ready))
-                    .and_then(|()| super::layout::mark_ready(&self.root, pod::uid(pod), volume))
-                    .map(|()| None)
-                    .map_err(Error::from);
-            }
+        if is_projection(volume) {
+            return self.write_contents(pass, volume, &dir).await;
+        }
+        let source = volume.empty_dir.clone().unwrap_or_default();
+        let is_ready = super::layout::is_ready(&self.root, pod::uid(pod), volume);
+        Medium::of(pod, &source, pass.context.allocatable.get("memory"))?.create(
+            &dir,
+            group(pod),
+            is_ready,
+        )?;
+        super::layout::mark_ready(&self.root, pod::uid(pod), volume)?;
+        Ok(None)
+    }
+
+    /// Takes the pod's share of the node's mounts. A refusal is reported for its first volume.
+    fn reserve_mounts(&self, pod: &Pod) -> Result<(), MountError> {
+        let has_sub_path = |mount: &&VolumeMount| {
+            [&mount.sub_path, &mount.sub_path_expr]
+                .into_iter()
+                .flatten()
+                .any(|path| !path.is_empty())
         };
-        let owner = Owner {
-            uid: None,
-            gid: group,
+        let mounts = pod::workload_containers(pod).flat_map(|c| c.volume_mounts.iter().flatten());
+        let volumes = Vec::from_iter(pod::used_volumes(pod));
+        let Some(first) = volumes.first() else {
+            return Ok(());
         };
-        let write = || -> std::io::Result<()> {
-            if !dir.exists() {
-                fs::create_dir_all(&dir)?;
-            }
-            let mut mode = if group.is_some() { 0o2777 } else { 0o777 };
-            if volume.config_map.is_none() {
-                // Secrets, tokens and pod data never reach a disk.
-                mount::tmpfs(
-                    &dir,
-                    super::empty_dir::memory_bytes(pod, context.allocatable.get("memory")),
-                )?;
-                mode |= 0o1000;
-            }
-            fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
-            chown(&dir, None, group)?;
-            super::layout::mark_ready(&self.root, pod::uid(pod), volume)?;
-            atomic_writer::write(&dir, &payload, owner, Timestamp::now())?;
-            super::mount_points::create_directories(pod, &volume.name, &dir)
-        };
-        write().map_err(|e| Error::Path(dir.clone(), e))?;
-        Ok(refresh)
+        let reserved = self
+            .mounts
+            .set(pod, "", volumes.len() + mounts.filter(has_sub_path).count());
+        reserved.map_err(|error| MountError::set_up(first, &error.into()))
     }
-
-    /// The files of a volume made of API objects; none for an emptyDir.
-    async fn contents(
-        &self,
-        pod: &Pod,
-        volume: &Volume,
-        dir: &Path,
-        context: &Context,
-    ) -> Result<Option<(Payload, Option<Timestamp>)>, Error> {
-        if let Some(source) = &volume.config_map {
-            let select = select(source.items.as_deref(), source.default_mode, source.optional);
-            return self
-                .config_map(pod, &source.name, select)
-                .await
-                .map(|p| Some((p, None)));
-        }
-        if let Some(source) = &volume.secret {
-            let select = select(source.items.as_deref(), source.default_mode, source.optional);
-            let name = source.secret_name.as_deref().unwrap_or_default();
-            return self.secret(pod, name, select).await.map(|p| Some((p, None)));
-        }
-        let addresses = (context.host_ips.as_slice(), context.pod_ips.as_slice());
-        if let Some(source) = &volume.downward_api {
-            let items = source.items.as_deref().unwrap_or_default();
-            let payload = payload::downward(
-                pod,
-                items,
-                mode(source.default_mode),
-                addresses,
-                &context.allocatable,
-            )?;
-            return Ok(Some((payload, None)));
-        }
-        let Some(source) = &volume.projected else {
-            return Ok(None);
-        };
-        let default_mode = mode(source.default_mode);
-        // All certificates are requested before the first is awaited.
-        let mut credentials = Vec::new();
-        for (index, projection) in source.sources.iter().flatten().enumerate() {
-            if let Some(source) = &projection.pod_certificate {
-                credentials.push(self.certificates.track(pod, (&volume.name, index), source, dir)?);
-            }
-        }
-        let mut all = Payload::new();
-        let mut refresh: Option<Timestamp> = None;
-        for projection in source.sources.iter().flatten() {
-            let (part, at) = self.projection(pod, projection, default_mode, context).await?;
-            all.extend(part);
-            refresh = [refresh, at].into_iter().flatten().min();
-        }
-        for credential in credentials {
-            for (path, data) in credential.files().await? {
-                all.insert(payload::clean(&path)?, payload::private(pod, data, default_mode));
-            }
-        }
-        Ok(Some((all, refresh)))
-    }
-
-    async fn projection(
-        &self,
-        pod: &Pod,
-        projection: &VolumeProjection,
-        default_mode: u32,
-        context: &Context,
-    ) -> Result<(Payload, Option<Timestamp>), Error> {
-        let with = |items, optional: Option<bool>| Select {
-            items,
-            default_mode,
-            optional: optional.unwrap_or(false),
-        };
-        if let Some(source) = &projection.config_map {
-            let select = with(source.items.as_deref(), source.optional);
-            return self
-                .config_map(pod, &source.name, select)
-                .await
-                .map(|p| (p, None));
-        }
-        if let Some(source) = &projection.secret {
-            let select = with(source.items.as_deref(), source.optional);
-            return self.secret(pod, &source.name, select).await.map(|p| (p, None));
-        }
-        if let Some(source) = &projection.downward_api {
-            let addresses = (context.host_ips.as_slice(), context.pod_ips.as_slice());
-            let items = source.items.as_deref().unwrap_or_default();
-            let payload = payload::downward(pod, items, default_mode, addresses, &context.allocatable)?;
-            return Ok((payload, None));
-        }
-        if let Some(source) = &projection.service_account_token {
-            let audience = source.audience.as_deref().unwrap_or_default();
-            let ttl = source.expiration_seconds.unwrap_or(3600);
-            let held = self.tokens.token(pod, audience, ttl).await?;
-            let file = payload::token(pod, held.token, default_mode);
-            return Ok((
-                Payload::from([(payload::clean(&source.path)?, file)]),
-                Some(held.renew_at),
-            ));
-        }
-        let mut files = Payload::new();
-        if let Some(source) = &projection.cluster_trust_bundle {
-            let anchors = self.trust_bundles.get(pod::uid(pod), source).await?;
-            files.insert(
-                payload::clean(&source.path)?,
-                payload::private(pod, anchors, default_mode),
-            );
-        }
-        Ok((files, None))
-    }
-
-    async fn config_map(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, Error> {
-        let namespace = pod::namespace(pod);
-        let found: Result<Arc<ConfigMap>, _> =
-            self.objects.config_maps.get(pod::uid(pod), namespace, name).await;
-        match found {
-            Ok(map) => payload::config_map(&map, select).map_err(Error::ConfigMap),
-            Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
-            Err(Missing::NotFound) => Err(Error::NotFound("configmap", name.into())),
-            Err(Missing::Failed(why)) => Err(Error::ObjectUnavailable(why)),
-        }
-    }
-
-    async fn secret(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, Error> {
-        let namespace = pod::namespace(pod);
-        let found: Result<Arc<Secret>, _> = self.objects.secrets.get(pod::uid(pod), namespace, name).await;
-        match found {
-            Ok(secret) => Ok(payload::secret(&secret, select)?),
-            Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
-            Err(Missing::NotFound) => Err(Error::NotFound("secret", name.into())),
-            Err(Missing::Failed(why)) => Err(Error::ObjectUnavailable(why)),
-        }
-    }
-}
-
-fn select(
-    items: Option<&[k8s_openapi::api::core::v1::KeyToPath]>,
-    default_mode: Option<i32>,
-    optional: Option<bool>,
-) -> Select<'_> {
-    Select {
-        items,
-        default_mode: mode(default_mode),
-        optional: optional.unwrap_or(false),
-    }
-}
-
-fn mode(mode: Option<i32>) -> u32 {
-    mode.unwrap_or(0o644).cast_unsigned()
 }
 
 pub(super) fn group(pod: &Pod) -> Option<u32> {

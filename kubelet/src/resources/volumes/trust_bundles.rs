@@ -111,8 +111,21 @@ enum State {
     Ready(Cache),
 }
 
-/// The projections of each pod, by uid.
-type Users = Arc<Mutex<HashMap<String, Vec<ClusterTrustBundleProjection>>>>;
+/// A text that is the same for all projections with the same content.
+pub(super) fn selection(source: &ClusterTrustBundleProjection) -> String {
+    format!(
+        "{:?}",
+        (
+            &source.name,
+            &source.signer_name,
+            &source.label_selector,
+            source.optional
+        )
+    )
+}
+
+/// The projections of each pod, by uid and `selection`.
+type Users = Arc<Mutex<HashMap<String, HashMap<String, ClusterTrustBundleProjection>>>>;
 
 /// The bundles that the node's pods mount.
 pub(super) struct TrustBundles {
@@ -153,9 +166,7 @@ impl TrustBundles {
     fn follow(&self, pod_uid: &str, source: &ClusterTrustBundleProjection) -> watch::Receiver<State> {
         let mut users = self.users.lock();
         let sources = users.entry(pod_uid.into()).or_default();
-        if !sources.contains(source) {
-            sources.push(source.clone());
-        }
+        sources.entry(selection(source)).or_insert_with(|| source.clone());
         let start = || {
             let (sender, state) = watch::channel(State::Loading);
             let task = feed(
@@ -226,7 +237,7 @@ fn update(
                 .is_some_and(|bundle| bundle.is_selected(name, source))
         };
         let users = users.lock();
-        let found = users.iter().filter(|(_, sources)| sources.iter().any(selects));
+        let found = users.iter().filter(|(_, sources)| sources.values().any(selects));
         found.map(|(uid, _)| uid.clone()).collect()
     };
     let mut affected = HashSet::new();
