@@ -205,7 +205,7 @@ fn config_map_size(map: &ConfigMap) -> usize {
     texts.chain(binary).map(|bytes| bytes + KEY_OVERHEAD_BYTES).sum()
 }
 
-fn secret_size(secret: &Secret) -> usize {
+pub(crate) fn secret_size(secret: &Secret) -> usize {
     let entries = secret.data.iter().flatten();
     entries
         .map(|(key, value)| key.len() + value.0.len() + KEY_OVERHEAD_BYTES)

@@ -10,6 +10,16 @@ pub(crate) struct TooLarge {
     limit: usize,
 }
 
+/// Cuts a message that is longer than `limit`, and marks the cut.
+pub(crate) fn shorten(mut message: String, limit: usize) -> String {
+    if message.len() > limit {
+        message.truncate(message.floor_char_boundary(limit.saturating_sub(3)));
+        message.push_str("...");
+        message.shrink_to_fit();
+    }
+    message
+}
+
 /// The bytes that are left. The count is atomic only so that concurrent futures can share it.
 pub(crate) struct Budget {
     left: AtomicUsize,
@@ -38,5 +48,16 @@ impl Budget {
     /// Returns bytes that were charged.
     pub(crate) fn refund(&self, bytes: usize) {
         self.left.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortens_at_a_character_boundary() {
+        assert_eq!(shorten("éééé".into(), 8), "éééé");
+        assert_eq!(shorten("éééé".into(), 6), "é...");
     }
 }

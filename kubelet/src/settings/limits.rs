@@ -93,6 +93,17 @@ pub(crate) const SUB_PATH_BYTES_MAX: usize = 4096;
 /// Volumes of one pod that are set up at once, and its claims that are read at once.
 pub(crate) const VOLUME_SETUPS_MAX: usize = 16;
 
+/// The image pull secrets of one pod, which are parsed for each of its containers.
+pub(crate) const PULL_SECRETS_BYTES_MAX: usize = 2 << 20;
+/// The message of an event about a pod, or of a waiting container. It may quote the pod's own text.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// The messages of all waiting containers of a pod together.
+pub(crate) const POD_WAITING_MESSAGES_BYTES_MAX: usize = 256 << 10;
+/// Volumes of a pod whose failures are reported at once. The recorder would drop further events.
+pub(crate) const MOUNT_EVENTS_MAX: usize = 25;
+/// A pod with more containers has its status generated after a series of starts, not after each one.
+pub(crate) const CONTAINERS_REPORTED_SINGLY_MAX: usize = 32;
+
 /// Delays between the attempts of a request that arrives before the Node authorizer knows its pod.
 pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(50),

@@ -415,7 +415,7 @@ impl Worker {
                 true
             }
             Err(errors) => {
-                for error in errors {
+                for (index, error) in errors.iter().enumerate() {
                     if error.step == MountError::ATTACHMENT_LIMIT && self.seen.runtime.sandboxes.is_empty() {
                         self.fail(
                             "VolumeAttachmentLimitExceeded",
@@ -423,7 +423,9 @@ impl Worker {
                         );
                         return false;
                     }
-                    self.report_setup_failure("FailedMount", error.to_string());
+                    if index < crate::settings::limits::MOUNT_EVENTS_MAX {
+                        self.report_setup_failure("FailedMount", error.to_string());
+                    }
                 }
                 self.volumes.failed(Timestamp::now());
                 false

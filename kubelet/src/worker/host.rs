@@ -11,7 +11,9 @@ use crate::resources::objects::Objects;
 use crate::resources::placement::Placements;
 use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
+use crate::rules::budget;
 use crate::rules::eviction::pressure::Conditions;
+use crate::settings::limits;
 use crate::settings::numa::Numa;
 use crate::worker::probes;
 use crate::worker::status_sender::StatusSender;
@@ -50,6 +52,7 @@ pub struct Host {
 impl Host {
     /// An event about something on this node.
     pub fn event(&self, on: ObjectReference, type_: EventType, reason: &str, message: impl Into<String>) {
+        let message = budget::shorten(message.into(), limits::MESSAGE_BYTES_MAX);
         self.recorder.event_on(on, type_, reason, message);
     }
 

@@ -66,6 +66,7 @@ pub struct Worker {
     probes: Probes,
     /// The last status generated: the basis of the next one's transition times.
     reported: Option<PodStatus>,
+    reported_at: Instant,
     sandbox_config: Option<PodSandboxConfig>,
     /// The pod's limits as the runtime knows them.
     sandbox_limits: resources::PodLimits,
@@ -156,6 +157,7 @@ impl Worker {
             known,
             probes,
             reported: None,
+            reported_at: Instant::now(),
             sandbox_config: None,
             volumes: VolumeState::default(),
             sandbox_failures: 0,

@@ -55,6 +55,7 @@ impl Worker {
         self.save_static_status(&status);
         self.reported = Some(status.clone());
         self.host.sender.set(&self.pod, status);
+        self.reported_at = std::time::Instant::now();
     }
 
     /// Awaits a step that may take minutes, and reports the results of probes meanwhile. Other mail waits.

@@ -6,9 +6,11 @@ use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::images;
 use crate::resources::shares::Owner;
 use crate::resources::volumes::Volumes;
+use crate::rules::budget::{self, Budget};
 use crate::rules::plan::actions::{Start, Waiting};
 use crate::rules::pod;
 use crate::rules::runtime::{container_config, sandbox_config};
+use crate::settings::limits;
 use crate::worker::handlers;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
@@ -57,14 +59,16 @@ impl Worker {
         };
         let outcome = self.try_start(start, &container).await;
         self.count_start(start, &container, outcome.as_ref().err());
+        let count = pod::workload_containers(&self.pod).count() + pod::ephemeral_containers(&self.pod).len();
         match outcome {
             Ok(()) => {
                 self.known.waiting.remove(&start.name);
             }
             Err(failure) => {
+                let share = (limits::POD_WAITING_MESSAGES_BYTES_MAX / count).min(limits::MESSAGE_BYTES_MAX);
                 let waiting = Waiting {
                     reason: failure.reason.into(),
-                    message: failure.message,
+                    message: budget::shorten(failure.message, share),
                 };
                 self.known.waiting.insert(start.name.clone(), waiting);
                 // A failure without a time waits for a change of the spec.
@@ -77,8 +81,12 @@ impl Worker {
         if let Some(backoff) = start.backoff {
             self.seen.restarts.insert(start.name.clone(), backoff);
         }
-        self.probes.reconcile(&self.pod, &self.seen);
-        self.report();
+        // Both steps take time for every container. The next sync, or a slow step before it, makes up for them.
+        if count <= limits::CONTAINERS_REPORTED_SINGLY_MAX || self.reported_at.elapsed() >= limits::SLOW_STEP
+        {
+            self.probes.reconcile(&self.pod, &self.seen);
+            self.report();
+        }
     }
 
     /// Without an earlier instance the logs continue the count, so that no two instances share a file.
@@ -250,8 +258,12 @@ impl Worker {
     async fn pull_secrets(&self) -> (Vec<Secret>, Vec<String>) {
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         let references = pod::spec(&self.pod).image_pull_secrets.iter().flatten();
+        let (mut names, budget) = (
+            HashSet::new(),
+            Budget::new("the pod's image pull secrets", limits::PULL_SECRETS_BYTES_MAX),
+        );
         for name in references.map(|reference| reference.name.as_str()) {
-            if name.is_empty() {
+            if name.is_empty() || !names.insert(name) {
                 continue;
             }
             let secrets = &self.host.objects.secrets;
@@ -262,6 +274,12 @@ impl Worker {
                 missing.push(name.to_owned());
                 continue;
             };
+            if let Err(error) = budget.charge(crate::resources::objects::secret_size(&secret)) {
+                let message = format!("Ignoring image pull secret {name} and those after it: {error}");
+                self.host
+                    .pod_event(&self.pod, EventType::Warning, PULL_SECRET_ERROR, message);
+                break;
+            }
             if let Err(error) = images::credentials::check(&secret) {
                 let message = format!("Cannot read image pull secret {name}: {error}");
                 self.host

@@ -312,5 +312,6 @@ fn record_event(inputs: &Inputs, target: &Target, outcome: &Outcome) {
     } else {
         "Unhealthy"
     };
+    let message = crate::rules::budget::shorten(message, crate::settings::limits::MESSAGE_BYTES_MAX);
     inputs.recorder.event_on(on, EventType::Warning, reason, message);
 }
