@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod allocation;
+pub(crate) mod amounts;
 pub(crate) mod budget;
 pub mod cpu_policy;
 pub mod eviction;

@@ -31,6 +31,7 @@ pub use host::Host;
 pub use mailbox::{Eviction, Mailbox, Verdict};
 
 use crate::resources::activity::ACTIVITY;
+use crate::rules::amounts;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
 use crate::rules::runtime::resources;
@@ -60,6 +61,8 @@ pub struct Worker {
     host: Arc<Host>,
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
+    /// No container starts while the pod has an amount that cannot be read.
+    amounts: Result<(), amounts::Unreadable>,
     phase: Phase,
     seen: Seen,
     known: Known,
@@ -145,6 +148,7 @@ impl Worker {
         let probes = Probes::with(probes::Inputs::from(&*host), mailbox.clone());
         Worker {
             sandbox_limits: resources::of_pod(&crate::rules::allocation::remembered(&pod)),
+            amounts: amounts::check(&pod),
             created_sandbox: false,
             cgroup_is_outdated: crate::rules::allocation::is_in_progress(&pod),
             resync: resync::Resync::new(),
@@ -252,6 +256,9 @@ impl Worker {
             || pod::used_volumes(&self.pod).count() == pod::used_volumes(&mail.pod).count();
         let is_resized =
             !Arc::ptr_eq(&self.pod, &mail.pod) && crate::rules::allocation::is_resize(&self.pod, &mail.pod);
+        if !Arc::ptr_eq(&self.pod, &mail.pod) {
+            self.amounts = amounts::check(&mail.pod);
+        }
         self.pod = mail.pod;
         if is_resized && self.phase == Phase::Syncing {
             // Also if no running container is affected, in which case the resize is complete at once.

@@ -138,6 +138,9 @@ impl Worker {
     }
 
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
+        if let Err(error) = &self.amounts {
+            return Err(self.creation_failed(start, CONFIG_ERROR, &error.to_string()));
+        }
         let host = self.host.clone();
         let handler = self.sandbox_handler().await;
         self.ensure_user_namespace(&handler)
