@@ -27,10 +27,14 @@ pub(crate) enum RequestError {
     TooMany(Exceeded),
 }
 
-/// There is no token, not even an old one.
+/// Why there is no valid token.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to fetch token: {0}")]
-pub(crate) struct Error(RequestError);
+pub(crate) enum Error {
+    #[error("failed to fetch token: {0}")]
+    Fetch(RequestError),
+    #[error("token expired and refresh failed: {0}")]
+    Expired(RequestError),
+}
 
 /// A token in its life.
 #[derive(Clone)]
@@ -78,7 +82,7 @@ impl Tokens {
         let take = || self.shares.take(Owner::of(pod), 1).map(Arc::new);
         let share = share
             .map_or_else(take, Ok)
-            .map_err(|error| Error(RequestError::TooMany(error)))?;
+            .map_err(|error| Error::Fetch(RequestError::TooMany(error)))?;
         match self.request(pod, &account, audience, expiration_s).await {
             Ok((token, expires)) => {
                 let held = Token {
@@ -90,6 +94,7 @@ impl Tokens {
                 Ok(held)
             }
             Err(error) => match held {
+                Some(held) if held.expires <= now => Err(Error::Expired(error)),
                 // The old one is still good for a while: ask again in a minute.
                 Some(held) => {
                     let soon = now
@@ -102,7 +107,7 @@ impl Tokens {
                         ..held
                     })
                 }
-                None => Err(Error(error)),
+                None => Err(Error::Fetch(error)),
             },
         }
     }
@@ -161,5 +166,26 @@ mod tests {
         let at = |s| Timestamp::from_second(s).unwrap();
         assert_eq!(renewal(at(0), at(3600)), at(2880));
         assert_eq!(renewal(at(0), at(365 * DAY_S)), at(DAY_S));
+    }
+
+    #[tokio::test]
+    async fn failed_renewal_is_an_error_once_the_token_has_expired() {
+        for (expiry, is_usable) in [("2999-01-01T00:00:00Z", true), ("2001-01-01T00:00:00Z", false)] {
+            let issued =
+                serde_json::json!({"spec": {}, "status": {"token": "t", "expirationTimestamp": expiry}});
+            let mut answers = vec![(201, issued.to_string())];
+            let server = tower::service_fn(move |_| {
+                let (code, body) = answers.pop().unwrap_or((500, "down".into()));
+                let body = kube::client::Body::from(body.into_bytes());
+                std::future::ready(http::Response::builder().status(code).body(body))
+            });
+            let tokens = Tokens::new(kube::Client::new(server, "n"));
+            let pod = serde_json::from_value(serde_json::json!({"metadata": {"namespace": "n"}})).unwrap();
+            assert!(tokens.token(&pod, "", 3600).await.is_ok());
+            for (held, _) in tokens.held.lock().values_mut() {
+                held.renew_at = Timestamp::UNIX_EPOCH;
+            }
+            assert_eq!(tokens.token(&pod, "", 3600).await.is_ok(), is_usable, "{expiry}");
+        }
     }
 }
