@@ -6,6 +6,7 @@
 use crate::rules::pod;
 use crate::settings::limits;
 use k8s_openapi::api::core::v1::{Container, Pod, Toleration};
+use keelson_machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -190,7 +191,7 @@ fn load(content: &[u8], root: &Path, node: &str) -> Result<Pod, ManifestError> {
 fn with_adopted_uid(mut pod: Pod, root: &Path, manifest: &str) -> Pod {
     let uid =
         std::fs::read_to_string(keelson_base::static_pods::uid_file(root, manifest)).unwrap_or_default();
-    if keelson_machinery::names::is_dns1123_label(&uid).is_empty() {
+    if is_dns1123_label(&uid).is_empty() {
         pod.metadata
             .annotations
             .get_or_insert_default()
@@ -213,6 +214,32 @@ pub(super) enum ManifestError {
     WrongKind(String, String),
     #[error("{0} is required")]
     Missing(&'static str),
+    #[error("invalid {0} {1:?}: {2}")]
+    InvalidName(&'static str, String, String),
+    #[error("duplicate {0} {1:?}")]
+    DuplicateName(&'static str, String),
+}
+
+/// Checks the names that become paths on the node. No API server has seen them.
+fn check_names(pod: &Pod) -> Result<(), ManifestError> {
+    let check = |what, name: &str, problems: Vec<String>| match problems.into_iter().next() {
+        Some(problem) => Err(ManifestError::InvalidName(what, name.into(), problem)),
+        None => Ok(()),
+    };
+    let (name, namespace) = (pod::name(pod), pod::namespace(pod));
+    // The name ends in the node's, whose case does not matter.
+    check("metadata.name", name, is_dns1123_subdomain(&name.to_lowercase()))?;
+    check("metadata.namespace", namespace, is_dns1123_label(namespace))?;
+    let containers = pod::members(pod).map(|member| ("container name", member.container.name.clone()));
+    let volumes = pod::spec(pod).volumes.iter().flatten();
+    let mut seen = BTreeSet::new();
+    for (what, name) in containers.chain(volumes.map(|volume| ("volume name", volume.name.clone()))) {
+        check(what, &name, is_dns1123_label(&name))?;
+        if !seen.insert((what, name.clone())) {
+            return Err(ManifestError::DuplicateName(what, name));
+        }
+    }
+    Ok(())
 }
 
 /// A pod from a manifest, with the name, uid and annotations of a static one.
@@ -267,6 +294,7 @@ pub(super) fn parse(text: &str, node: &str) -> Result<Pod, ManifestError> {
             }
         }
     }
+    check_names(&pod)?;
     Ok(pod)
 }
 
@@ -397,8 +425,8 @@ mod tests {
     #[test]
     fn manifests_are_read_like_kubectl_reads_them() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\n\
-                    spec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  containers: [{env: [{name: A, \
-                    value: yes}], resources: {limits: {cpu: 1}}}]";
+                    spec:\n  volumes: [{name: v, downwardAPI: {defaultMode: 0644}}]\n  \
+                    containers: [{name: c, env: [{name: A, value: yes}], resources: {limits: {cpu: 1}}}]";
         let spec = json!(parse(text, "node").unwrap().spec);
         assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 0o644);
         assert_eq!(spec["containers"][0]["resources"]["requests"]["cpu"], "1");
@@ -412,5 +440,27 @@ mod tests {
         let pod = parse(&text, "n1").unwrap();
         assert_eq!((pod::namespace(&pod), pod::is_mirror(&pod)), ("default", false));
         assert_eq!((pod.status, pod.metadata.resource_version), (None, None));
+    }
+
+    #[test]
+    fn refuses_names_that_are_unsafe_in_paths_or_repeated() {
+        let valid = serde_json::json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": "a.b", "namespace": "n"},
+            "spec": {"initContainers": [{"name": "i"}], "containers": [{"name": "c"}],
+                "volumes": [{"name": "v"}, {"name": "w"}]}});
+        assert!(parse(&valid.to_string(), "Node").is_ok());
+        for (pointer, name) in [
+            ("/metadata/name", "../a"),
+            ("/metadata/namespace", "a_b"),
+            ("/spec/containers/0/name", "../../c"),
+            ("/spec/containers/0/name", "i"),
+            ("/spec/initContainers/0/name", ""),
+            ("/spec/volumes/0/name", ".."),
+            ("/spec/volumes/0/name", "w"),
+        ] {
+            let mut manifest = valid.clone();
+            *manifest.pointer_mut(pointer).unwrap() = name.into();
+            assert!(parse(&manifest.to_string(), "node").is_err(), "{pointer}: {name}");
+        }
     }
 }
