@@ -5,6 +5,8 @@
 use super::csi::names;
 use super::mount;
 use keelson_base::untrusted;
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -25,6 +27,35 @@ pub(super) fn unmount_except_csi(dir: &Path) -> io::Result<()> {
     parts.retain(|part| *part != volumes && !part.ends_with(names::DIRECTORY));
     let results = Vec::from_iter(parts.iter().map(|part| mount::unmount_below(part)));
     results.into_iter().collect()
+}
+
+/// Unmounts the pod's subPaths. Returns the names of the CSI volumes that one of them may still show, with the error.
+pub(super) fn unmount_sub_paths(dir: &Path) -> io::Result<HashMap<OsString, String>> {
+    if mount::unmount_below(&dir.join("volume-subpaths")).is_ok() {
+        return Ok(HashMap::new());
+    }
+    let mut owners = HashSet::new();
+    for plugin in directories(&dir.join("volumes"))? {
+        owners.extend(file_names(&plugin));
+    }
+    let mut blocked = HashMap::new();
+    for parts in directories(&dir.join("volume-subpaths"))? {
+        if let Err(error) = mount::unmount_below(&parts) {
+            // Early releases named these directories after the pod's volume, so an unknown name may be any claim's.
+            let names = match parts.file_name().filter(|name| owners.contains(*name)) {
+                Some(name) => vec![name.to_owned()],
+                None => file_names(&dir.join("volumes").join(names::DIRECTORY)),
+            };
+            blocked.extend(names.into_iter().map(|name| (name, error.to_string())));
+        }
+    }
+    Ok(blocked)
+}
+
+/// Lists without inspecting the entries, which may be hung mounts.
+fn file_names(dir: &Path) -> Vec<OsString> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name()).collect()
 }
 
 /// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
@@ -137,5 +168,26 @@ mod tests {
             fs::write(directory.join("0"), "").unwrap();
         }
         unmount_pod(pod.path()).unwrap();
+    }
+
+    #[test]
+    fn busy_sub_path_blocks_only_its_own_volume() {
+        for (busy, expected) in [("a", &["a"][..]), ("unknown", &["a", "b"])] {
+            let pod = tempfile::tempdir().unwrap();
+            let bind = |volume: &str, name: &str| {
+                let source = pod.path().join("volumes/kubernetes.io~csi").join(volume);
+                let target = pod.path().join("volume-subpaths").join(name).join("app/0");
+                fs::create_dir_all(&source).unwrap();
+                mount::ensure_bound(&source, &target, false).unwrap();
+                target
+            };
+            let user = fs::File::open(bind("a", busy)).unwrap();
+            bind("b", "b");
+            let mut blocked = Vec::from_iter(unmount_sub_paths(pod.path()).unwrap().into_keys());
+            drop(user);
+            blocked.sort();
+            assert_eq!(blocked, expected);
+            assert!(unmount_sub_paths(pod.path()).unwrap().is_empty());
+        }
     }
 }

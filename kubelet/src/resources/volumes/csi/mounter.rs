@@ -9,7 +9,7 @@ use super::saved::{self, Saved};
 use super::source::Source;
 use super::{Drivers, names};
 use crate::resources::volumes::tokens::Tokens;
-use crate::resources::volumes::{MountError, mount, ownership, pod_dir, users};
+use crate::resources::volumes::{MountError, mount, ownership, pod_dir, teardown, users};
 use crate::rules::pod;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
@@ -265,16 +265,19 @@ impl Csi {
     /// Takes every volume back from a pod whose containers are gone.
     pub(crate) async fn unpublish_all(self: &Arc<Self>, pod_uid: &str) -> Result<(), Error> {
         let volumes = saved::list(&names::pod_volumes(&self.root, pod_uid));
+        let (dir, mut blocked) = (pod_dir(&self.root, pod_uid), HashMap::new());
         if !volumes.is_empty() {
-            // Parts of the volumes, mounted by the kubelet.
-            let parts = pod_dir(&self.root, pod_uid).join("volume-subpaths");
-            let below = parts.clone();
-            let unmounted = mount::off_thread(move || mount::unmount_below(&below)).await;
-            unmounted.map_err(|error| Error::Path(parts, error))?;
+            let own = dir.clone();
+            let unmounted = mount::off_thread(move || teardown::unmount_sub_paths(&own)).await;
+            blocked = unmounted.map_err(|error| Error::Path(dir, error))?;
         }
         let mut failed = None;
         for (directory, saved) in volumes {
-            match self.unmount(&directory, &saved).await {
+            let unmounted = match directory.file_name().and_then(|name| blocked.remove(name)) {
+                Some(why) => Err(Error::Path(directory, std::io::Error::other(why))),
+                None => self.unmount(&directory, &saved).await,
+            };
+            match unmounted {
                 Ok(()) => self.held.release(&Id::new(&saved.driver, &saved.handle), pod_uid),
                 // The others go all the same: pods on other nodes may wait for them.
                 Err(error) => failed = Some(Error::TearDown(saved.name, Box::new(error))),
