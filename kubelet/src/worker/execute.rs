@@ -390,21 +390,13 @@ impl Worker {
     }
 
     pub(super) async fn ensure_volumes(&mut self) -> bool {
+        self.stop_refresh().await;
         let (host, pod, context) = (self.host.clone(), self.pod.clone(), self.volume_context());
         let result = self.reporting(host.volumes.ensure(&pod, &context)).await;
         self.note_volumes(result)
     }
 
-    /// Brings contents up to date when something changed or a token is due.
-    pub(super) async fn refresh_volumes(&mut self, now: Timestamp) {
-        let due = self.volumes.refresh_at.is_some_and(|at| at <= now);
-        let held = self.volumes.retry_at.is_some_and(|at| at > now);
-        if (due || !self.volumes.ready) && !held {
-            self.ensure_volumes().await;
-        }
-    }
-
-    fn note_volumes(&mut self, result: Result<Option<Timestamp>, Vec<MountError>>) -> bool {
+    pub(super) fn note_volumes(&mut self, result: Result<Option<Timestamp>, Vec<MountError>>) -> bool {
         match result {
             Ok(refresh_at) => {
                 self.volumes = super::VolumeState {

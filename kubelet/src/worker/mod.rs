@@ -15,6 +15,7 @@ mod probe_tls;
 pub(crate) mod probes;
 mod pruning;
 mod reclaim;
+mod refresh;
 pub(crate) mod removal;
 mod report;
 mod resize;
@@ -79,6 +80,7 @@ pub struct Worker {
     cgroup_is_outdated: bool,
     resync: resync::Resync,
     volumes: VolumeState,
+    refresh: Option<refresh::Refresh>,
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
     network_wait_noted: bool,
@@ -164,6 +166,7 @@ impl Worker {
             reported_at: Instant::now(),
             sandbox_config: None,
             volumes: VolumeState::default(),
+            refresh: None,
             sandbox_failures: 0,
             network_wait_noted: false,
             others: None,
@@ -331,6 +334,7 @@ impl Worker {
     async fn sync(&mut self) -> Next {
         let now = Timestamp::now();
         self.follow_clock(now);
+        self.note_refresh(now);
         if pod::is_terminal_phase(pod::phase(&self.pod)) {
             self.phase = next_phase(self.phase, PodEvent::Finished);
             return Next::Again;
@@ -363,7 +367,6 @@ impl Worker {
         }
         if plan.actions.is_empty() {
             self.refresh_volumes(now).await;
-            self.repair_volumes().await;
             let prune_at = self.prune(now).await;
             return Next::Wait(self.wake_at(&plan, now).into_iter().chain(prune_at).min());
         }
@@ -383,8 +386,9 @@ impl Worker {
         [
             planned,
             self.deadline(),
-            self.volumes.refresh_at,
-            self.volumes.retry_at,
+            // A refresh wakes the worker when it ends.
+            self.volumes.refresh_at.filter(|_| self.refresh.is_none()),
+            self.volumes.retry_at.filter(|_| self.refresh.is_none()),
             self.seen.pod_resize_retry_at.filter(|at| *at > now),
         ]
         .into_iter()

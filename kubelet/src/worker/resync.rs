@@ -1,9 +1,8 @@
-//! Repairs a pod's files at a long interval, and notices when the clock was set back.
+//! Times the repair of a pod's files, and notices when the clock was set back.
 //!
 //! The pod table wakes an idle worker periodically, and the runtime's periodic listing covers the containers.
 
 use super::Worker;
-use crate::rules::pod;
 use jiff::{SignedDuration, Timestamp};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -34,7 +33,7 @@ impl Resync {
     }
 
     /// Whether a pass is due; if so, schedules the next one.
-    fn take_due(&mut self) -> bool {
+    pub(super) fn take_due(&mut self) -> bool {
         let is_due = self.due <= Instant::now();
         if is_due {
             self.due = Instant::now() + PERIOD;
@@ -56,16 +55,6 @@ impl Worker {
             self.seen.forget_retry_times();
             self.volumes.retry_at = None;
             self.volumes.refresh_at = self.volumes.refresh_at.and(Some(now));
-        }
-    }
-
-    /// Restores the files of the pod's volumes from the kubelet's caches, if a pass is due.
-    pub(super) async fn repair_volumes(&mut self) {
-        if !self.volumes.ready || self.volumes.retry_at.is_some() || !self.resync.take_due() {
-            return;
-        }
-        if let Err(error) = self.host.volumes.repair(&self.pod, &self.volume_context()).await {
-            tracing::warn!(pod = %pod::full_name(&self.pod), %error, "failed to check a volume's files");
         }
     }
 }

@@ -86,7 +86,8 @@ impl Worker {
 
     /// Releases the pod's cgroup and volumes.
     pub(super) async fn release(&mut self) -> Next {
-        // This comes first, because a volume's driver may not answer.
+        self.stop_refresh().await;
+        // This comes early, because a volume's driver may not answer.
         self.reclaim().await;
         let (host, uid) = (self.host.clone(), pod::uid(&self.pod));
         let parent = host.cgroups.pod_parent(&self.pod);
