@@ -100,6 +100,8 @@ pub struct Worker {
     resize_announced: bool,
     /// Instances in `seen` that were removed from the runtime.
     pruned: HashSet<String>,
+    /// When the runtime confirmed the stop of instances that it still reports as unknown, by id.
+    stopped_unknown: HashMap<String, Timestamp>,
     /// The stop signals that the runtime reports, by container id.
     stop_signals: HashMap<String, &'static str>,
     /// When the current resize began, if it affects a running container.
@@ -177,6 +179,7 @@ impl Worker {
             user_namespace: None,
             resize_announced: false,
             pruned: HashSet::new(),
+            stopped_unknown: HashMap::new(),
             stop_signals: HashMap::new(),
             resize_began: None,
             pull_time: fresh.then_some(Duration::ZERO),

@@ -33,6 +33,8 @@ impl Worker {
                 self.seen
                     .probes
                     .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
+                self.stopped_unknown
+                    .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
                 self.replace_runtime_state(seen);
                 (self.adopted, self.is_stale) = (true, false);
             }
@@ -141,7 +143,12 @@ impl Worker {
             self.stop_signals
                 .insert(status.id.clone(), status.stop_signal().as_str_name());
         }
-        self.complete(state::container(sandbox, status))
+        let mut seen = state::container(sandbox, status);
+        match self.stopped_unknown.get(&seen.id) {
+            Some(at) if seen.state == ContainerState::Unknown => seen.note_stop(*at),
+            _ => _ = self.stopped_unknown.remove(&seen.id),
+        }
+        self.complete(seen)
     }
 
     /// Adds the termination message of a container that ended.

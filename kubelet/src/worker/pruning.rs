@@ -58,6 +58,11 @@ impl Worker {
     pub(super) fn publish_fingerprint(&self) {
         let mut fingerprint = self.seen.runtime.fingerprint();
         fingerprint.retain(|(id, _)| !self.pruned.contains(id));
+        for (id, state) in &mut fingerprint {
+            if self.stopped_unknown.contains_key(id) {
+                *state = keelson_proto::cri::v1::ContainerState::ContainerUnknown as i32;
+            }
+        }
         self.mailbox.set_fingerprint(fingerprint);
     }
 }

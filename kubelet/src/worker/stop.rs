@@ -11,6 +11,7 @@ use crate::worker::handlers;
 use k8s_openapi::api::core::v1::{Pod, SleepAction};
 use keelson_client::EventType;
 use keelson_client::Recorder;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -82,6 +83,17 @@ impl Worker {
         }
     }
 
+    /// Without this, an instance that stays unknown would be stopped again and again, and never be replaced.
+    fn note_stopped(&mut self, ids: &HashSet<String>) {
+        let now = jiff::Timestamp::now();
+        for container in &mut self.seen.runtime.containers {
+            if container.state == ContainerState::Unknown && ids.contains(&container.id) {
+                container.note_stop(now);
+                self.stopped_unknown.insert(container.id.clone(), now);
+            }
+        }
+    }
+
     /// Stops containers, and keeps their readiness and the status current meanwhile. Returns whether all have stopped.
     pub(super) async fn stop_containers(&mut self, target: Target<'_>, grace_s: i64) -> bool {
         let message = match target {
@@ -107,6 +119,7 @@ impl Worker {
         for container in &running {
             self.probes.keep_only_readiness(&container.id);
         }
+        let ids: HashSet<String> = running.iter().map(|container| container.id.clone()).collect();
         let mut task = AbortOnDropHandle::new(tokio::spawn(self.stopper(message, grace_s).stop_all(running)));
         loop {
             let result = tokio::select! {
@@ -115,6 +128,9 @@ impl Worker {
                 () = self.mailbox.arrived() => None,
             };
             self.take_mail().await;
+            if result == Some(true) {
+                self.note_stopped(&ids);
+            }
             let has_stopped = !self.seen.runtime.containers.iter().any(is_left);
             if let Target::Killed { id, reason, .. } = target
                 && (has_stopped || result == Some(true))

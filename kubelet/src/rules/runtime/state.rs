@@ -50,6 +50,17 @@ pub struct ContainerSeen {
     pub user: Option<(i64, i64, Vec<i64>)>,
 }
 
+impl ContainerSeen {
+    /// Takes an instance as ended if the runtime has confirmed its stop but still does not know its state.
+    pub(crate) fn note_stop(&mut self, at: Timestamp) {
+        if self.state == ContainerState::Unknown {
+            (self.state, self.finished_at) = (ContainerState::Exited, Some(at));
+            self.exit_code = crate::rules::plan::restart::LOST_EXIT_CODE;
+            self.reason = "ContainerStatusUnknown".into();
+        }
+    }
+}
+
 /// One sandbox instance.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SandboxSeen {
@@ -228,5 +239,27 @@ mod tests {
             runtime.put_container(container("s", &status));
         }
         assert_eq!(runtime.latest("c").unwrap().attempt, 1);
+    }
+
+    #[test]
+    fn unknown_container_is_restarted_after_a_confirmed_stop() {
+        use crate::rules::plan::{Seen, actions::PodAction, pod_actions};
+        let pod = serde_json::json!({"spec": {"hostNetwork": true, "containers": [{"name": "c"}]}});
+        let (pod, now) = (serde_json::from_value(pod).unwrap(), Timestamp::UNIX_EPOCH);
+        let mut seen = Seen::default();
+        seen.runtime.put_sandbox(sandbox(&Default::default()));
+        let mut unknown = container("", &Default::default());
+        (unknown.name, unknown.state) = ("c".into(), ContainerState::Unknown);
+        seen.runtime.put_container(unknown);
+        assert!(matches!(
+            pod_actions(&pod, &seen, now).actions[..],
+            [PodAction::KillContainer { .. }]
+        ));
+        seen.runtime.containers[0].note_stop(now);
+        assert!(matches!(
+            pod_actions(&pod, &seen, now).actions[..],
+            [PodAction::StartContainer(_)]
+        ));
+        assert!(!seen.runtime.any_running());
     }
 }
