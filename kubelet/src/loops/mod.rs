@@ -10,6 +10,7 @@ pub mod node_status;
 pub mod plugins;
 pub(crate) mod resource_slices;
 pub mod shutdown;
+pub(crate) mod system_oom;
 pub(crate) mod unit_pods;
 pub mod volume_expansion;
 

@@ -273,17 +273,34 @@ async fn update(
         let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
         let answer = with_deadline(api.patch_status(&facts.name, &params, &patch)).await?;
         *last = Some(Posted::new(status, &answer));
-        for event in events {
-            let message = format!("Node {} status is now: {event}", facts.name);
-            inputs.recorder.event_on(
-                object::event_subject(&facts.name, Some(&answer)),
-                EventType::Normal,
-                event,
-                message,
-            );
-        }
+        record_events(inputs, facts, &old, &answer, &events);
     }
     Ok(health.not_ready)
+}
+
+/// Records what a status that was just posted has changed.
+fn record_events(inputs: &Inputs, facts: &object::Facts, old: &NodeStatus, node: &Node, reasons: &[&str]) {
+    let (name, boot_id) = (&facts.name, &facts.machine.boot_id);
+    let record = |type_, reason: &str, message: String| {
+        inputs
+            .recorder
+            .event_on(object::event_subject(name, Some(node)), type_, reason, message);
+    };
+    let earlier_boot = old.node_info.as_ref().map(|info| &info.boot_id);
+    if earlier_boot.is_some_and(|earlier| !earlier.is_empty() && earlier != boot_id) {
+        record(
+            EventType::Warning,
+            "Rebooted",
+            format!("Node {name} has been rebooted, boot id: {boot_id}"),
+        );
+    }
+    for reason in reasons {
+        record(
+            EventType::Normal,
+            reason,
+            format!("Node {name} status is now: {reason}"),
+        );
+    }
 }
 
 /// The patch of the status fields that the kubelet owns.

@@ -218,6 +218,12 @@ fn make_directories(config: &Config) -> anyhow::Result<()> {
 fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(runtime_events::follow(host.cri.clone(), pods.clone()));
     tokio::spawn(crate::loops::shutdown::run(host.as_ref().into(), pods.clone()));
+    let (recorder, node) = (host.recorder.clone(), host.node.clone());
+    tokio::spawn(crate::loops::system_oom::run(
+        recorder,
+        node,
+        config.node_name.clone(),
+    ));
     if config.guards_loopback() {
         tokio::spawn(keelson_hostnet::loopback::guard());
     }
