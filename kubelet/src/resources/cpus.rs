@@ -22,6 +22,8 @@ use tokio::sync::Notify;
 
 const CHECKPOINT: &str = "cpus.json";
 const RETRY: Duration = Duration::from_secs(2);
+/// The pause of the slow pass, which finds containers whose start was not announced, such as one whose call timed out.
+const RESYNC: Duration = Duration::from_secs(60);
 
 /// Why a container cannot get its CPUs yet.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +155,7 @@ impl Cpus {
         self.changed.notify_one();
     }
 
-    /// Updates running containers whenever their CPUs change.
+    /// Updates running containers whenever their CPUs change, and in a slow pass.
     pub async fn enforce(self: Arc<Self>, cri: Cri) {
         let mut applied = HashMap::new();
         loop {
@@ -163,7 +165,8 @@ impl Cpus {
                 .shared_millicores
                 .set(self.policy.shared(&exclusive).len() as f64 * 1e3);
             match self.update_containers(&cri, &mut applied).await {
-                Ok(()) => self.changed.notified().await,
+                // A timeout and a change are handled alike.
+                Ok(()) => _ = tokio::time::timeout(RESYNC, self.changed.notified()).await,
                 Err(status) => {
                     tracing::warn!(error = %cri::describe(&status), "failed to update a container's CPUs; retrying");
                     tokio::time::sleep(RETRY).await;
