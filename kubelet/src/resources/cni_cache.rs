@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 /// Where libcni keeps one file for each attachment, named `NETWORK-SANDBOX-INTERFACE`.
-const RESULTS_DIR: &str = "/var/lib/cni/results";
+pub(super) const RESULTS_DIR: &str = "/var/lib/cni/results";
 /// Larger files are left alone.
 const RESULT_BYTES_MAX: u64 = 1 << 20;
 

@@ -7,6 +7,7 @@ pub(crate) mod authorizer_lag;
 pub mod certificates;
 pub mod cgroups;
 mod cni_cache;
+pub(crate) mod cni_networks;
 pub mod cpus;
 pub mod cri;
 #[cfg(test)]

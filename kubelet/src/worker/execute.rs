@@ -156,7 +156,7 @@ impl Worker {
     /// A pod would keep an address from an earlier range, which another node may have by now.
     async fn pod_range_problem(&self) -> Option<String> {
         let node = self.host.node.get("", &self.host.settings.node_name)?;
-        let loaded = self.host.cri.loaded_networks().await.ok()?;
+        let loaded = self.loaded_networks(None).await.ok()?;
         let range = pod_range::stale_network_range(&loaded, &node)?;
         Some(format!(
             "keelson-network has not yet replaced the node's earlier pod range {range}"

@@ -129,13 +129,24 @@ impl Worker {
         let mut sandbox = state::sandbox(status);
         let node = self.host.node.get("", &self.host.settings.node_name);
         if let Some(node) = node.filter(|node| pod_range::predates_ranges(&sandbox, node))
-            && let Ok(loaded) = self.host.cri.loaded_networks().await
+            && let Ok(loaded) = self.loaded_networks(Some(&sandbox.id)).await
             && pod_range::is_outdated(&sandbox, &node, &loaded)
         {
             sandbox.ips.clear();
         }
         sandbox.ips = pod_range::pod_ips(&sandbox.ips, &self.host.settings.host_ips);
         sandbox
+    }
+
+    /// The CNI networks of new sandboxes, or of an existing one.
+    pub(super) async fn loaded_networks(
+        &self,
+        sandbox_id: Option<&str>,
+    ) -> Result<serde_json::Value, tonic::Status> {
+        match self.host.settings.runtime_name.as_str() {
+            "cri-o" => Ok(crate::resources::cni_networks::of_crio(sandbox_id)),
+            _ => self.host.cri.loaded_networks().await,
+        }
     }
 
     fn container_from(&mut self, sandbox: &str, status: &ContainerStatus) -> ContainerSeen {
