@@ -103,10 +103,12 @@ impl Numa {
             let refuse = |reason| invalid(format!("topologyManagerPolicyOptions: {name}"), reason);
             match name.as_str() {
                 "prefer-closest-numa-nodes" => {
-                    self.prefers_closest = value
-                        .to_lowercase()
-                        .parse()
-                        .map_err(|_| refuse("must be true or false"))?;
+                    // Go's spellings of a boolean.
+                    self.prefers_closest = match value.to_lowercase().as_str() {
+                        "true" | "t" | "1" => true,
+                        "false" | "f" | "0" => false,
+                        _ => return Err(refuse("must be true or false")),
+                    };
                 }
                 "max-allowable-numa-nodes" => {
                     let count = value.parse().ok().filter(|count| *count >= ALLOWED_NODES);

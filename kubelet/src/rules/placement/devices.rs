@@ -67,7 +67,9 @@ impl<'a> Pool<'a> {
                     .count()
                     >= count
         };
-        hints::generate(machine, could_fit, fits)
+        // As upstream, only nodes that have such devices are considered.
+        let own = NodeSet::of(self.all.values().flat_map(|device| device.nodes.ids())).and(machine);
+        hints::generate(if own.is_empty() { machine } else { own }, could_fit, fits)
     }
 
     /// Up to `count` devices: reusable ones, then those on `nodes`, then others.
@@ -87,5 +89,32 @@ impl<'a> Pool<'a> {
             }
         }
         taken.into_iter().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_leave_out_nodes_without_the_device() {
+        let nodes = NodeSet::of([1u32]);
+        let all = Devices::from([(
+            "gpu".into(),
+            Device {
+                is_healthy: true,
+                nodes,
+            },
+        )]);
+        let hints = Pool::new(&all, |_| false)
+            .unwrap()
+            .hints(1, NodeSet::of([0u32, 1]));
+        assert_eq!(
+            hints,
+            [Hint {
+                nodes,
+                is_preferred: true
+            }]
+        );
     }
 }

@@ -155,7 +155,7 @@ struct Pools<'a> {
     cpus: Option<cpu_policy::Pool<'a>>,
     memory: Option<Ledger<'a>>,
     devices: BTreeMap<&'a str, devices::Pool<'a>>,
-    completing: Vec<&'a str>,
+    completing: BTreeSet<&'a str>,
     placement: Placement,
 }
 
@@ -255,11 +255,11 @@ impl Pools<'_> {
     }
 }
 
-fn reusable<'a>(record: &'a mut Record, completing: &[&str]) -> Vec<&'a mut Block> {
+fn reusable<'a>(record: &'a mut Record, completing: &BTreeSet<&str>) -> Vec<&'a mut Block> {
     let own = record
         .memory
         .iter_mut()
-        .filter(|(name, _)| completing.contains(&name.as_str()));
+        .filter(|(name, _)| completing.contains(name.as_str()));
     own.flat_map(|(_, blocks)| blocks).collect()
 }
 
