@@ -15,7 +15,7 @@ pub const IMMUTABLE: &str = "field is immutable";
 /// `apimachinery/pkg/api/validation.IsNegativeErrorMsg`.
 pub const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
-pub(crate) const NOT_QUANTITY: &str = "must be a valid quantity";
+const NOT_QUANTITY: &str = "must be a valid quantity";
 /// A text that should have been a CIDR.
 const NOT_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 

@@ -119,9 +119,35 @@ impl Served {
         let rules = self.strict.as_ref().unwrap_or(&self.kind);
         let errors = self.judge(|| rules.validate(new, old));
         match old {
-            Some(old) if !errors.is_empty() => ratchet::not_excused(&**rules, errors, old),
-            _ => errors,
+            Some(old) => self.introduced(errors, new, old, || rules.validate(old, Some(old))),
+            None => errors,
         }
+    }
+
+    /// Every error of an update through a subresource.
+    pub(crate) fn validate_part(
+        &self,
+        part: &dyn keelson_kinds::Subresource,
+        new: &Value,
+        old: &Value,
+    ) -> FieldErrors {
+        let errors = self.judge(|| part.validate(new, old));
+        self.introduced(errors, new, old, || part.validate(old, old))
+    }
+
+    /// Removes the errors that the stored object excuses.
+    fn introduced(
+        &self,
+        errors: FieldErrors,
+        new: &Value,
+        old: &Value,
+        stored_errors: impl FnOnce() -> FieldErrors,
+    ) -> FieldErrors {
+        ratchet::introduced(errors, new, old, || match self.is_custom() {
+            // A schema has its own ratcheting, and its transition rules also apply to unchanged values.
+            true => keelson_kinds::metadata::validate_update(old, old),
+            false => self.judge(stored_errors),
+        })
     }
 }
 

@@ -89,8 +89,7 @@ impl Kind for StatefulSet {
         };
         // Templates were not validated before 1.34, so one that is already invalid may stay so.
         let found = template_errors(new);
-        let has_selector = Selector::from_label_selector(spec.child("selector").value()).is_ok();
-        if !found.is_empty() && has_selector && old.is_none_or(|old| template_errors(old).is_empty()) {
+        if !found.is_empty() && old.is_none_or(|old| template_errors(old).is_empty()) {
             e.extend(found);
         }
         if let Some(old) = old {

@@ -21,12 +21,13 @@ pub fn selector(e: &mut FieldErrors, c: &Cursor, kind: &str) {
 /// The template, whose labels the selector must match and whose pods restart always.
 pub fn template(e: &mut FieldErrors, spec: &Cursor, kind: &str) {
     let (selector, template) = (spec.child("selector"), spec.child("template"));
-    let Ok(parsed) = Selector::from_label_selector(selector.value()) else {
-        return check::invalid(e, &selector, "invalid label selector");
-    };
     let labels = template.child("metadata").child("labels");
-    if !parsed.matches(labels.value()) {
-        check::invalid(e, &labels, "`selector` does not match template `labels`");
+    match Selector::from_label_selector(selector.value()) {
+        Err(_) => check::invalid(e, &selector, "invalid label selector"),
+        Ok(parsed) if !parsed.matches(labels.value()) => {
+            check::invalid(e, &labels, "`selector` does not match template `labels`");
+        }
+        Ok(_) => {}
     }
     pod::validate_template(e, &template);
     super::replicas::always_running(e, &template, kind);

@@ -23,9 +23,27 @@ pub(super) fn outcome(request: &Value) -> Option<&'static str> {
 }
 
 pub(super) fn validate(new: &Value, old: &Value, e: &mut FieldErrors) {
+    let condition_errors = |request: &Value| {
+        let mut own = FieldErrors::default();
+        conditions(
+            &mut own,
+            &Cursor::root(request).child("status").child("conditions"),
+        );
+        own
+    };
+    let mut own = condition_errors(new);
+    // Errors that the stored request has too may be excused, so they must not end the validation.
+    if own.is_empty() || !condition_errors(old).is_empty() {
+        let mut rest = FieldErrors::default();
+        transition(new, old, &mut rest);
+        own.extend(rest);
+    }
+    e.extend(own);
+}
+
+fn transition(new: &Value, old: &Value, e: &mut FieldErrors) {
     let status = Cursor::root(new).child("status");
-    conditions(e, &status.child("conditions"));
-    if !e.is_empty() || equal::same(status.value(), &old["status"]) {
+    if equal::same(status.value(), &old["status"]) {
         return;
     }
     let fault = match (outcome(old), outcome(new)) {

@@ -49,7 +49,7 @@ impl Kind for Ingress {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        self::spec(&mut e, &spec);
+        self::spec(&mut e, &spec, old.is_some());
         let class = spec.child("ingressClassName");
         if !class.is_absent() {
             check::named(&mut e, &class, names::is_dns1123_subdomain);
@@ -116,7 +116,7 @@ impl Kind for Ingress {
     }
 }
 
-fn spec(e: &mut FieldErrors, spec: &Cursor) {
+fn spec(e: &mut FieldErrors, spec: &Cursor, is_update: bool) {
     let (rules, backend) = (spec.child("rules"), spec.child("defaultBackend"));
     if rules.is_empty() && backend.is_absent() {
         let detail = "either `defaultBackend` or `rules` must be specified";
@@ -142,7 +142,7 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
             e.required(paths.path(), "");
         }
         for path in paths.items() {
-            self::path(e, &path);
+            self::path(e, &path, is_update);
         }
     }
     for tls in spec.child("tls").items() {
@@ -163,10 +163,14 @@ fn host_name(e: &mut FieldErrors, c: &Cursor) {
     }
 }
 
-fn path(e: &mut FieldErrors, c: &Cursor) {
+fn path(e: &mut FieldErrors, c: &Cursor, is_update: bool) {
     let (kind, path) = (c.child("pathType"), c.child("path"));
     if kind.is_absent() {
         e.required(kind.path(), "pathType must be specified");
+        // Upstream stops here, but an update may have this error excused.
+        if is_update && !c.child("backend").is_zero() {
+            backend(e, &c.child("backend"));
+        }
         return;
     }
     match kind.str() {

@@ -150,20 +150,14 @@ fn peer(e: &mut FieldErrors, c: &Cursor) {
 
 fn ip_block(e: &mut FieldErrors, c: &Cursor) {
     let cidr = c.child("cidr");
-    if !check::required(e, &cidr) {
-        return;
+    if check::required(e, &cidr) {
+        check::cidr(e, &cidr);
     }
-    check::cidr(e, &cidr);
-    let Ok(all) = cidr.str().parse::<IpNet>() else {
-        return;
-    };
+    let all = cidr.str().parse::<IpNet>().ok();
     for except in c.child("except").items() {
         check::cidr(e, &except);
-        let strict_subset = except
-            .str()
-            .parse::<IpNet>()
-            .map(|net| all.contains(&net) && all.prefix_len() < net.prefix_len());
-        if strict_subset == Ok(false) {
+        let nets = all.zip(except.str().parse::<IpNet>().ok());
+        if nets.is_some_and(|(all, net)| !all.contains(&net) || all.prefix_len() >= net.prefix_len()) {
             check::invalid_str(e, &except, "must be a strict subset of `cidr`");
         }
     }

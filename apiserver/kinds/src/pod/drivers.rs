@@ -7,7 +7,7 @@ use crate::check;
 const IN_A_BYTE: &str = "must be between 0 and 255, inclusive";
 const HOST_PORTS: &str = "must be a host:port pair or multiple pairs separated by commas";
 const ISCSI_INTERFACE_BYTES_MAX: usize = 64;
-pub(crate) const ISCSI_INTERFACE_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 \
+const ISCSI_INTERFACE_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 \
                                                    characters if iscsi.initiatorName is specified.";
 
 /// What a source needs beyond its required fields; `persistent` where it is one of a persistent volume.

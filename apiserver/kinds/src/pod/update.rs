@@ -43,6 +43,7 @@ pub fn validate(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
 /// From nothing to a number, or to a smaller one; false where upstream stops looking.
 fn deadline(e: &mut FieldErrors, new: &Cursor, old: &Cursor) -> bool {
     match (new.i64(), old.i64()) {
+        (now, before) if now == before => true,
         (Some(value), _) if !(0..=i64::from(i32::MAX)).contains(&value) => {
             check::invalid_int(e, new, "must be between 0 and 2147483647, inclusive");
             false

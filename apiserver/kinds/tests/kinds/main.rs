@@ -11,6 +11,7 @@ mod gated;
 mod invalid;
 mod pods;
 mod samples;
+mod stored_errors;
 mod strategies;
 mod through;
 mod updates;

@@ -10,7 +10,7 @@ const CREATED: &str = "2030-01-01T00:00:00Z";
 const UPDATED: &str = "2030-01-02T00:00:00Z";
 
 /// The kind's sample with these fields in its spec, as it is stored.
-fn created(kind: &dyn Kind, spec: Value) -> Value {
+pub fn created(kind: &dyn Kind, spec: Value) -> Value {
     let mut object = sample(kind);
     object["metadata"] = json!({"name": name(kind), "resourceVersion": "1"});
     if kind.info().namespaced {
@@ -156,7 +156,10 @@ fn stored_templates_keep_what_new_ones_may_not_have() {
         (image, "image.reference: Required value"),
         (capability, "CAP_SYS_ADMIN"),
     ] {
-        let errors = |old| ratchet::not_excused(deployments, deployments.validate(&new, Some(old)), old);
+        let errors = |old| {
+            let stored = || deployments.validate(old, Some(old));
+            ratchet::introduced(deployments.validate(&new, Some(old)), &new, old, stored)
+        };
         assert_error(&errors(&valid), expected);
         assert_error(&errors(&new), "");
     }

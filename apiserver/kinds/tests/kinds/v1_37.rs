@@ -55,10 +55,8 @@ fn stored_pod_keeps_sys_admin_without_privilege_escalation() {
     let context = json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
     let pod = created(with(json!({"securityContext": context})));
     assert_error(&pods().validate(&pod, None), "CAP_SYS_ADMIN");
-    assert_error(
-        &ratchet::not_excused(pods(), pods().validate(&pod, Some(&pod)), &pod),
-        "",
-    );
+    let errors = || pods().validate(&pod, Some(&pod));
+    assert_error(&ratchet::introduced(errors(), &pod, &pod, errors), "");
 }
 
 #[test]

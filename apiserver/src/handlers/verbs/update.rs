@@ -2,7 +2,6 @@
 
 use http::StatusCode;
 use keelson_admission::Operation;
-use keelson_kinds::ratchet;
 use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
@@ -229,9 +228,7 @@ impl Change<'_> {
             ),
             false => {
                 let part = self.subresource()?;
-                let errors = served.judge(|| part.validate(new, old));
-                let errors = ratchet::not_excused_by(part, errors, old);
-                (errors, part.warnings(new, old))
+                (served.validate_part(part, new, old), part.warnings(new, old))
             }
         };
         if errors.is_empty() {
