@@ -4,7 +4,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
 use super::claim;
 use crate::pod::{affinity, volumes};
-use crate::{check, equal, set};
+use crate::{cells, check, equal, set};
 
 /// The fields of the spec that are no volume source.
 const OTHER: &[&str] = &[
@@ -182,7 +182,7 @@ pub fn unchanged(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
         check::invalid(e, &at("volumeMode"), check::IMMUTABLE);
     }
     let (node, before) = (at("nodeAffinity"), &old["nodeAffinity"]);
-    if !before.is_null() && !equal::unchanged(&renamed(node.value()), &renamed(before)) {
+    if !before.is_null() && !equal::unchanged(node.value(), &renamed(before, node.value())) {
         let detail = "field is immutable, except for updating from beta label to GA";
         check::invalid(e, &node, detail);
     }
@@ -200,17 +200,21 @@ fn source_of(spec: &Value) -> Value {
     spec
 }
 
-/// The affinity with the labels as they are called now.
-fn renamed(affinity: &Value) -> Value {
-    let mut affinity = affinity.clone();
+/// The stored affinity, with the new name of each beta label that the update renames.
+fn renamed(stored: &Value, new: &Value) -> Value {
+    let mut affinity = stored.clone();
     let Some(required) = set::some(&mut affinity, "required") else {
         return affinity;
     };
-    for term in set::items(required, "nodeSelectorTerms") {
-        for expression in set::items(term, "matchExpressions") {
-            let known = RENAMED.iter().find(|(beta, _)| expression["key"] == *beta);
-            if let Some((_, now)) = known {
-                set::put(expression, "key", *now);
+    let new_terms = cells::list(&new["required"]["nodeSelectorTerms"]);
+    for (term, new_term) in set::items(required, "nodeSelectorTerms").zip(new_terms) {
+        let wanted = cells::list(&new_term["matchExpressions"]);
+        for (expression, wanted) in set::items(term, "matchExpressions").zip(wanted) {
+            if RENAMED
+                .iter()
+                .any(|(beta, now)| expression["key"] == *beta && wanted["key"] == *now)
+            {
+                set::copy(expression, wanted, "key");
             }
         }
     }

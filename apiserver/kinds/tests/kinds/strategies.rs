@@ -191,3 +191,19 @@ fn slices_are_selected_by_pool() {
         "{fields:?}"
     );
 }
+
+#[test]
+fn volume_affinity_follows_a_renamed_label_only_forwards() {
+    let volumes = find("", "persistentvolumes").unwrap();
+    let (beta, stable) = ("beta.kubernetes.io/os", "kubernetes.io/os");
+    for (from, to, expected) in [(beta, stable, ""), (stable, beta, "from beta label to GA")] {
+        let terms = json!([{"matchExpressions": [{"key": from, "operator": "Exists"}]}]);
+        let old = created(
+            volumes,
+            json!({"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}),
+        );
+        let key = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/key";
+        let new = updated(volumes, &old, key, to.into());
+        assert_error(&volumes.validate(&new, Some(&old)), expected);
+    }
+}
