@@ -152,10 +152,13 @@ fn node_affinity(e: &mut FieldErrors, new: &Cursor, old: &Value) {
         return;
     }
     for (term, before) in terms.items().zip(before) {
-        let kept = ["matchExpressions", "matchFields"].iter().all(|key| {
+        let lists = ["matchExpressions", "matchFields"];
+        // An empty term matches no node, so an addition would widen it.
+        let was_empty = lists.iter().all(|key| set::is_zero(&before[*key]));
+        let kept = lists.iter().all(|key| {
             let had = before[*key].as_array().map_or(&[][..], Vec::as_slice);
             let has = term.child(key).value().as_array().map_or(&[][..], Vec::as_slice);
-            has.starts_with(had)
+            has.starts_with(had) && (has.is_empty() || !was_empty)
         });
         if !kept {
             let detail = "only additions are allowed (no mutations or deletions)";

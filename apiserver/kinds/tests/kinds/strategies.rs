@@ -207,3 +207,18 @@ fn volume_affinity_follows_a_renamed_label_only_forwards() {
         assert_error(&volumes.validate(&new, Some(&old)), expected);
     }
 }
+
+#[test]
+fn gated_pod_cannot_fill_an_empty_node_selector_term() {
+    let pods = find("", "pods").unwrap();
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    let affinity = json!({"nodeAffinity": {required: {"nodeSelectorTerms": [{}]}}});
+    let old = created(
+        pods,
+        json!({"schedulingGates": [{"name": "a"}], "affinity": affinity}),
+    );
+    let term = json!({"matchExpressions": [{"key": "a", "operator": "Exists"}]});
+    let pointer = format!("/spec/affinity/nodeAffinity/{required}/nodeSelectorTerms/0");
+    let new = updated(pods, &old, &pointer, term);
+    assert_error(&pods.validate(&new, Some(&old)), "(no mutations or deletions)");
+}
