@@ -1,10 +1,12 @@
 //! The `status` subresource of pods: what kubelets and schedulers write.
 
+use std::collections::{HashMap, VecDeque};
+
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use super::{annotations, container_status};
 use crate::kind::Subresource;
-use crate::{check, metadata, set};
+use crate::{cells, check, metadata, set};
 
 pub struct PodStatus;
 
@@ -29,6 +31,9 @@ impl Subresource for PodStatus {
         let class = old["status"]["qosClass"].clone();
         if !class.is_null() {
             set::zero(set::object(new, "status"), "qosClass", class);
+        }
+        if let Some(status) = set::some(new, "status") {
+            keep_observed_generations(status, &old["status"]);
         }
     }
 
@@ -77,6 +82,30 @@ impl Subresource for PodStatus {
             crate::warnings::ip(&mut out, &address.child("ip"));
         }
         out
+    }
+}
+
+/// A client that does not know `observedGeneration` must not erase it. Conditions of one type are paired in order.
+fn keep_observed_generations(status: &mut Value, old: &Value) {
+    const FIELD: &str = "observedGeneration";
+    let keep = |new: &mut Value, old: &Value| {
+        if set::is_zero(&new[FIELD]) {
+            set::copy(new, old, FIELD);
+        }
+    };
+    keep(status, old);
+    let mut stored: HashMap<&str, VecDeque<&Value>> = HashMap::new();
+    for condition in cells::list(&old["conditions"]) {
+        stored
+            .entry(condition["type"].as_str().unwrap_or(""))
+            .or_default()
+            .push_back(condition);
+    }
+    for condition in set::items(status, "conditions") {
+        let of_type = stored.get_mut(condition["type"].as_str().unwrap_or(""));
+        if let Some(before) = of_type.and_then(VecDeque::pop_front) {
+            keep(condition, before);
+        }
     }
 }
 

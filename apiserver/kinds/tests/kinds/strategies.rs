@@ -222,3 +222,18 @@ fn gated_pod_cannot_fill_an_empty_node_selector_term() {
     let new = updated(pods, &old, &pointer, term);
     assert_error(&pods.validate(&new, Some(&old)), "(no mutations or deletions)");
 }
+
+#[test]
+fn pod_status_keeps_omitted_observed_generations() {
+    let pods = find("", "pods").unwrap();
+    let mut old = created(pods, json!({}));
+    old["status"] = json!({"observedGeneration": 3, "conditions": [{"type": "A", "observedGeneration": 1},
+        {"type": "A", "observedGeneration": 2}, {"type": "B", "observedGeneration": 3}]});
+    let mut new = old.clone();
+    new["status"] = json!({"conditions": [{"type": "B"}, {"type": "A", "observedGeneration": 4},
+        {"type": "A"}, {"type": "A"}]});
+    pods.status().unwrap().prepare_update(&mut new, &old);
+    let expected = json!({"observedGeneration": 3, "conditions": [{"type": "B", "observedGeneration": 3},
+        {"type": "A", "observedGeneration": 4}, {"type": "A", "observedGeneration": 2}, {"type": "A"}]});
+    assert_eq!(new["status"], expected);
+}
