@@ -51,6 +51,13 @@ pub fn init(e: &mut FieldErrors, list: &Cursor, regular: &Cursor, ctx: &Context)
                     );
                 }
             }
+            for policy in c.child("resizePolicy").items() {
+                let restart = policy.child("restartPolicy");
+                if restart.str() == "RestartContainer" {
+                    let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                    check::invalid_str(e, &restart, detail);
+                }
+            }
         }
     }
 }

@@ -237,3 +237,17 @@ fn pod_status_keeps_omitted_observed_generations() {
         {"type": "A", "observedGeneration": 4}, {"type": "A", "observedGeneration": 2}, {"type": "A"}]});
     assert_eq!(new["status"], expected);
 }
+
+#[test]
+fn only_a_sidecar_among_init_containers_restarts_on_resize() {
+    let pods = find("", "pods").unwrap();
+    for (policy, expected) in [
+        (json!("Always"), ""),
+        (Value::Null, "for non-sidecar initContainers"),
+    ] {
+        let init = json!({"name": "i", "image": "b", "restartPolicy": policy,
+            "resizePolicy": [{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]});
+        let pod = created(pods, json!({"initContainers": [init]}));
+        assert_error(&pods.validate(&pod, None), expected);
+    }
+}
