@@ -6,6 +6,8 @@ pub mod pod_request;
 mod stub;
 pub mod trust_bundle;
 
+use std::cmp::Ordering;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -233,18 +235,17 @@ impl Subresource for Part {
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         set::copy(new, old, "spec");
         match self {
-            // A client of the status subresource cannot add or drop decisions.
+            // A signer cannot modify a decision. Validation refuses one that it adds or removes.
             Part::Status => {
-                let mut conditions: Vec<Value> = cells::list(&old["status"]["conditions"])
-                    .iter()
-                    .filter(|c| is_decision(c))
-                    .cloned()
-                    .collect();
-                let others = cells::list(&new["status"]["conditions"])
-                    .iter()
-                    .filter(|c| !is_decision(c));
-                conditions.extend(others.cloned());
-                set::put(set::object(new, "status"), "conditions", conditions);
+                for kind in DECISIONS {
+                    let stored: Vec<&Value> = of_type(old, kind).collect();
+                    if stored.len() == of_type(new, kind).count() {
+                        let sent = set::items(set::object(new, "status"), "conditions");
+                        for (sent, stored) in sent.filter(|c| c["type"] == *kind).zip(stored) {
+                            sent.clone_from(stored);
+                        }
+                    }
+                }
             }
             Part::Approval => {
                 let status = set::object(new, "status");
@@ -280,16 +281,16 @@ impl Subresource for Part {
         let status = Cursor::root(new).child("status");
         let list = status.child("conditions");
         conditions(&mut e, &list);
-        let before = cells::list(&old["status"]["conditions"]);
         for kind in ["Approved", "Denied", "Failed"] {
-            let had = before.iter().any(|c| c["type"] == kind);
-            let has = list.items().any(|c| c.child("type").str() == kind);
-            if had && !has {
-                e.forbidden(
-                    list.path(),
-                    format!("updates may not remove a condition of type {kind:?}"),
-                );
-            }
+            let change = match of_type(new, kind).count().cmp(&of_type(old, kind).count()) {
+                Ordering::Less => "remove",
+                Ordering::Greater if matches!(self, Part::Status) && DECISIONS.contains(&kind) => "add",
+                _ => continue,
+            };
+            e.forbidden(
+                list.path(),
+                format!("updates may not {change} a condition of type {kind:?}"),
+            );
         }
         let (certificate, issued) = (status.child("certificate"), &old["status"]["certificate"]);
         if !equal::same(certificate.value(), issued) {
@@ -316,8 +317,9 @@ fn issuance(e: &mut FieldErrors, c: &Cursor, before: &Value) {
     }
 }
 
-fn is_decision(condition: &Value) -> bool {
-    DECISIONS.contains(&condition["type"].as_str().unwrap_or(""))
+fn of_type<'a>(request: &'a Value, kind: &str) -> impl Iterator<Item = &'a Value> {
+    let conditions = cells::list(&request["status"]["conditions"]).iter();
+    conditions.filter(move |condition| condition["type"] == kind)
 }
 
 fn conditions(e: &mut FieldErrors, list: &Cursor) {
@@ -430,10 +432,10 @@ mod tests {
     }
 
     #[test]
-    fn signers_cannot_approve() {
+    fn signer_fails_a_request() {
         let old = json!({"metadata": {"name": "c"}, "status": {}});
         let mut new = json!({"metadata": {"name": "c"}, "status": {"certificate": "eA==",
-            "conditions": [{"type": "Approved"}, {"type": "Failed", "status": "True"}]}});
+            "conditions": [{"type": "Failed", "status": "True"}]}});
         Part::Status.prepare_update(&mut new, &old);
         assert_eq!(
             new["status"]["conditions"],

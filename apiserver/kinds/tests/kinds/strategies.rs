@@ -251,3 +251,36 @@ fn only_a_sidecar_among_init_containers_restarts_on_resize() {
         assert_error(&pods.validate(&pod, None), expected);
     }
 }
+
+#[test]
+fn signing_request_status_cannot_add_or_remove_a_decision() {
+    let requests = find("certificates.k8s.io", "certificatesigningrequests").unwrap();
+    let with = |conditions: &[&str], reason: &str| {
+        let mut request = created(requests, json!({}));
+        let condition = |name| json!({"type": name, "status": "True", "reason": reason});
+        request["status"]["conditions"] = conditions.iter().map(condition).collect();
+        request
+    };
+    let status = requests.status().unwrap();
+    for (before, sent, expected) in [
+        (
+            &[][..],
+            &["Approved"][..],
+            "may not add a condition of type \"Approved\"",
+        ),
+        (&[], &["Denied"], "may not add a condition of type \"Denied\""),
+        (
+            &["Approved"],
+            &[],
+            "may not remove a condition of type \"Approved\"",
+        ),
+        (&["Approved"], &["Failed", "Approved"], ""),
+    ] {
+        let (old, mut new) = (with(before, "Stored"), with(sent, "Sent"));
+        status.prepare_update(&mut new, &old);
+        assert_error(&status.validate(&new, &old), expected);
+        if expected.is_empty() {
+            assert_eq!(new["status"]["conditions"][1]["reason"], "Stored");
+        }
+    }
+}
