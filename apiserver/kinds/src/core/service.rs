@@ -274,7 +274,7 @@ fn spec(e: &mut FieldErrors, c: &Cursor) {
         &c.child("type"),
         &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
     );
-    duplicates(e, &ports);
+    ips::ports(e, c);
     load_balancer(e, c);
     traffic(e, c);
 }
@@ -370,31 +370,6 @@ fn session_affinity(e: &mut FieldErrors, c: &Cursor) {
             }
             Some(_) => {}
         }
-    }
-}
-
-fn duplicates(e: &mut FieldErrors, ports: &Cursor) {
-    let cluster = |key: &str| {
-        let mut seen: Vec<(String, i64)> = Vec::new();
-        ports
-            .items()
-            .filter_map(|port| {
-                let number = port.child(key).i64().filter(|n| *n != 0)?;
-                let pair = (port.child("protocol").str().to_owned(), number);
-                let again = seen.contains(&pair);
-                seen.push(pair);
-                again.then_some(port)
-            })
-            .collect::<Vec<_>>()
-    };
-    for port in cluster("nodePort") {
-        let node = port.child("nodePort");
-        e.duplicate(node.path(), node.value().clone());
-    }
-    for port in cluster("port") {
-        let shown = json!({"protocol": port.child("protocol").str(), "port": port.child("port").value(),
-            "targetPort": 0});
-        e.duplicate(port.path(), shown);
     }
 }
 

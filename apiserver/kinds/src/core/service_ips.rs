@@ -1,4 +1,6 @@
-//! Cluster IPs and IP families of Services: keeping the two forms in step, and what may change.
+//! Cluster IPs, IP families and node ports of Services: keeping the two forms in step, and what may change.
+
+use std::collections::HashSet;
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 use serde_json::json;
@@ -231,6 +233,37 @@ fn addresses(e: &mut FieldErrors, list: &Cursor) -> bool {
         check::invalid(e, list, "may specify no more than one IP for each IP family");
     }
     valid
+}
+
+/// A port or node port is used once for each protocol, and the health check has a node port of its own.
+pub fn ports(e: &mut FieldErrors, spec: &Cursor) {
+    let ports = spec.child("ports");
+    let repeated = |key: &'static str| {
+        let mut seen = HashSet::new();
+        ports.items().filter(move |port| {
+            let number = port.child(key);
+            !number.is_zero() && !seen.insert((port.child("protocol").str(), number.i64()))
+        })
+    };
+    for port in repeated("nodePort") {
+        let node = port.child("nodePort");
+        e.duplicate(node.path(), node.value().clone());
+    }
+    for port in repeated("port") {
+        let (protocol, number) = (port.child("protocol").str(), port.child("port").value());
+        e.duplicate(
+            port.path(),
+            json!({"protocol": protocol, "port": number, "targetPort": 0}),
+        );
+    }
+    let health = spec.child("healthCheckNodePort");
+    if service::needs_health_check(spec.value()) && !health.is_zero() {
+        for node in ports.items().map(|port| port.child("nodePort")) {
+            if node.value() == health.value() {
+                check::invalid_int(e, &node, "provided port is already allocated");
+            }
+        }
+    }
 }
 
 /// The primary address and family are fixed; a second one may come and, with `SingleStack`, go.

@@ -284,3 +284,13 @@ fn signing_request_status_cannot_add_or_remove_a_decision() {
         }
     }
 }
+
+#[test]
+fn node_port_cannot_be_the_health_check_port() {
+    let services = find("", "services").unwrap();
+    for (port, expected) in [(30_001, ""), (30_000, "provided port is already allocated")] {
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+            "healthCheckNodePort": 30_000, "ports": [{"port": 80, "nodePort": port}]});
+        assert_error(&services.validate(&created(services, spec), None), expected);
+    }
+}

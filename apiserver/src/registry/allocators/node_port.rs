@@ -251,10 +251,10 @@ impl NodePorts {
                     spec["ports"][index]["nodePort"] = take(bitmap, wanted, index)?.into();
                 }
             }
-        }
-        if needs_health_check(spec) {
             let wanted = u16::try_from(spec["healthCheckNodePort"].as_u64().unwrap_or(0)).unwrap_or(0);
-            spec["healthCheckNodePort"] = take(bitmap, wanted, count)?.into();
+            if needs_health_check(spec) && (wanted != 0) == asked {
+                spec["healthCheckNodePort"] = take(bitmap, wanted, count)?.into();
+            }
         }
         Ok((service, taken))
     }
@@ -366,5 +366,14 @@ mod tests {
         let mut full = Bitmap(vec![0xff]);
         let none = ports().plan(&asks(0), &Held::default(), &mut full).unwrap_err();
         assert_eq!(none, PortError::Exhausted(0));
+    }
+
+    #[test]
+    fn random_node_port_is_never_the_requested_health_check_port() {
+        let service = json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+    "healthCheckNodePort": 30000, "ports": [{"port": 80}]}});
+        let only_first_free = &mut Bitmap(vec![0b1110]);
+        let planned = ports().plan(&service, &Held::default(), only_first_free);
+        assert_eq!(planned.unwrap_err(), PortError::Exhausted(0));
     }
 }
