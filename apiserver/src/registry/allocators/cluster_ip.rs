@@ -150,7 +150,7 @@ impl ClusterIps {
             return fail("not a valid IP".to_owned());
         };
         let ranges = self.of_family(backend, address.is_ipv6());
-        if !ranges.iter().any(|range| range.contains(&address)) {
+        if !ranges.iter().any(|range| is_host(range, address)) {
             let listed: Vec<String> = ranges.iter().map(ToString::to_string).collect();
             return fail(format!(
                 "the provided IP ({ip}) is not in the valid range. The range of valid IPs is {}",
@@ -264,6 +264,13 @@ fn strings(list: &Value) -> Vec<String> {
         .collect()
 }
 
+/// Whether an address is in the range, and is neither its network address nor an IPv4 broadcast address.
+fn is_host(range: &IpNet, address: IpAddr) -> bool {
+    range.contains(&address)
+        && address != range.network()
+        && (address.is_ipv6() || address != range.broadcast())
+}
+
 /// Addresses in the range, the last (broadcast) left out for IPv4.
 fn size(range: &IpNet) -> u128 {
     match range {
@@ -312,5 +319,22 @@ mod tests {
         assert_eq!(ips.first().unwrap().to_string(), "10.96.0.1");
         assert!(ClusterIps::new(&["nope".to_owned()]).is_err());
         assert!(ClusterIps::new(&[]).is_err());
+    }
+
+    #[test]
+    fn network_and_broadcast_addresses_are_not_allocated() {
+        for (range, address, expected) in [
+            ("10.0.0.0/23", "10.0.0.0", false),
+            ("10.0.0.0/23", "10.0.0.255", true),
+            ("10.0.0.0/23", "10.0.1.255", false),
+            ("fd00::/112", "fd00::", false),
+            ("fd00::/112", "fd00::ffff", true),
+        ] {
+            assert_eq!(
+                is_host(&range.parse().unwrap(), address.parse().unwrap()),
+                expected,
+                "{address}"
+            );
+        }
     }
 }
