@@ -87,7 +87,7 @@ impl RequestInfo {
     }
 
     fn refine_verb(&mut self, query: &Query, old_watch: bool) {
-        if old_watch && self.verb == "get" {
+        if old_watch {
             self.verb = "watch".to_owned();
         }
         if self.name.is_empty() && self.verb == "delete" {

@@ -98,6 +98,10 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         return Err(Status::no_such_path());
     };
     check_path(&served, info)?;
+    // Below `/watch/` every method is authorized as a watch.
+    if info_verb == "watch" && !matches!(context.parts.method, Method::GET | Method::HEAD) {
+        return Err(method_not_allowed());
+    }
     // Upstream routes built-in resources by method, and custom ones by verb.
     if context.parts.method == Method::HEAD && !served.is_custom() && info.subresource != "proxy" {
         return Err(method_not_allowed());
