@@ -7,7 +7,7 @@ use keelson_machinery::{Value, meta};
 use crate::set;
 
 /// A feature gate and the paths of its fields. A path's steps are separated by dots and their alternatives by `|`. Lists are
-/// entered without a step.
+/// entered without a step, and `*` stands for every entry of a map.
 type Gate = (&'static str, &'static [&'static str]);
 
 macro_rules! containers {
@@ -52,6 +52,12 @@ const CLAIM_SPEC: &[Gate] = &[("DRADerivedAttributes", &["devices.requests.exact
 #[rustfmt::skip]
 const SLICE_SPEC: &[Gate] = &[
     ("DRADeviceCompatibilityGroups", &["devices.consumesCounters.compatibilityGroups"]),
+    ("DRAListTypeAttributes", &[
+        "devices.attributes.*.bools",
+        "devices.attributes.*.ints",
+        "devices.attributes.*.strings",
+        "devices.attributes.*.versions",
+    ]),
     ("DRANodeAllocatableResources", &["devices.nodeAllocatableResources"]),
     ("DRAOptionalNodeOperations", &["skipNodeOperations"]),
     ("DRAPartitionableDevicesType", &["partitionTypeAttribute"]),
@@ -119,7 +125,8 @@ pub fn drop_disabled(new: &mut Value, old: Option<&Value>) -> Vec<String> {
 fn has(value: &Value, path: &str) -> bool {
     match value {
         Value::Array(items) => items.iter().any(|item| has(item, path)),
-        Value::Object(_) => match path.split_once('.') {
+        Value::Object(fields) => match path.split_once('.') {
+            Some(("*", rest)) => fields.values().any(|entry| has(entry, rest)),
             Some((step, rest)) => step.split('|').any(|name| has(&value[name], rest)),
             None => !value[path].is_null(),
         },
@@ -133,6 +140,9 @@ fn remove(value: &mut Value, path: &str) -> bool {
     match (value, path.split_once('.')) {
         (Value::Array(items), _) => items.iter_mut().for_each(|item| found |= remove(item, path)),
         (Value::Object(fields), None) => found = fields.remove(path).is_some(),
+        (Value::Object(fields), Some(("*", rest))) => {
+            fields.values_mut().for_each(|entry| found |= remove(entry, rest));
+        }
         (Value::Object(fields), Some((step, rest))) => {
             for name in step.split('|') {
                 found |= fields.get_mut(name).is_some_and(|inner| remove(inner, rest));

@@ -294,3 +294,23 @@ fn node_port_cannot_be_the_health_check_port() {
         assert_error(&services.validate(&created(services, spec), None), expected);
     }
 }
+
+#[test]
+fn list_valued_device_attributes_are_dropped() {
+    let slices = find("resource.k8s.io", "resourceslices").unwrap();
+    for field in ["bools", "ints", "strings", "versions"] {
+        let device = json!({"name": "a", "attributes": {"a": {"int": 1}, "b": {field: []}}});
+        let mut slice = created(slices, json!({"devices": [device]}));
+        slice["kind"] = "ResourceSlice".into();
+        let stored = slice.clone();
+        assert_eq!(
+            keelson_kinds::gated::drop_disabled(&mut slice, Some(&stored)).len(),
+            0
+        );
+        assert_eq!(keelson_kinds::gated::drop_disabled(&mut slice, None).len(), 1);
+        assert_error(
+            &slices.validate(&slice, None),
+            "exactly one value must be specified",
+        );
+    }
+}
