@@ -7,6 +7,9 @@ use serde_json::Number;
 
 use super::{invalid, recognized_format};
 
+/// The largest number whose decimal text still rounds to `f32::MAX`.
+const FLOAT_MAX: f64 = 3.402_823_567_797_336_6e38;
+
 #[derive(Debug, Default)]
 pub(super) struct Range {
     min: Option<f64>,
@@ -28,7 +31,7 @@ impl Range {
             below_max: schema["exclusiveMaximum"] == true,
             format: match recognized_format(schema) {
                 Some("int32") => Some(("integer with format int32", i32::MIN.into()..=i32::MAX.into())),
-                Some("float") => Some(("number with format float", f32::MIN.into()..=f32::MAX.into())),
+                Some("float") => Some(("number with format float", -FLOAT_MAX..=FLOAT_MAX)),
                 _ => None,
             },
             step: schema["multipleOf"].as_f64().filter(|step| *step > 0.0),
@@ -62,6 +65,25 @@ impl Range {
             Some(min) if self.above_min && value <= min => refuse(format!("should be greater than {min}")),
             Some(min) if value < min => refuse(format!("should be greater than or equal to {min}")),
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn float_format_accepts_what_rounds_to_a_finite_float() {
+        let range = Range::of(&serde_json::json!({"type": "number", "format": "float"}));
+        for (value, is_valid) in [
+            (3.402_823_5e38, true),
+            (-3.402_823_5e38, true),
+            (3.402_823_6e38, false),
+        ] {
+            let mut e = FieldErrors::default();
+            range.check("a", &Number::from_f64(value).unwrap(), &mut e);
+            assert_eq!(e.is_empty(), is_valid, "{value}");
         }
     }
 }
