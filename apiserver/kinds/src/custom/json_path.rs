@@ -21,6 +21,8 @@ pub struct JsonPath(Vec<Step>);
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
     Field(String),
+    /// `['a.b']`: fields within each other.
+    Fields(Vec<String>),
     /// From the end where negative.
     Index(i64),
     All,
@@ -146,7 +148,7 @@ fn bracket(inside: &str, deeper: usize) -> Option<Step> {
 
 fn subscript(text: &str) -> Option<Step> {
     if let Some(name) = quoted(text.trim()) {
-        return Some(Step::Field(name.replace('\\', "")));
+        return Some(quoted_name(name));
     }
     let bound = |text: &str| {
         if text.is_empty() {
@@ -166,6 +168,23 @@ fn subscript(text: &str) -> Option<Step> {
         ),
         _ => return None,
     })
+}
+
+/// Upstream reads dots in a quoted name as a path. A key that contains the dots is tried next.
+fn quoted_name(text: &str) -> Step {
+    let key = Step::Field(text.replace('\\', ""));
+    let (mut names, mut rest) = (Vec::new(), text);
+    while let Some((Step::Field(name), after)) = field(rest) {
+        names.push(name);
+        match after.strip_prefix('.') {
+            Some(next) => rest = next,
+            None if after.is_empty() && names.len() > 1 => {
+                return Step::Union(vec![Step::Fields(names), key]);
+            }
+            None => break,
+        }
+    }
+    key
 }
 
 fn quoted(text: &str) -> Option<&str> {
@@ -248,6 +267,9 @@ impl Search {
         let at = |index: i64| position(index, items.len());
         match step {
             Step::Field(name) => self.find(rest, value.get(name)?),
+            Step::Fields(names) => {
+                self.find(rest, names.iter().try_fold(value, |value, name| value.get(name))?)
+            }
             Step::Index(index) => self.find(rest, items.get(at(*index)?)?),
             Step::All => children(value).find_map(|child| self.find(rest, child)),
             Step::Slice(start, end, stride) => {
@@ -350,5 +372,22 @@ mod tests {
             .unwrap()
             .put(&mut object, json!(3));
         assert_eq!(object, json!({"spec": {"a": 1, "size": {"replicas": 3}}}));
+    }
+
+    #[test]
+    fn quoted_name_with_dots_is_a_path() {
+        let object = serde_json::json!({"a": {"b": {"c": 1}, "b.c": 2, "d.e": 3}});
+        for (path, expected) in [
+            (".a['x.y', 'b.c']", 1),
+            (".a['b.c']", 1),
+            (r".a['b\.c']", 2),
+            (".a['d.e']", 3),
+        ] {
+            assert_eq!(
+                JsonPath::parse(path).unwrap().first(&object),
+                Some(&expected.into()),
+                "{path}"
+            );
+        }
     }
 }
