@@ -76,6 +76,14 @@ pub fn name(obj: &Value) -> Value {
     meta::name(obj).into()
 }
 
+/// `standard (default)`.
+pub fn name_with_default(obj: &Value, is_default: bool) -> String {
+    match is_default {
+        true => format!("{} (default)", meta::name(obj)),
+        false => meta::name(obj).to_owned(),
+    }
+}
+
 /// The age in kubectl's short form.
 pub fn age(obj: &Value, now: Timestamp) -> Value {
     since(&obj["metadata"]["creationTimestamp"], now).into()

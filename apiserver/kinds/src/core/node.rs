@@ -113,6 +113,10 @@ impl Kind for Node {
             Some(text) if !text.is_empty() => text.to_owned(),
             _ => "<unknown>".to_owned(),
         };
+        let kernel = match info["architecture"].as_str().unwrap_or("") {
+            "" => known("kernelVersion"),
+            architecture => format!("{} ({architecture})", known("kernelVersion")),
+        };
         vec![
             cells::name(obj),
             status_text(obj).into(),
@@ -122,7 +126,7 @@ impl Kind for Node {
             address(obj, "InternalIP").into(),
             address(obj, "ExternalIP").into(),
             known("osImage").into(),
-            known("kernelVersion").into(),
+            kernel.into(),
             known("containerRuntimeVersion").into(),
         ]
     }

@@ -1,12 +1,13 @@
 //! IngressClass: which controller serves an Ingress.
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 use super::ingress::reference;
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, set, strategy};
 
+const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 const CONTROLLER_BYTES_MAX: usize = 250;
 
 const COLUMNS: &[Column] = &[
@@ -69,8 +70,9 @@ impl Kind for IngressClass {
             (true, "") => format!("{}/{}", text("kind"), text("name")),
             (true, group) => format!("{}.{group}/{}", text("kind"), text("name")),
         };
+        let is_default = meta::annotation(obj, DEFAULT_ANNOTATION) == Some("true");
         vec![
-            cells::name(obj),
+            cells::name_with_default(obj, is_default).into(),
             spec["controller"].as_str().unwrap_or("").into(),
             parameters.into(),
             cells::age(obj, now),

@@ -90,21 +90,13 @@ impl Kind for StorageClass {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let is_default = is_default_class(|key| meta::annotation(obj, key));
         vec![
-            name_with_default(obj, is_default).into(),
+            cells::name_with_default(obj, is_default).into(),
             obj["provisioner"].as_str().unwrap_or("").into(),
             obj["reclaimPolicy"].as_str().unwrap_or("Delete").into(),
             obj["volumeBindingMode"].as_str().unwrap_or("<unset>").into(),
             (obj["allowVolumeExpansion"] == true).into(),
             cells::age(obj, now),
         ]
-    }
-}
-
-/// `standard (default)`.
-pub fn name_with_default(obj: &Value, is_default: bool) -> String {
-    match is_default {
-        true => format!("{} (default)", meta::name(obj)),
-        false => meta::name(obj).to_owned(),
     }
 }
 

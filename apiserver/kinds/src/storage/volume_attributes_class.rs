@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
-use super::storage_class::{name_with_default, parameters, provisioner};
+use super::storage_class::{parameters, provisioner};
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, equal, strategy};
 
@@ -47,7 +47,7 @@ impl Kind for VolumeAttributesClass {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let is_default = meta::annotation(obj, DEFAULT) == Some("true");
         vec![
-            name_with_default(obj, is_default).into(),
+            cells::name_with_default(obj, is_default).into(),
             obj["driverName"].as_str().unwrap_or("").into(),
             cells::age(obj, now),
         ]

@@ -8,7 +8,11 @@ use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
 use crate::{cells, check, set};
 
-const COLUMNS: &[Column] = &[cells::NAME, cells::text("Resource", "The resource to migrate.")];
+const COLUMNS: &[Column] = &[
+    cells::NAME,
+    cells::text("Resource", "The resource to migrate."),
+    cells::text("Status", "The state of the migration."),
+];
 
 const STATUS: Status = Status {
     kept: &["spec"],
@@ -67,9 +71,14 @@ impl Kind for StorageVersionMigration {
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {
         let [resource, group] =
             ["resource", "group"].map(|name| obj["spec"]["resource"][name].as_str().unwrap_or(""));
+        let mut conditions = cells::list(&obj["status"]["conditions"]).iter().rev();
+        let state = conditions.find(|c| {
+            c["status"] == "True" && matches!(c["type"].as_str(), Some("Running" | "Failed" | "Succeeded"))
+        });
         vec![
             cells::name(obj),
             format!("{resource}.{group}").trim_end_matches('.').into(),
+            state.map_or_else(|| "Unknown".into(), |condition| condition["type"].clone()),
         ]
     }
 }

@@ -314,3 +314,35 @@ fn list_valued_device_attributes_are_dropped() {
         );
     }
 }
+
+#[test]
+fn rows_show_architecture_default_class_and_migration_status() {
+    let node = json!({"status": {"nodeInfo": {"kernelVersion": "6.1", "architecture": "arm64"}}});
+    let class = json!({"metadata": {"name": "a",
+        "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}}});
+    let migration = json!({"status": {"conditions": [{"type": "Succeeded", "status": "True"},
+        {"type": "Running", "status": "False"}]}});
+    for (group, resource, object, column, expected) in [
+        ("", "nodes", node, 8, "6.1 (arm64)"),
+        ("networking.k8s.io", "ingressclasses", class, 0, "a (default)"),
+        (
+            "storagemigration.k8s.io",
+            "storageversionmigrations",
+            migration,
+            2,
+            "Succeeded",
+        ),
+        (
+            "storagemigration.k8s.io",
+            "storageversionmigrations",
+            json!({}),
+            2,
+            "Unknown",
+        ),
+    ] {
+        let cells = find(group, resource)
+            .unwrap()
+            .cells(&object, CREATED.parse().unwrap());
+        assert_eq!(cells.get(column), Some(&json!(expected)));
+    }
+}
