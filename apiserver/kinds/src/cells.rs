@@ -1,6 +1,7 @@
 //! Pieces of table rows, as `kubectl get` prints them (`pkg/printers/internalversion`).
 
 use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 
 use jiff::Timestamp;
 use keelson_machinery::{Value, meta, time};
@@ -154,15 +155,36 @@ pub fn selector(selector: &Value) -> String {
 
 /// The names of a list of strings, joined; at most `max`, then ` + N more...`.
 pub fn joined(items: &[String], max: usize) -> String {
-    if items.len() <= max {
-        return items.join(",");
+    first_of(&items[..max.min(items.len())], items.len())
+}
+
+/// As [`joined`], given only the `shown` ones of `count` items.
+pub fn first_of(shown: &[String], count: usize) -> String {
+    match count - shown.len() {
+        0 => shown.join(","),
+        more => format!("{} + {more} more...", shown.join(",")),
     }
-    format!("{} + {} more...", items[..max].join(","), items.len() - max)
 }
 
 /// The items of a list; none where it is no list.
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The items of a list by one of their string fields. Of several with the same string, the first counts.
+pub fn by<'a>(items: &'a Value, field: &str) -> HashMap<&'a str, &'a Value> {
+    let items = list(items).iter().rev();
+    items
+        .map(|item| (item[field].as_str().unwrap_or(""), item))
+        .collect()
+}
+
+/// The distinct strings of a list.
+pub fn texts(items: &Value) -> HashSet<&str> {
+    list(items)
+        .iter()
+        .map(|item| item.as_str().unwrap_or(""))
+        .collect()
 }
 
 /// The distinct addresses in the status of a Service or an Ingress, sorted.

@@ -1,5 +1,6 @@
 //! Common field checks, with upstream's error texts.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -275,12 +276,11 @@ pub fn amount_text(value: &Value) -> String {
 
 /// `meta.v1.Condition` lists.
 pub fn conditions(e: &mut FieldErrors, c: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for one in c.items() {
         let type_ = one.child("type");
-        match seen.contains(&type_.str()) {
-            true => e.duplicate(type_.path(), type_.str()),
-            false => seen.push(type_.str()),
+        if !seen.insert(type_.str()) {
+            e.duplicate(type_.path(), type_.str());
         }
         condition(e, &one);
     }
@@ -328,7 +328,7 @@ fn is_condition_reason(text: &str) -> bool {
 
 /// Items whose `key` repeats are duplicates.
 pub fn unique(e: &mut FieldErrors, list: &Cursor, key: &str) {
-    let mut seen = std::collections::HashSet::new();
+    let mut seen = HashSet::new();
     for field in list.items().map(|item| item.child(key)) {
         if !field.str().is_empty() && !seen.insert(field.str()) {
             e.duplicate(field.path(), field.str());

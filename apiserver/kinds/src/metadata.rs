@@ -7,7 +7,7 @@ use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, go, names};
 
 use crate::check::{self, NameRule};
-use crate::equal;
+use crate::{cells, equal};
 
 /// The metadata of a create, or of an update where there is an old object.
 pub fn validate(new: &Value, old: Option<&Value>, namespaced: bool, rule: NameRule) -> FieldErrors {
@@ -219,7 +219,7 @@ pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
 }
 
 fn no_new_finalizers(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
-    let had: Vec<&str> = old.items().map(|item| item.str()).collect();
+    let had = cells::texts(old.value());
     let mut extra: Vec<&str> = new
         .items()
         .map(|item| item.str())
@@ -288,10 +288,10 @@ pub(crate) fn added_finalizers(e: &mut FieldErrors, new: &Value, old: Option<&Va
         return;
     }
     let stored = old
-        .map(|old| crate::cells::list(&old["metadata"]["finalizers"]))
+        .map(|old| cells::texts(&old["metadata"]["finalizers"]))
         .unwrap_or_default();
     for finalizer in Cursor::root(new).child("metadata").child("finalizers").items() {
-        if !finalizer.str().contains('/') && !stored.contains(finalizer.value()) {
+        if !finalizer.str().contains('/') && !stored.contains(finalizer.str()) {
             known_finalizer(e, finalizer.path(), finalizer.str());
         }
     }

@@ -1,5 +1,7 @@
 //! Request matching of webhooks and policies: rules, selectors and match conditions.
 
+use std::collections::HashSet;
+
 use keelson_cel::admission::{self, Extras};
 use keelson_cel::{Environment, Program, Type};
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
@@ -53,7 +55,7 @@ fn alone(e: &mut FieldErrors, list: &Cursor, what: &str) {
 /// A wildcard already covers what stands beside it.
 fn resources(e: &mut FieldErrors, list: &Cursor) {
     check::required(e, list);
-    let (mut all_parts_of, mut part_of_all) = (Vec::new(), Vec::new());
+    let (mut all_parts_of, mut part_of_all) = (HashSet::new(), HashSet::new());
     for one in list.items() {
         if !check::required(e, &one) {
             continue;
@@ -71,10 +73,10 @@ fn resources(e: &mut FieldErrors, list: &Cursor) {
             }
         }
         if part == "*" {
-            all_parts_of.push(resource);
+            all_parts_of.insert(resource);
         }
         if resource == "*" {
-            part_of_all.push(part);
+            part_of_all.insert(part);
         }
     }
     let names: Vec<&str> = list.items().map(|one| one.str()).collect();

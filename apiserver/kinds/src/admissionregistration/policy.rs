@@ -1,5 +1,7 @@
 //! Admission policies and their bindings. Expressions must compile to the expected type.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use keelson_cel::admission::{self, Extras};
 use keelson_cel::{Environment, RESERVED, Type};
@@ -461,13 +463,12 @@ fn match_resources(e: &mut FieldErrors, c: &Cursor) {
     matching::selectors(e, c);
     for list in ["resourceRules", "excludeResourceRules"] {
         for rule in c.child(list).items() {
-            let mut seen: Vec<&str> = Vec::new();
+            let mut seen = HashSet::new();
             for name in rule.child("resourceNames").items() {
                 check::named(e, &name, metadata::path_segment_name);
-                if seen.contains(&name.str()) {
+                if !seen.insert(name.str()) {
                     e.duplicate(name.path(), name.str());
                 }
-                seen.push(name.str());
             }
             matching::rule(e, &rule);
         }
@@ -508,15 +509,14 @@ fn param_reference(e: &mut FieldErrors, c: &Cursor) {
 }
 
 fn actions(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for action in list.items() {
         check::supported(e, &action, ACTIONS);
-        match seen.contains(&action.str()) {
-            true => e.duplicate(action.path(), action.str()),
-            false => seen.push(action.str()),
+        if !seen.insert(action.str()) {
+            e.duplicate(action.path(), action.str());
         }
     }
-    if seen.contains(&"Deny") && seen.contains(&"Warn") {
+    if seen.contains("Deny") && seen.contains("Warn") {
         check::invalid(
             e,
             list,

@@ -1,5 +1,7 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
@@ -155,13 +157,12 @@ fn versions(e: &mut FieldErrors, list: &Cursor) {
 
 /// The versions of its question that a webhook understands; at least one must be ours.
 pub fn review_versions(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for version in list.items() {
-        if seen.contains(&version.str()) {
+        if !seen.insert(version.str()) {
             check::invalid_str(e, &version, "duplicate version");
             continue;
         }
-        seen.push(version.str());
         for message in names::is_dns1035_label(version.str()) {
             check::invalid_str(e, &version, message);
         }

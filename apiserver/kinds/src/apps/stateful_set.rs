@@ -246,7 +246,7 @@ fn pods(e: &mut FieldErrors, spec: &Cursor) {
         let claimed = |name: &Value| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let mut volumes: Vec<Value> = names.iter().map(claimed).collect();
         let others = cells::list(&pod["volumes"]).iter();
-        volumes.extend(others.filter(|volume| !names.contains(&volume["name"])).cloned());
+        volumes.extend(others.filter(|volume| !seen.contains(&volume["name"])).cloned());
         set::put(pod, "volumes", volumes);
     }
     let at = spec.path().child("template");

@@ -1,9 +1,11 @@
 //! The Job spec, also used by CronJobs: counts, failure policy and success policy.
 
+use std::collections::HashMap;
+
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::indexes;
-use crate::{check, pod, set};
+use crate::{cells, check, pod, set};
 
 const INDEXED_PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
@@ -115,6 +117,9 @@ fn failure_policy(e: &mut FieldErrors, spec: &Cursor) {
     if rules.len() > POLICY_RULES_MAX {
         e.too_many(rules.path(), rules.len(), POLICY_RULES_MAX);
     }
+    let pod = &spec.value()["template"]["spec"];
+    let mut containers = cells::by(&pod["containers"], "name");
+    containers.extend(cells::by(&pod["initContainers"], "name"));
     for rule in rules.items() {
         let action = rule.child("action");
         chosen(e, &action, &["Count", "FailIndex", "FailJob", "Ignore"]);
@@ -123,7 +128,7 @@ fn failure_policy(e: &mut FieldErrors, spec: &Cursor) {
         }
         let (codes, conditions) = (rule.child("onExitCodes"), rule.child("onPodConditions"));
         if !codes.is_absent() {
-            exit_codes(e, &codes, &spec.child("template").child("spec"));
+            exit_codes(e, &codes, &containers);
         }
         if conditions.len() > CONDITIONS_MAX {
             e.too_many(conditions.path(), conditions.len(), CONDITIONS_MAX);
@@ -141,14 +146,11 @@ fn failure_policy(e: &mut FieldErrors, spec: &Cursor) {
     }
 }
 
-fn exit_codes(e: &mut FieldErrors, c: &Cursor, pod: &Cursor) {
+fn exit_codes(e: &mut FieldErrors, c: &Cursor, containers: &HashMap<&str, &Value>) {
     let operator = c.child("operator");
     chosen(e, &operator, &["In", "NotIn"]);
     let container = c.child("containerName");
-    let mut containers = ["containers", "initContainers"]
-        .into_iter()
-        .flat_map(|list| pod.child(list).items());
-    if !container.is_absent() && !containers.any(|one| one.child("name").str() == container.str()) {
+    if !container.is_absent() && !containers.contains_key(container.str()) {
         let detail = "must be one of the container or initContainer names in the pod template";
         check::invalid_str(e, &container, detail);
     }

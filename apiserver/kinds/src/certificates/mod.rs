@@ -7,6 +7,7 @@ mod stub;
 pub mod trust_bundle;
 
 use std::cmp::Ordering;
+use std::collections::{HashMap, HashSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -160,12 +161,11 @@ fn request(e: &mut FieldErrors, spec: &Cursor) {
     if usages.is_empty() {
         e.required(usages.path(), "");
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for usage in usages.items() {
         check::supported(e, &usage, USAGES);
-        match seen.contains(&usage.str()) {
-            true => e.duplicate(usage.path(), usage.str()),
-            false => seen.push(usage.str()),
+        if !seen.insert(usage.str()) {
+            e.duplicate(usage.path(), usage.str());
         }
     }
     let signer = spec.child("signerName");
@@ -262,15 +262,14 @@ impl Subresource for Part {
     /// A condition of the same status keeps the time it came.
     fn stamp(&self, new: &mut Value, old: &Value, now: Timestamp) {
         let now = time::format_rfc3339(now);
-        let before = cells::list(&old["status"]["conditions"]);
+        let key = |condition: &Value| [condition["type"].clone(), condition["status"].clone()];
+        let stored = cells::list(&old["status"]["conditions"]).iter().rev();
+        let times: HashMap<_, _> = stored
+            .filter_map(|c| Some((key(c), c["lastTransitionTime"].as_str()?)))
+            .collect();
         for condition in set::items(set::object(new, "status"), "conditions") {
             set::zero(condition, "lastUpdateTime", now.clone());
-            let same = before
-                .iter()
-                .find(|c| c["type"] == condition["type"] && c["status"] == condition["status"]);
-            let since = same
-                .and_then(|c| c["lastTransitionTime"].as_str())
-                .unwrap_or(&now);
+            let since = times.get(&key(condition)).copied().unwrap_or(&now);
             set::zero(condition, "lastTransitionTime", since);
         }
     }
@@ -323,7 +322,7 @@ fn of_type<'a>(request: &'a Value, kind: &str) -> impl Iterator<Item = &'a Value
 }
 
 fn conditions(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for condition in list.items() {
         let (kind, status) = (condition.child("type"), condition.child("status"));
         check::required(e, &kind);
@@ -336,15 +335,15 @@ fn conditions(e: &mut FieldErrors, list: &Cursor) {
             (true, other) => e.not_supported(status.path(), other, &["True"]),
             (false, _) => check::supported(e, &status, &["False", "True", "Unknown"]),
         }
-        match seen.contains(&kind.str()) {
-            true => e.duplicate(kind.path(), kind.str()),
-            false => seen.push(kind.str()),
+        if !seen.insert(kind.str()) {
+            e.duplicate(kind.path(), kind.str());
         }
     }
     if DECISIONS.iter().all(|decision| seen.contains(decision)) {
-        let second = seen.iter().rfind(|kind| DECISIONS.contains(kind));
+        let kinds = list.items().map(|condition| condition.child("type").str());
+        let second = kinds.filter(|kind| DECISIONS.contains(kind)).last();
         let detail = "Approved and Denied conditions are mutually exclusive";
-        e.invalid(list.path(), second.copied().unwrap_or(""), detail);
+        e.invalid(list.path(), second.unwrap_or(""), detail);
     }
 }
 

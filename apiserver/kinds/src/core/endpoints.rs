@@ -86,34 +86,30 @@ impl Kind for Endpoints {
         let subsets = cells::list(&obj["subsets"]);
         let text = match subsets {
             [] => "<none>".to_owned(),
-            subsets => cells::joined(
-                &subsets.iter().flat_map(host_ports).collect::<Vec<_>>(),
-                SHOWN_MAX,
-            ),
+            subsets => {
+                let shown: Vec<String> = subsets.iter().flat_map(host_ports).take(SHOWN_MAX).collect();
+                let count = |subset: &Value| {
+                    cells::list(&subset["addresses"]).len() * cells::list(&subset["ports"]).len().max(1)
+                };
+                cells::first_of(&shown, subsets.iter().map(count).sum())
+            }
         };
         vec![cells::name(obj), text.into(), cells::age(obj, now)]
     }
 }
 
-fn host_ports(subset: &Value) -> Vec<String> {
-    let addresses = cells::list(&subset["addresses"]);
-    let host = |address: &Value| -> String { address["ip"].as_str().unwrap_or("").to_owned() };
+fn host_ports(subset: &Value) -> impl Iterator<Item = String> {
     let ports = cells::list(&subset["ports"]);
-    if ports.is_empty() {
-        return addresses.iter().map(host).collect();
-    }
-    ports
-        .iter()
-        .flat_map(|port| {
-            addresses.iter().map(move |address| {
-                let ip = address["ip"].as_str().unwrap_or("");
-                match ip.contains(':') {
-                    true => format!("[{ip}]:{}", cells::int(&port["port"])),
-                    false => format!("{ip}:{}", cells::int(&port["port"])),
-                }
-            })
+    (0..ports.len().max(1)).flat_map(move |index| {
+        cells::list(&subset["addresses"]).iter().map(move |address| {
+            let ip = address["ip"].as_str().unwrap_or("");
+            match ports.get(index).map(|port| cells::int(&port["port"])) {
+                None => ip.to_owned(),
+                Some(port) if ip.contains(':') => format!("[{ip}]:{port}"),
+                Some(port) => format!("{ip}:{port}"),
+            }
         })
-        .collect()
+    })
 }
 
 fn address(e: &mut FieldErrors, c: &Cursor) {

@@ -1,5 +1,7 @@
 //! LimitRange: bounds and defaults of what containers, pods and claims of a namespace may ask for.
 
+use std::collections::{BTreeSet, HashSet};
+
 use jiff::Timestamp;
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
@@ -44,13 +46,12 @@ impl Kind for LimitRange {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen = HashSet::new();
         for item in Cursor::root(new).child("spec").child("limits").items() {
             let kind = item.child("type");
             type_name(&mut e, &kind);
-            match seen.contains(&kind.str()) {
-                true => e.duplicate(kind.path(), kind.str()),
-                false => seen.push(kind.str()),
+            if !seen.insert(kind.str()) {
+                e.duplicate(kind.path(), kind.str());
             }
             self::item(&mut e, &item);
         }
@@ -85,7 +86,7 @@ fn type_name(e: &mut FieldErrors, c: &Cursor) {
 
 fn item(e: &mut FieldErrors, c: &Cursor) {
     let kind = c.child("type").str();
-    let mut keys: Vec<&str> = Vec::new();
+    let mut keys = BTreeSet::new();
     for list in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
         let amounts = c.child(list);
         if kind == "Pod" && list.starts_with("default") {
@@ -99,9 +100,7 @@ fn item(e: &mut FieldErrors, c: &Cursor) {
                 true => resources::container_name(e, &amount, name),
                 false => drop(resources::name(e, &amount, name)),
             }
-            if !keys.contains(&name) {
-                keys.push(name);
-            }
+            keys.insert(name);
         }
     }
     let storage = |list: &str| c.child(list).value().get("storage").is_some();

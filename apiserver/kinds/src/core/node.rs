@@ -1,5 +1,7 @@
 //! Node.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
@@ -186,7 +188,7 @@ fn address(node: &Value, kind: &str) -> String {
 /// Upstream reports taints under `metadata.taints`.
 fn taints(e: &mut FieldErrors, list: &Cursor) {
     let list = Cursor::at(list.value(), Path::new("metadata").child("taints"));
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+    let mut seen = HashSet::new();
     for taint in list.items() {
         check::label_name(e, &taint.child("key"));
         let value = taint.child("value");
@@ -196,7 +198,7 @@ fn taints(e: &mut FieldErrors, list: &Cursor) {
         }
         tolerations::taint_effect(e, &taint.child("effect"));
         let pair = (taint.child("key").str(), taint.child("effect").str());
-        if seen.contains(&pair) {
+        if !seen.insert(pair) {
             e.push(
                 keelson_machinery::field::ErrorType::Duplicate,
                 taint.path(),
@@ -204,7 +206,6 @@ fn taints(e: &mut FieldErrors, list: &Cursor) {
                 "taints must be unique by key and effect pair",
             );
         }
-        seen.push(pair);
     }
 }
 
@@ -249,12 +250,9 @@ fn pod_cidrs(e: &mut FieldErrors, list: &Cursor) {
 fn unchanged(e: &mut FieldErrors, node: &Cursor, old: &Value) {
     let spec = node.child("spec");
     let addresses = node.child("status").child("addresses");
-    for (index, address) in addresses.items().enumerate() {
-        if addresses
-            .items()
-            .take(index)
-            .any(|before| before.value() == address.value())
-        {
+    let mut seen = HashSet::new();
+    for address in addresses.items() {
+        if !seen.insert(address.value()) {
             e.duplicate(address.path(), address.value().clone());
         }
     }

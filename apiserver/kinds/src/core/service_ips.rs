@@ -90,24 +90,22 @@ pub fn keep_allocated(spec: &mut Value, old: &Value) {
 }
 
 fn keep_node_ports(spec: &mut Value, old: &Value) {
-    let used: Vec<Value> = cells::list(&spec["ports"])
-        .iter()
-        .map(|p| p["nodePort"].clone())
-        .collect();
-    for port in set::items(spec, "ports") {
-        if !set::is_zero(&port["nodePort"]) {
-            continue;
-        }
-        let before = cells::list(&old["ports"])
-            .iter()
-            .find(|p| p["name"] == port["name"]);
-        if let Some(before) = before
-            && !set::is_zero(&before["nodePort"])
-            && !used.contains(&before["nodePort"])
+    let used = node_ports(spec);
+    let stored = cells::by(&old["ports"], "name");
+    for port in set::items(spec, "ports").filter(|port| set::is_zero(&port["nodePort"])) {
+        let before = stored.get(port["name"].as_str().unwrap_or(""));
+        if let Some(number) = before.and_then(|before| before["nodePort"].as_i64())
+            && number != 0
+            && !used.contains(&number)
         {
-            set::put(port, "nodePort", before["nodePort"].clone());
+            set::put(port, "nodePort", number);
         }
     }
+}
+
+fn node_ports(spec: &Value) -> HashSet<i64> {
+    let ports = cells::list(&spec["ports"]).iter();
+    ports.filter_map(|port| port["nodePort"].as_i64()).collect()
 }
 
 /// A change of type clears what the new type cannot have, where the client left it as it was.
@@ -123,16 +121,8 @@ pub fn drop_by_type(spec: &mut Value, old: &Value) {
             drop_same(spec, old, key);
         }
     }
-    let is_stored = |port: &Value| {
-        port["nodePort"].is_null()
-            || cells::list(&old["ports"])
-                .iter()
-                .any(|before| before["nodePort"] == port["nodePort"])
-    };
     let may_have_node_ports = |spec: &Value| spec["type"] == "NodePort" || spec["type"] == "LoadBalancer";
-    if may_have_node_ports(old)
-        && !may_have_node_ports(spec)
-        && cells::list(&spec["ports"]).iter().all(is_stored)
+    if may_have_node_ports(old) && !may_have_node_ports(spec) && node_ports(spec).is_subset(&node_ports(old))
     {
         for port in set::items(spec, "ports") {
             set::remove(port, "nodePort");
@@ -190,12 +180,12 @@ pub fn fields(e: &mut FieldErrors, c: &Cursor) {
         }
         _ => {}
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let (mut seen, mut distinct) = (HashSet::new(), Vec::new());
     for family in families.items() {
         check::supported(e, &family, &["IPv4", "IPv6"]);
-        match seen.contains(&family.str()) {
-            true => e.duplicate(family.path(), family.str()),
-            false => seen.push(family.str()),
+        match seen.insert(family.str()) {
+            true => distinct.push(family.str()),
+            false => e.duplicate(family.path(), family.str()),
         }
     }
     check::one_of_or_absent(
@@ -204,7 +194,7 @@ pub fn fields(e: &mut FieldErrors, c: &Cursor) {
         &["PreferDualStack", "RequireDualStack", "SingleStack"],
     );
     if addresses(e, &list) && !is_headless(c.value()) {
-        for (index, (ip, family)) in list.items().zip(&seen).enumerate() {
+        for (index, (ip, family)) in list.items().zip(&distinct).enumerate() {
             if ["IPv4", "IPv6"].contains(family) && (*family == "IPv6") != ip.str().contains(':') {
                 let detail = format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
                 check::invalid_str(e, &ip, detail);

@@ -1,5 +1,7 @@
 //! Kinds of `discovery.k8s.io`.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
@@ -186,15 +188,14 @@ fn ports(e: &mut FieldErrors, list: &Cursor) {
         e.too_many(list.path(), list.len(), PORTS_MAX);
         return;
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for port in list.items() {
         let name = port.child("name");
         if !name.str().is_empty() {
             check::named(e, &name, names::is_dns1123_label);
         }
-        match seen.contains(&name.str()) {
-            true => e.duplicate(name.path(), name.str()),
-            false => seen.push(name.str()),
+        if !seen.insert(name.str()) {
+            e.duplicate(name.path(), name.str());
         }
         check::supported(e, &port.child("protocol"), &["SCTP", "TCP", "UDP"]);
         if !port.child("appProtocol").is_absent() {

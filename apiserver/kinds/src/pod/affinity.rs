@@ -1,8 +1,10 @@
 //! Node affinity, pod affinity and anti-affinity, node selectors (also those of volumes), topology spread.
 
+use std::collections::{HashMap, HashSet};
+
 use keelson_machinery::{Cursor, FieldErrors, names};
 
-use crate::check;
+use crate::{cells, check};
 
 pub const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 pub const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -141,25 +143,27 @@ fn match_label_keys(e: &mut FieldErrors, c: &Cursor) {
             check::label_name(e, &key);
         }
     }
-    let mut selected: Vec<&str> = selector
+    if keys.is_empty() {
+        return;
+    }
+    let positions: HashMap<&str, usize> = keys.items().map(|key| key.str()).zip(0..).collect();
+    let mut selected: HashSet<&str> = selector
         .child("matchLabels")
         .entries()
         .map(|(key, _)| key)
         .collect();
     for expression in selector.child("matchExpressions").items() {
         let key = expression.child("key").str();
-        if selected.contains(&key)
-            && let Some(index) = crate::cells::list(keys.value())
-                .iter()
-                .rposition(|one| one == key)
+        if !selected.insert(key)
+            && let Some(&index) = positions.get(key)
         {
             let detail = "exists in both matchLabelKeys and labelSelector";
             e.invalid(&c.path().index(index), key, detail);
         }
-        selected.push(key);
     }
+    let mismatched = cells::texts(mismatch.value());
     for key in keys.items() {
-        if mismatch.items().any(|other| other.str() == key.str()) {
+        if mismatched.contains(key.str()) {
             check::invalid_str(e, &key, "exists in both matchLabelKeys and mismatchLabelKeys");
         }
     }
@@ -167,12 +171,10 @@ fn match_label_keys(e: &mut FieldErrors, c: &Cursor) {
 
 /// `topologySpreadConstraints` of a pod.
 pub fn topology_spread(e: &mut FieldErrors, list: &Cursor) {
-    let kind = |c: &Cursor| {
-        (
-            c.child("topologyKey").value().clone(),
-            c.child("whenUnsatisfiable").value().clone(),
-        )
-    };
+    let kinds = list
+        .items()
+        .map(|c| (c.child("topologyKey").str(), c.child("whenUnsatisfiable").str()));
+    let last_of_kind: HashMap<_, usize> = kinds.zip(0..).collect();
     for (index, c) in list.items().enumerate() {
         let (skew, key, action) = (
             c.child("maxSkew"),
@@ -186,7 +188,7 @@ pub fn topology_spread(e: &mut FieldErrors, list: &Cursor) {
             e.required(key.path(), "can not be empty");
         }
         check::supported(e, &action, &["DoNotSchedule", "ScheduleAnyway"]);
-        if list.items().skip(index + 1).any(|other| kind(&other) == kind(&c)) {
+        if last_of_kind[&(key.str(), action.str())] > index {
             e.duplicate(
                 &c.path().child("{topologyKey, whenUnsatisfiable}"),
                 format!("{{{}, {}}}", key.str(), action.str()),

@@ -1,5 +1,7 @@
 //! Pod annotations with API meaning: seccomp, AppArmor, mirror pods and deletion cost.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors, Value, meta};
 
 use super::ephemeral::MIRROR;
@@ -30,12 +32,13 @@ pub fn rules(e: &mut FieldErrors, c: &Cursor, spec: &Cursor) {
     {
         e.invalid(&c.path().key(DELETION_COST), cost, "must be a 32bit integer");
     }
+    let containers: HashSet<&str> = all_containers(spec).map(|one| one.child("name").str()).collect();
     for (key, value) in c.entries() {
         let profile = value.str();
         if key == SECCOMP_POD || key.starts_with(SECCOMP) {
             seccomp_profile(e, &Cursor::at(value.value(), c.path().child(key)));
         } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
-            if !all_containers(spec).any(|one| one.child("name").str() == container) {
+            if !containers.contains(container) {
                 e.invalid(value.path(), container, "container not found");
             }
             if !["", "runtime/default", "unconfined"].contains(&profile) && !profile.starts_with(LOCAL) {

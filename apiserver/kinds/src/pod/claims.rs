@@ -1,21 +1,22 @@
 //! Resource claims a pod refers to.
 
+use std::collections::BTreeSet;
+
 use keelson_machinery::{Cursor, FieldErrors, names};
 
 use crate::check;
 
 /// Validates `resourceClaims`; returns their names, which containers may refer to.
-pub fn list<'a>(e: &mut FieldErrors, list: &Cursor<'a>) -> Vec<&'a str> {
-    let mut seen: Vec<&str> = Vec::new();
+pub fn list<'a>(e: &mut FieldErrors, list: &Cursor<'a>) -> BTreeSet<&'a str> {
+    let mut seen = BTreeSet::new();
     for claim in list.items() {
         let name = claim.child("name");
         if name.str().is_empty() {
             e.required(name.path(), "");
-        } else if seen.contains(&name.str()) {
+        } else if !seen.insert(name.str()) {
             e.duplicate(name.path(), name.str());
         } else {
             check::named(e, &name, names::is_dns1123_label);
-            seen.push(name.str());
         }
         let (direct, template) = (
             claim.child("resourceClaimName"),

@@ -125,6 +125,7 @@ fn summarize(pod: &Value) -> Summary {
 /// Init containers up to the first that is not done; the sidecars' restarts apart.
 fn init_containers(pod: &Value, reason: &str) -> (Summary, Summary, bool) {
     let specs = cells::list(&pod["spec"]["initContainers"]);
+    let specs_by_name = cells::by(&pod["spec"]["initContainers"], "name");
     let mut sidecars = Summary::default();
     let mut summary = Summary {
         reason: reason.to_owned(),
@@ -135,9 +136,8 @@ fn init_containers(pod: &Value, reason: &str) -> (Summary, Summary, bool) {
         .enumerate()
     {
         summary.count(container);
-        let sidecar = specs
-            .iter()
-            .any(|c| c["name"] == container["name"] && is_sidecar(c));
+        let spec = specs_by_name.get(container["name"].as_str().unwrap_or(""));
+        let sidecar = spec.is_some_and(|spec| is_sidecar(spec));
         if sidecar {
             sidecars.count(container);
         }
@@ -202,9 +202,11 @@ fn readiness_gates(spec: &Value, status: &Value) -> String {
     if gates.is_empty() {
         return "<none>".to_owned();
     }
+    let conditions = cells::by(&status["conditions"], "type");
     let met = gates
         .iter()
-        .filter(|gate| is_true(status, gate["conditionType"].as_str().unwrap_or("")))
+        .filter_map(|gate| conditions.get(gate["conditionType"].as_str().unwrap_or("")))
+        .filter(|condition| condition["status"] == "True")
         .count();
     format!("{met}/{}", gates.len())
 }

@@ -1,12 +1,19 @@
 //! Validation of container statuses: state transitions, users and resource health.
 
+use std::collections::{HashMap, HashSet};
+
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
-use crate::check;
+use crate::{cells, check};
 
 const ID_MAX: i64 = i32::MAX as i64;
 /// Runtimes report any user Linux knows, also those a spec may not ask for.
 const UID_MAX: i64 = u32::MAX as i64;
+
+/// The containers of a pod's spec by name.
+type Containers<'a> = HashMap<&'a str, &'a Value>;
+/// Each container's name with a claim and a request that it uses.
+type Claims<'a> = HashSet<[&'a str; 3]>;
 
 /// Every rule for the three lists; `spec` is that of the pod.
 pub fn lists(e: &mut FieldErrors, new: &Cursor, old: &Cursor, spec: &Value) {
@@ -15,8 +22,9 @@ pub fn lists(e: &mut FieldErrors, new: &Cursor, old: &Cursor, spec: &Value) {
         ("initContainerStatuses", "initContainers"),
         ("ephemeralContainerStatuses", ""),
     ] {
-        let containers = spec[containers].as_array().map_or(&[][..], Vec::as_slice);
-        transitions(e, &new.child(list), &old.child(list), containers, spec);
+        let containers = cells::by(&spec[containers], "name");
+        let claims = claims(&containers, &new.child("extendedResourceClaimStatus"));
+        transitions(e, &new.child(list), &old.child(list), &containers, spec);
         for status in new.child(list).items() {
             user(e, &status, spec["os"]["name"].as_str().unwrap_or("linux"));
             let resources = status.child("allocatedResourcesStatus");
@@ -26,12 +34,10 @@ pub fn lists(e: &mut FieldErrors, new: &Cursor, old: &Cursor, spec: &Value) {
                 }
                 continue;
             }
-            let container = containers
-                .iter()
-                .find(|one| one["name"] == *status.child("name").value());
+            let container = containers.get(status.child("name").str());
             for resource in resources.items() {
                 if let Some(container) = container {
-                    belongs(e, &resource, container, &new.child("extendedResourceClaimStatus"));
+                    belongs(e, &resource, container, &claims);
                 }
                 health(e, &resource.child("resources"));
             }
@@ -40,22 +46,25 @@ pub fn lists(e: &mut FieldErrors, new: &Cursor, old: &Cursor, spec: &Value) {
 }
 
 /// A container that ended stays ended unless something brings it back.
-fn transitions(e: &mut FieldErrors, new: &Cursor, old: &Cursor, containers: &[Value], spec: &Value) {
+fn transitions(e: &mut FieldErrors, new: &Cursor, old: &Cursor, containers: &Containers, spec: &Value) {
     if !containers.is_empty() && any_restarts_all(spec) {
         return;
     }
+    let live = new
+        .items()
+        .filter(|now| now.child("state").child("terminated").is_absent());
+    let live: HashSet<&str> = live.map(|now| now.child("name").str()).collect();
     for (index, before) in old.items().enumerate() {
         let ended = before.child("state").child("terminated");
         if ended.is_absent() {
             continue;
         }
-        let name = before.child("name").value();
-        let mut now = new.items().filter(|now| now.child("name").value() == name);
-        let again = now.any(|now| now.child("state").child("terminated").is_absent());
-        let code = ended.child("exitCode").i64().unwrap_or(0);
-        let mut containers = containers.iter();
-        let container = containers.find(|container| container["name"] == *name);
-        if again && !container.is_some_and(|container| restarts(container, spec, code)) {
+        let (name, code) = (
+            before.child("name").str(),
+            ended.child("exitCode").i64().unwrap_or(0),
+        );
+        let container = containers.get(name);
+        if live.contains(name) && !container.is_some_and(|container| restarts(container, spec, code)) {
             e.forbidden(
                 &new.path().index(index).child("state"),
                 "may not be transitioned to non-terminated state",
@@ -118,8 +127,21 @@ fn user(e: &mut FieldErrors, status: &Cursor, os: &str) {
     }
 }
 
+fn claims<'a>(containers: &Containers<'a>, extended: &Cursor<'a>) -> Claims<'a> {
+    let made = extended.child("resourceClaimName").str();
+    let mappings = extended.child("requestMappings").items();
+    let mut claims: Claims = mappings
+        .map(|c| [c.child("containerName").str(), made, c.child("requestName").str()])
+        .collect();
+    for (name, container) in containers {
+        let listed = Cursor::root(&container["resources"]["claims"]).items();
+        claims.extend(listed.map(|c| [*name, c.child("name").str(), c.child("request").str()]));
+    }
+    claims
+}
+
 /// What a container reports must be something it asked for: an amount, a claim, or a claim made for an amount.
-fn belongs(e: &mut FieldErrors, resource: &Cursor, container: &Value, extended: &Cursor) {
+fn belongs(e: &mut FieldErrors, resource: &Cursor, container: &Value, claims: &Claims) {
     const NO_CLAIM: &str = "must match one of the container's resource claims as \
                             'claim:<claimName>/<requestName>' when container.resources.claims[*].request is \
                             set or 'claim:<claimName>' when it is empty";
@@ -132,15 +154,8 @@ fn belongs(e: &mut FieldErrors, resource: &Cursor, container: &Value, extended: 
         ),
         Some(claim) => {
             let (claim, request) = claim.split_once('/').unwrap_or((claim, ""));
-            let mut claims = own["claims"].as_array().into_iter().flatten();
-            let listed =
-                claims.any(|one| one["name"] == claim && one["request"].as_str().unwrap_or("") == request);
-            let made = extended.child("resourceClaimName").str() == claim
-                && extended.child("requestMappings").items().any(|mapping| {
-                    *mapping.child("containerName").value() == container["name"]
-                        && mapping.child("requestName").str() == request
-                });
-            (listed || made, NO_CLAIM)
+            let user = container["name"].as_str().unwrap_or("");
+            (claims.contains(&[user, claim, request]), NO_CLAIM)
         }
     };
     if !known {
@@ -164,28 +179,27 @@ pub fn extended_claim(e: &mut FieldErrors, c: &Cursor, spec: &Value) {
     if mappings.is_empty() {
         e.required(mappings.path(), "at least one request mapping is required");
     }
-    let mut seen: Vec<[&str; 3]> = Vec::new();
+    let mut seen = HashSet::new();
+    let mut containers = cells::by(&spec["initContainers"], "name");
+    containers.extend(cells::by(&spec["containers"], "name"));
     for mapping in mappings.items() {
         let fields = ["containerName", "resourceName", "requestName"].map(|key| mapping.child(key));
         let key = [fields[0].str(), fields[1].str(), fields[2].str()];
-        asked_for(e, &fields[0], &fields[1], spec);
+        asked_for(e, &fields[0], &fields[1], &containers);
         for message in names::is_dns1123_label(key[2]) {
             e.invalid(&c.path().child("requestName"), key[2], message);
         }
-        match seen.contains(&key) {
-            true => fields
+        if !seen.insert(key) {
+            fields
                 .iter()
-                .for_each(|field| e.duplicate(field.path(), field.str())),
-            false => seen.push(key),
+                .for_each(|field| e.duplicate(field.path(), field.str()));
         }
     }
     check::required_name(e, &c.child("resourceClaimName"), names::is_dns1123_subdomain);
 }
 
-fn asked_for(e: &mut FieldErrors, container: &Cursor, resource: &Cursor, spec: &Value) {
-    let lists = ["containers", "initContainers"].map(|list| spec[list].as_array());
-    let mut containers = lists.into_iter().flatten().flatten();
-    match containers.find(|one| one["name"] == *container.value()) {
+fn asked_for(e: &mut FieldErrors, container: &Cursor, resource: &Cursor, containers: &Containers) {
+    match containers.get(container.str()) {
         None => check::invalid_str(
             e,
             container,

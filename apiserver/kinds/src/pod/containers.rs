@@ -1,5 +1,7 @@
 //! Containers, init containers and ephemeral containers.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors, names};
 
 use super::{Context, env, mounts, probes, resources, security};
@@ -13,13 +15,12 @@ pub fn regular(e: &mut FieldErrors, list: &Cursor, ctx: &Context) {
         e.required(list.path(), "");
         return;
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for c in list.items() {
         any(e, &c, ctx);
         let name = c.child("name");
-        match seen.contains(&name.str()) {
-            true => e.duplicate(name.path(), name.str()),
-            false => seen.push(name.str()),
+        if !seen.insert(name.str()) {
+            e.duplicate(name.path(), name.str());
         }
         probes::container(e, &c, ctx);
         restart_rules(e, &c);
@@ -29,14 +30,14 @@ pub fn regular(e: &mut FieldErrors, list: &Cursor, ctx: &Context) {
 
 /// `initContainers`: those with `restartPolicy: Always` are sidecars and may have probes.
 pub fn init(e: &mut FieldErrors, list: &Cursor, regular: &Cursor, ctx: &Context) {
-    let mut seen: Vec<&str> = regular.items().map(|c| c.child("name").str()).collect();
+    let mut seen: HashSet<&str> = regular.items().map(|c| c.child("name").str()).collect();
     for c in list.items() {
         any(e, &c, ctx);
         let name = c.child("name");
-        if seen.contains(&name.str()) {
+        if seen.contains(name.str()) {
             e.duplicate(name.path(), name.str());
         } else if !name.str().is_empty() {
-            seen.push(name.str());
+            seen.insert(name.str());
         }
         restart_rules(e, &c);
         host_ports(e, std::iter::once(c.clone()));
@@ -76,7 +77,7 @@ pub fn ephemeral(e: &mut FieldErrors, list: &Cursor, spec: &Cursor, ctx: &Contex
         "restartPolicyRules",
     ];
     const NOT_HERE: &str = "cannot be set for an Ephemeral Container";
-    let others: Vec<&str> = ["containers", "initContainers"]
+    let others: HashSet<&str> = ["containers", "initContainers"]
         .iter()
         .flat_map(|key| spec.child(key).items().collect::<Vec<_>>())
         .map(|c| c.child("name").str())
@@ -86,12 +87,11 @@ pub fn ephemeral(e: &mut FieldErrors, list: &Cursor, spec: &Cursor, ctx: &Contex
         any(e, &c, ctx);
         image_is_trimmed(e, &c);
         let name = c.child("name");
-        match seen.contains(&name.str()) {
-            true => e.duplicate(name.path(), name.str()),
-            false => seen.push(name.str()),
+        if !seen.insert(name.str()) {
+            e.duplicate(name.path(), name.str());
         }
         let target = c.child("targetContainerName");
-        if !target.str().is_empty() && !others.contains(&target.str()) {
+        if !target.str().is_empty() && !others.contains(target.str()) {
             e.not_found(target.path(), target.str());
         }
         for key in REFUSED {
@@ -141,15 +141,13 @@ pub fn image_is_trimmed(e: &mut FieldErrors, c: &Cursor) {
 }
 
 fn ports(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for port in list.items() {
         let name = port.child("name");
         if !name.str().is_empty() {
             let messages = names::is_valid_port_name(name.str());
-            if messages.is_empty() && seen.contains(&name.str()) {
+            if messages.is_empty() && !seen.insert(name.str()) {
                 e.duplicate(name.path(), name.str());
-            } else if messages.is_empty() {
-                seen.push(name.str());
             }
             for message in messages {
                 check::invalid_str(e, &name, message);
@@ -168,7 +166,7 @@ fn ports(e: &mut FieldErrors, list: &Cursor) {
 }
 
 fn host_ports<'a>(e: &mut FieldErrors, containers: impl Iterator<Item = Cursor<'a>>) {
-    let mut seen: Vec<String> = Vec::new();
+    let mut seen = HashSet::new();
     for container in containers {
         for port in container.child("ports").items() {
             let host = port.child("hostPort");
@@ -181,9 +179,8 @@ fn host_ports<'a>(e: &mut FieldErrors, containers: impl Iterator<Item = Cursor<'
                 port.child("hostIP").str(),
                 host.i64().unwrap_or(0)
             );
-            match seen.contains(&key) {
-                true => e.duplicate(host.path(), key),
-                false => seen.push(key),
+            if !seen.insert(key.clone()) {
+                e.duplicate(host.path(), key);
             }
         }
     }
@@ -191,14 +188,13 @@ fn host_ports<'a>(e: &mut FieldErrors, containers: impl Iterator<Item = Cursor<'
 
 /// Errors stand at the list: upstream's path.
 fn resize_policy(e: &mut FieldErrors, list: &Cursor, ctx: &Context) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for policy in list.items() {
         let name = policy.child("resourceName").str();
         let restart = policy.child("restartPolicy").str();
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             e.duplicate(policy.path(), name);
         }
-        seen.push(name);
         let at = |key: &str| Cursor::at(policy.child(key).value(), list.path().clone());
         check::one_of(e, &at("resourceName"), &["cpu", "memory"]);
         check::one_of(e, &at("restartPolicy"), &["NotRequired", "RestartContainer"]);

@@ -3,7 +3,7 @@
 use keelson_machinery::{Cursor, FieldErrors, names};
 
 use super::{all_containers, volumes};
-use crate::check;
+use crate::{cells, check};
 
 const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 
@@ -127,6 +127,7 @@ fn file_key_ref(e: &mut FieldErrors, c: &Cursor) {
 
 /// Files of variables are in volumes that the pod fills itself.
 pub fn file_refs(e: &mut FieldErrors, spec: &Cursor) {
+    let volumes = cells::by(&spec.value()["volumes"], "name");
     for container in all_containers(spec) {
         for variable in container.child("env").items() {
             let file = variable.child("valueFrom").child("fileKeyRef");
@@ -134,13 +135,9 @@ pub fn file_refs(e: &mut FieldErrors, spec: &Cursor) {
             if file.is_absent() {
                 continue;
             }
-            let volumes = spec.child("volumes");
-            let volume = volumes
-                .items()
-                .find(|volume| volume.child("name").str() == name.str());
-            match volume {
+            match volumes.get(name.str()) {
                 None => e.not_found(name.path(), name.str()),
-                Some(volume) if volume.child("emptyDir").is_absent() => {
+                Some(volume) if volume["emptyDir"].is_null() => {
                     check::invalid_str(e, &name, "referenced volume must be of type emptyDir");
                 }
                 Some(_) => {}

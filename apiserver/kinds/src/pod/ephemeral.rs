@@ -3,7 +3,7 @@
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta};
 
 use crate::kind::Subresource;
-use crate::{equal, metadata, set};
+use crate::{cells, equal, metadata, set};
 
 /// Marks the API's image of a static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -38,18 +38,19 @@ impl Subresource for EphemeralContainers {
         let pod = Cursor::root(new);
         super::validate_pod(&mut e, &pod);
         let list = pod.child("spec").child("ephemeralContainers");
+        let containers = cells::by(list.value(), "name");
         for before in Cursor::root(old)
             .child("spec")
             .child("ephemeralContainers")
             .items()
         {
             let name = before.child("name").str();
-            match list.items().find(|c| c.child("name").str() == name) {
+            match containers.get(name) {
                 None => e.forbidden(
                     list.path(),
                     format!("existing ephemeral containers {name:?} may not be removed\n"),
                 ),
-                Some(now) if !equal::same_as("core.v1.EphemeralContainer", now.value(), before.value()) => e
+                Some(now) if !equal::same_as("core.v1.EphemeralContainer", now, before.value()) => e
                     .forbidden(
                         list.path(),
                         format!("existing ephemeral containers {name:?} may not be changed\n"),

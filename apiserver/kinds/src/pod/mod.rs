@@ -29,6 +29,8 @@ pub mod warnings;
 mod whole;
 mod windows;
 
+use std::collections::{BTreeSet, HashMap, HashSet};
+
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta, names};
 
 pub use kind::Pod;
@@ -37,20 +39,11 @@ use crate::{check, metadata, quantities, set};
 
 /// What the parts of a spec must know of each other.
 pub struct Context<'a> {
-    volumes: Vec<(&'a str, Cursor<'a>)>,
-    claims: Vec<&'a str>,
+    volumes: HashMap<&'a str, Cursor<'a>>,
+    claims: BTreeSet<&'a str>,
     grace_period_s: Option<i64>,
     restart_policy: &'a str,
     host_users: bool,
-}
-
-impl<'a> Context<'a> {
-    fn volume(&self, name: &str) -> Option<&Cursor<'a>> {
-        self.volumes
-            .iter()
-            .find(|(known, _)| *known == name)
-            .map(|(_, volume)| volume)
-    }
 }
 
 /// Every container of a spec, in the order they may run.
@@ -163,15 +156,14 @@ fn gates(e: &mut FieldErrors, spec: &Cursor) {
     for gate in spec.child("readinessGates").items() {
         check::label_name(e, &gate.child("conditionType"));
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for gate in spec.child("schedulingGates").items() {
         let name = gate.child("name").str();
         for message in names::is_qualified_name(name) {
             e.invalid(gate.path(), name, message);
         }
-        match seen.contains(&name) {
-            true => e.duplicate(gate.path(), name),
-            false => seen.push(name),
+        if !seen.insert(name) {
+            e.duplicate(gate.path(), name);
         }
     }
 }

@@ -1,40 +1,38 @@
 //! Volume mounts and block devices of a container.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::{Context, volumes};
-use crate::check;
+use crate::{cells, check};
 
 /// `volumeMounts` and `volumeDevices` of a container.
 pub fn container(e: &mut FieldErrors, c: &Cursor, ctx: &Context) {
     let (list, device_list) = (c.child("volumeMounts"), c.child("volumeDevices"));
-    let mut paths: Vec<&str> = Vec::new();
+    let mut paths = HashSet::new();
+    let [device_names, device_paths] = ["name", "devicePath"].map(|key| cells::by(device_list.value(), key));
     for mount in list.items() {
         self::mount(e, &mount, &list, c, ctx);
         let path = mount.child("mountPath");
         check::required(e, &path);
-        if paths.contains(&path.str()) {
+        if !paths.insert(path.str()) {
             check::invalid_str(e, &path, "must be unique");
         }
-        paths.push(path.str());
-        if has(&device_list, "name", mount.child("name").str()) {
+        if device_names.contains_key(mount.child("name").str()) {
             check::invalid_str(e, &mount.child("name"), "must not already exist in volumeDevices");
         }
-        if has(&device_list, "devicePath", path.str()) {
+        if device_paths.contains_key(path.str()) {
             check::invalid_str(e, &path, "must not already exist as a path in volumeDevices");
         }
     }
     devices(e, &device_list, &list, ctx);
 }
 
-fn has(list: &Cursor, key: &str, value: &str) -> bool {
-    list.items().any(|item| item.child(key).str() == value)
-}
-
 fn mount(e: &mut FieldErrors, c: &Cursor, list: &Cursor, container: &Cursor, ctx: &Context) {
     let name = c.child("name");
     check::required(e, &name);
-    if ctx.volume(name.str()).is_none() {
+    if !ctx.volumes.contains_key(name.str()) {
         e.not_found(name.path(), name.str());
     }
     let (sub_path, expression) = (c.child("subPath"), c.child("subPathExpr"));
@@ -80,15 +78,19 @@ fn recursive_read_only(e: &mut FieldErrors, mount: &Cursor, c: &Cursor) {
 }
 
 fn devices(e: &mut FieldErrors, list: &Cursor, mounts: &Cursor, ctx: &Context) {
-    let (mut names, mut paths): (Vec<&str>, Vec<&str>) = (Vec::new(), Vec::new());
+    if list.is_empty() {
+        return;
+    }
+    let (mut names, mut paths) = (HashSet::new(), HashSet::new());
+    let [mount_names, mount_paths] = ["name", "mountPath"].map(|key| cells::by(mounts.value(), key));
     for device in list.items() {
         let (name, path) = (device.child("name"), device.child("devicePath"));
         check::required(e, &name);
-        if !name.str().is_empty() && names.contains(&name.str()) {
+        if !name.str().is_empty() && !names.insert(name.str()) {
             check::invalid_str(e, &name, "must be unique");
         }
-        names.push(name.str());
-        match ctx.volume(name.str()) {
+
+        match ctx.volumes.get(name.str()) {
             None => e.not_found(name.path(), name.str()),
             Some(volume)
                 if volume.child("persistentVolumeClaim").is_absent()
@@ -101,17 +103,17 @@ fn devices(e: &mut FieldErrors, list: &Cursor, mounts: &Cursor, ctx: &Context) {
             Some(_) => {}
         }
         check::required(e, &path);
-        if paths.contains(&path.str()) {
+        if paths.contains(path.str()) {
             check::invalid_str(e, &path, "must be unique");
         }
         match volumes::has_backsteps(path.str()) {
             true => check::invalid_str(e, &path, "can not contain backsteps ('..')"),
-            false => paths.push(path.str()),
+            false => drop(paths.insert(path.str())),
         }
-        if has(mounts, "name", name.str()) {
+        if mount_names.contains_key(name.str()) {
             check::invalid_str(e, &name, "must not already exist in volumeMounts");
         }
-        if has(mounts, "mountPath", path.str()) {
+        if mount_paths.contains_key(path.str()) {
             check::invalid_str(e, &path, "must not already exist as a path in volumeMounts");
         }
     }

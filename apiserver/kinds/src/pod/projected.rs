@@ -1,5 +1,7 @@
 //! Sources of projected volumes: secrets, config maps, downward API, tokens, trust bundles and certificates in one directory.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::volumes;
@@ -18,7 +20,7 @@ const DUPLICATE: &str = "conflicting duplicate paths";
 
 /// `sources` of the volume at `c`; no two may write the same path.
 pub fn sources(e: &mut FieldErrors, c: &Cursor) {
-    let mut paths: Vec<&str> = Vec::new();
+    let mut paths = HashSet::new();
     for source in c.child("sources").items() {
         let mut count = 0;
         for kind in ["secret", "configMap"] {
@@ -71,13 +73,9 @@ pub fn sources(e: &mut FieldErrors, c: &Cursor) {
     }
 }
 
-fn take<'a>(e: &mut FieldErrors, at: &Cursor, paths: &mut Vec<&'a str>, path: &'a str, shown: &str) {
-    if path.is_empty() {
-        return;
-    }
-    match paths.contains(&path) {
-        true => e.invalid(at.path(), shown, DUPLICATE),
-        false => paths.push(path),
+fn take<'a>(e: &mut FieldErrors, at: &Cursor, paths: &mut HashSet<&'a str>, path: &'a str, shown: &str) {
+    if !path.is_empty() && !paths.insert(path) {
+        e.invalid(at.path(), shown, DUPLICATE);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Resource names, quantities, requests against limits.
 
+use std::collections::{BTreeSet, HashMap, HashSet};
+
 use keelson_machinery::field::ErrorType;
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
@@ -121,7 +123,7 @@ fn pod_name(e: &mut FieldErrors, c: &Cursor, name: &str) {
 }
 
 /// `resources` of a container.
-pub fn container(e: &mut FieldErrors, c: &Cursor, claims: &[&str]) {
+pub fn container(e: &mut FieldErrors, c: &Cursor, claims: &BTreeSet<&str>) {
     requirements(
         e,
         c.path(),
@@ -140,7 +142,7 @@ pub fn overhead(e: &mut FieldErrors, c: &Cursor) {
 }
 
 /// `resources` of a pod.
-pub fn pod(e: &mut FieldErrors, c: &Cursor, claims: &[&str]) {
+pub fn pod(e: &mut FieldErrors, c: &Cursor, claims: &BTreeSet<&str>) {
     if !c.child("claims").is_absent() {
         e.forbidden(
             c.child("claims").path(),
@@ -221,46 +223,36 @@ fn request_against_limit(
 }
 
 /// A claim is named once as a whole, or once for each of its requests.
-fn claim_names(e: &mut FieldErrors, claims: &Cursor, known: &[&str]) {
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+fn claim_names(e: &mut FieldErrors, claims: &Cursor, known: &BTreeSet<&str>) {
+    let mut requests_of: HashMap<&str, HashSet<&str>> = HashMap::new();
     for claim in claims.items() {
-        let name = claim.child("name").str();
+        let (name, request) = (claim.child("name").str(), claim.child("request"));
         if name.is_empty() {
             e.required(claim.path(), "");
             continue;
         }
-        if seen.contains(&(name, "")) {
+        let seen = requests_of.entry(name).or_default();
+        if seen.contains("") {
             e.duplicate(claim.path(), name);
-        } else {
-            let request = claim.child("request");
-            if !request.str().is_empty() {
-                check::named(e, &request, names::is_dns1123_label);
+        } else if request.str().is_empty() {
+            for _ in 0..seen.len() {
+                e.duplicate(claim.path(), name);
             }
-            named_before(e, &claim, &seen);
-            if !seen.contains(&(name, request.str())) {
-                seen.push((name, request.str()));
+            seen.insert("");
+        } else {
+            check::named(e, &request, names::is_dns1123_label);
+            if !seen.insert(request.str()) {
+                e.duplicate(claim.path(), format!("{name}/{}", request.str()));
             }
         }
-        if !known.contains(&name) {
+        if !known.contains(name) {
             unknown_claim(e, &claim, known);
         }
     }
 }
 
-fn named_before(e: &mut FieldErrors, claim: &Cursor, seen: &[(&str, &str)]) {
-    let (name, request) = (claim.child("name").str(), claim.child("request").str());
-    if request.is_empty() {
-        for _ in seen.iter().filter(|(other, _)| *other == name) {
-            e.duplicate(claim.path(), name);
-        }
-    } else if seen.contains(&(name, request)) {
-        e.duplicate(claim.path(), format!("{name}/{request}"));
-    }
-}
-
-fn unknown_claim(e: &mut FieldErrors, claim: &Cursor, known: &[&str]) {
-    let mut known = known.to_vec();
-    known.sort_unstable();
+fn unknown_claim(e: &mut FieldErrors, claim: &Cursor, known: &BTreeSet<&str>) {
+    let known = Vec::from_iter(known.iter().copied());
     let detail = match known.as_slice() {
         [] => "must be one of the names in pod.spec.resourceClaims which is empty".to_owned(),
         known => format!(

@@ -1,5 +1,7 @@
 //! Security contexts of pods and containers.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::{Context, volumes, windows};
@@ -82,17 +84,16 @@ pub fn pod(e: &mut FieldErrors, spec: &Cursor) {
 }
 
 fn sysctls(e: &mut FieldErrors, list: &Cursor, spec: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for sysctl in list.items() {
         let name = sysctl.child("name");
         if name.str().is_empty() {
             e.required(name.path(), "");
         } else if !is_sysctl(name.str()) {
             check::invalid_str(e, &name, SYSCTL);
-        } else if seen.contains(&name.str()) {
+        } else if !seen.insert(name.str()) {
             e.duplicate(name.path(), name.str());
         }
-        seen.push(name.str());
         let normal = name.str().replace('/', ".");
         if spec.child("hostNetwork").bool() == Some(true) && normal.starts_with("net.") {
             check::invalid_str(e, &name, "may not be specified when 'hostNetwork' is true");

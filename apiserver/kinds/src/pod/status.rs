@@ -145,14 +145,10 @@ fn nominated(e: &mut FieldErrors, new: &Cursor, old: &Cursor, spec: &Value) {
 fn claim_statuses(e: &mut FieldErrors, status: &Cursor, spec: &Value) {
     let list = status.child("resourceClaimStatuses");
     check::unique(e, &list, "name");
+    let known = cells::by(&spec["resourceClaims"], "name");
     for claim in list.items() {
         let name = claim.child("name");
-        let known = spec["resourceClaims"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|one| one["name"] == name.str());
-        if !known {
+        if !known.contains_key(name.str()) {
             check::invalid_str(
                 e,
                 &name,

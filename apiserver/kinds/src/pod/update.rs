@@ -1,8 +1,10 @@
 //! What an update of a pod may change: images, the deadline, added tolerations, removed scheduling gates.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
-use crate::{check, equal, set};
+use crate::{cells, check, equal, set};
 
 const UPDATABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
 `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
@@ -61,28 +63,23 @@ fn deadline(e: &mut FieldErrors, new: &Cursor, old: &Cursor) -> bool {
 }
 
 fn only_added_tolerations(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
-    let without_seconds = |c: &Cursor| {
-        let mut value = c.value().clone();
-        set::remove(&mut value, "tolerationSeconds");
-        value
-    };
-    let list: Vec<Value> = new.items().map(|c| without_seconds(&c)).collect();
-    for before in old.items() {
-        let before = without_seconds(&before);
-        if !list.iter().any(|one| equal::unchanged(one, &before)) {
-            e.forbidden(
-                new.path(),
-                "existing toleration can not be modified except its tolerationSeconds",
-            );
-            return;
-        }
+    fn without_seconds<'a>(c: &Cursor<'a>) -> [&'a str; 4] {
+        ["key", "operator", "value", "effect"].map(|field| c.child(field).str())
+    }
+    let now: HashSet<_> = new.items().map(|c| without_seconds(&c)).collect();
+    if old.items().any(|before| !now.contains(&without_seconds(&before))) {
+        e.forbidden(
+            new.path(),
+            "existing toleration can not be modified except its tolerationSeconds",
+        );
     }
 }
 
 fn only_deleted_gates(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
+    let stored = cells::by(old.value(), "name");
     for gate in new.items() {
         let name = gate.child("name");
-        if !old.items().any(|before| before.child("name").str() == name.str()) {
+        if !stored.contains_key(name.str()) {
             let detail = format!(
                 "only deletion is allowed, but found new scheduling gate '{}'",
                 name.str()

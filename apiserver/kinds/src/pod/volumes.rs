@@ -1,5 +1,7 @@
 //! Volumes of pods: one source each, and what every source needs. Persistent volumes share the sources.
 
+use std::collections::{HashMap, HashSet};
+
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 use super::{drivers, env, projected};
@@ -53,43 +55,37 @@ const PERSISTENT_ORDER: &[&str] = &[
 ];
 
 /// Validates `volumes`; returns those without errors, which mounts may name. `pod` is there for those of a pod.
-pub fn list<'a>(e: &mut FieldErrors, list: &Cursor<'a>, pod: Option<&Value>) -> Vec<(&'a str, Cursor<'a>)> {
-    let mut valid: Vec<(&str, Cursor)> = Vec::new();
-    let made = pod.map(|pod| claims_made(list, pod)).unwrap_or_default();
+pub fn list<'a>(e: &mut FieldErrors, list: &Cursor<'a>, pod: Option<&Value>) -> HashMap<&'a str, Cursor<'a>> {
+    let mut valid = HashMap::new();
+    let owner = pod.map_or("", meta::name);
+    let ephemeral = list
+        .items()
+        .filter(|volume| !volume.child("ephemeral").is_absent());
+    let ephemeral: HashSet<&str> = ephemeral.map(|volume| volume.child("name").str()).collect();
     for volume in list.items() {
         let mut own = FieldErrors::default();
         let name = volume.child("name");
         one(&mut own, &volume, pod);
         check::required_name(&mut own, &name, names::is_dns1123_label);
-        if valid.iter().any(|(other, _)| *other == name.str()) {
+        if valid.contains_key(name.str()) {
             own.duplicate(name.path(), name.str());
         }
         let claim = volume.child("persistentVolumeClaim").child("claimName");
         if own.is_empty() {
-            valid.push((name.str(), volume));
+            valid.insert(name.str(), volume);
         } else {
             e.extend(own);
         }
-        if made.iter().any(|made| made == claim.str()) {
+        let suffix = claim
+            .str()
+            .strip_prefix(owner)
+            .and_then(|rest| rest.strip_prefix('-'));
+        if !owner.is_empty() && suffix.is_some_and(|volume| ephemeral.contains(volume)) {
             let detail = "must not reference a PVC that gets created for an ephemeral volume";
             check::invalid_str(e, &claim, detail);
         }
     }
     valid
-}
-
-/// Names of the claims that come with a pod of this name.
-fn claims_made(list: &Cursor, pod: &Value) -> Vec<String> {
-    let own = list
-        .items()
-        .filter(|volume| !volume.child("ephemeral").is_absent());
-    let name = meta::name(pod);
-    match name.is_empty() {
-        true => Vec::new(),
-        false => own
-            .map(|volume| format!("{name}-{}", volume.child("name").str()))
-            .collect(),
-    }
 }
 
 fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {

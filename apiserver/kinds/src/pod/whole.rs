@@ -1,5 +1,7 @@
 //! Pod-level resources (KEP-2837): defaults, and consistency with the containers' resources.
 
+use std::collections::BTreeSet;
+
 use keelson_machinery::{Cursor, FieldErrors, Quantity, Value};
 use keelson_rules::resources::{PodResources, ResourceList};
 
@@ -71,7 +73,7 @@ fn fill(spec: &mut Value, list: &str, amounts: Vec<(String, Value)>) {
 }
 
 /// `resources` of the pod, by themselves and against those of the containers.
-pub fn resources(e: &mut FieldErrors, spec: &Cursor, claims: &[&str]) {
+pub fn resources(e: &mut FieldErrors, spec: &Cursor, claims: &BTreeSet<&str>) {
     let c = spec.child("resources");
     if c.is_absent() {
         return;

@@ -1,6 +1,6 @@
 //! The spec of a ResourceClaim: requests, constraints and configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keelson_machinery::{Cursor, FieldErrors, names};
 
@@ -17,7 +17,7 @@ const NOT_A_REQUEST: &str =
     "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
 /// The requests of a claim, each with its alternatives.
-pub struct Requests<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+pub struct Requests<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl<'a> Requests<'a> {
     /// Of `spec.devices`.

@@ -2,8 +2,8 @@
 
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
-use crate::check;
 use crate::pod::drivers;
+use crate::{cells, check};
 
 const ID_BYTES_MAX: usize = 32;
 const POOL_NAME_BYTES_MAX: usize = 253;
@@ -151,8 +151,9 @@ pub fn binding_conditions(e: &mut FieldErrors, c: &Cursor) {
     }
     distinct(e, &wanted, |condition| condition.str().to_owned());
     distinct(e, &failures, |condition| condition.str().to_owned());
+    let wanted_types = cells::texts(wanted.value());
     for failure in failures.items() {
-        if wanted.items().any(|condition| condition.str() == failure.str()) {
+        if wanted_types.contains(failure.str()) {
             let detail = "bindingFailureConditions must not overlap with bindingConditions";
             check::invalid_str(e, &failure, detail);
         }

@@ -1,5 +1,7 @@
 //! CSIDriver, CSINode and CSIStorageCapacity.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
@@ -141,23 +143,17 @@ impl Kind for CSINode {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let list = Cursor::root(new).child("spec").child("drivers");
         node_drivers(&mut e, &list);
-        for before in old
-            .into_iter()
-            .flat_map(|old| cells::list(&old["spec"]["drivers"]))
-        {
-            for driver in list
-                .items()
-                .filter(|driver| *driver.child("name").value() == before["name"])
-            {
-                let rest = |driver: &Value| {
-                    let mut driver = driver.clone();
-                    set::remove(&mut driver, "allocatable");
-                    driver
-                };
-                let now = rest(driver.value());
-                if !equal::unchanged(&now, &rest(before)) {
-                    e.invalid(list.path(), now, check::IMMUTABLE);
-                }
+        let stored = cells::by(&old.unwrap_or(&Value::Null)["spec"]["drivers"], "name");
+        for driver in list.items() {
+            let is_changed = |before: &&Value| {
+                ["nodeID", "topologyKeys"]
+                    .iter()
+                    .any(|field| !equal::unchanged(&driver.value()[field], &before[field]))
+            };
+            if stored.get(driver.child("name").str()).is_some_and(is_changed) {
+                let mut shown = driver.value().clone();
+                set::remove(&mut shown, "allocatable");
+                e.invalid(list.path(), shown, check::IMMUTABLE);
             }
         }
         e
@@ -208,14 +204,13 @@ fn driver_spec(e: &mut FieldErrors, spec: &Cursor) {
 
 /// One token for each audience, of a lifetime that tokens can have.
 fn token_requests(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for request in list.items() {
         let (audience, expiry) = (request.child("audience"), request.child("expirationSeconds"));
-        if seen.contains(&audience.str()) {
+        if !seen.insert(audience.str()) {
             e.duplicate(audience.path(), audience.str());
             continue;
         }
-        seen.push(audience.str());
         let detail = match expiry.i64() {
             Some(..600) => "may not specify a duration less than 10 minutes",
             Some(4_294_967_297..) => "may not specify a duration larger than 2^32 seconds",
@@ -226,7 +221,7 @@ fn token_requests(e: &mut FieldErrors, list: &Cursor) {
 }
 
 fn node_drivers(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for driver in list.items() {
         let (name, id) = (driver.child("name"), driver.child("nodeID"));
         drivers::csi_driver(e, &name);
@@ -235,20 +230,18 @@ fn node_drivers(e: &mut FieldErrors, list: &Cursor) {
             check::invalid_str(e, &id, format!("must be {NODE_ID_BYTES_MAX} characters or less"));
         }
         check::non_negative(e, &driver.child("allocatable").child("count"));
-        if seen.contains(&name.str()) {
+        if !seen.insert(name.str()) {
             e.duplicate(name.path(), name.str());
         }
-        seen.push(name.str());
-        let mut keys: Vec<&str> = Vec::new();
+        let mut keys = HashSet::new();
         for key in driver.child("topologyKeys").items() {
             let key = key.str();
             if key.is_empty() {
                 e.required(driver.path(), "");
             }
-            if keys.contains(&key) {
+            if !keys.insert(key) {
                 e.duplicate(driver.path(), key);
             }
-            keys.push(key);
             for message in names::is_qualified_name(key) {
                 e.invalid(driver.path(), key, message);
             }

@@ -11,6 +11,8 @@ use crate::{cells, check, set, strategy, warnings};
 
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 const PARAMETERS_MAX: usize = 512;
+/// A term gets an error for each earlier one that equals it, up to this many.
+const DUPLICATES_MAX: usize = 8;
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -103,7 +105,7 @@ impl Kind for StorageClass {
 /// Where volumes may be made: terms of labels, no two alike.
 fn topologies(e: &mut FieldErrors, list: &Cursor) {
     // Upstream compares with as many empty terms as there are terms.
-    let mut seen: Vec<BTreeMap<&str, BTreeSet<&str>>> = vec![BTreeMap::new(); list.len()];
+    let mut counts = BTreeMap::from([(BTreeMap::new(), list.len())]);
     for term in list.items() {
         let expressions = term.child("matchLabelExpressions");
         let mut values_of = BTreeMap::new();
@@ -123,10 +125,11 @@ fn topologies(e: &mut FieldErrors, list: &Cursor) {
                 e.duplicate(key.path(), key.str());
             }
         }
-        for _ in seen.iter().filter(|before| **before == values_of) {
+        let count = counts.entry(values_of).or_default();
+        for _ in 0..(*count).min(DUPLICATES_MAX) {
             e.duplicate(expressions.path(), "");
         }
-        seen.push(values_of);
+        *count += 1;
     }
 }
 

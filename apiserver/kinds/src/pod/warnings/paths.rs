@@ -5,9 +5,6 @@ use keelson_machinery::Value;
 use super::WARNINGS_MAX;
 use crate::cells::list;
 
-/// Only this many files of a volume are compared.
-const FILES_MAX: usize = 1000;
-
 pub fn overlaps(out: &mut Vec<String>, volume: &Value) {
     let name = &volume["name"];
     // Each file's path, and its source if the volume has several.
@@ -33,20 +30,34 @@ pub fn overlaps(out: &mut Vec<String>, volume: &Value) {
             out.push(format!("volume {name} (Projected) has no sources provided"));
         }
     }
+    let paths: Vec<&str> = files.iter().map(|(path, _)| *path).collect();
+    for (later, earlier) in overlapping(&paths, WARNINGS_MAX.saturating_sub(out.len())) {
+        let ((path, source), (other, other_source)) = (&files[later], &files[earlier]);
+        out.push(format!(
+            "volume {name} ({kind}): overlapping paths: {path:?}{source} with {other:?}{other_source}"
+        ));
+    }
+}
+
+/// The indexes of at most `count_max` pairs of paths of which one contains the other, the later path first.
+fn overlapping(paths: &[&str], count_max: usize) -> Vec<(usize, usize)> {
     let contains = |outer: &str, inner: &str| {
         inner
             .strip_prefix(outer)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    for (index, (path, source)) in files.iter().enumerate().take(FILES_MAX) {
-        for (other, other_source) in &files[..index] {
-            if out.len() < WARNINGS_MAX && (contains(path, other) || contains(other, path)) {
-                out.push(format!(
-                    "volume {name} ({kind}): overlapping paths: {path:?}{source} with {other:?}{other_source}"
-                ));
-            }
-        }
-    }
+    // In this order a path is directly followed by those within it.
+    let mut order: Vec<usize> = (0..paths.len()).collect();
+    order.sort_by(|a, b| paths[*a].split('/').cmp(paths[*b].split('/')));
+    let pairs = order.iter().enumerate().flat_map(|(position, &outer)| {
+        let within = order[position + 1..]
+            .iter()
+            .take_while(move |inner| contains(paths[outer], paths[**inner]));
+        within.map(move |&inner| (outer.max(inner), outer.min(inner)))
+    });
+    let mut pairs: Vec<_> = pairs.take(count_max).collect();
+    pairs.sort_unstable();
+    pairs
 }
 
 /// The description and the paths of a volume's or projection's source.
