@@ -33,6 +33,20 @@ pub fn invalid_unshown(e: &mut FieldErrors, c: &Cursor, detail: impl Into<String
     e.push(ErrorType::Invalid, c.path(), None, detail);
 }
 
+/// How often errors may show a whole collection. Upstream shows it again for each item that is wrong.
+pub fn repeats_max(shown: &Value) -> usize {
+    const REPEATED_BYTES_MAX: usize = 16 * 1024;
+    (REPEATED_BYTES_MAX / shown.to_string().len()).max(1)
+}
+
+/// The start of a text that errors or warnings repeat for many items. A valid name fits.
+pub fn shortened(text: &str) -> &str {
+    const SHOWN_CHARS_MAX: usize = 320;
+    text.char_indices()
+        .nth(SHOWN_CHARS_MAX)
+        .map_or(text, |(end, _)| &text[..end])
+}
+
 /// The string is wrong; absent prints as `""`.
 pub fn invalid_str(e: &mut FieldErrors, c: &Cursor, detail: impl Into<String>) {
     e.invalid(c.path(), c.str(), detail);

@@ -87,6 +87,7 @@ pub(crate) fn validate_collections(e: &mut FieldErrors, meta: &Cursor) {
 /// Errors stand at the list, not at the item: upstream's path.
 fn owner_references(e: &mut FieldErrors, list: &Cursor) {
     let mut controller: Option<String> = None;
+    let mut repeats = None;
     for item in list.items() {
         let owner = Cursor::at(item.value(), list.path().clone());
         let api_version = owner.child("apiVersion");
@@ -115,6 +116,10 @@ fn owner_references(e: &mut FieldErrors, list: &Cursor) {
             let current = format!("{kind}/{}", owner.child("name").str());
             match &controller {
                 Some(first) => {
+                    let left = repeats.get_or_insert_with(|| 0..check::repeats_max(list.value()));
+                    if left.next().is_none() {
+                        continue;
+                    }
                     let shown: Vec<String> = list.items().map(|one| owner_text(one.value())).collect();
                     let detail = format!(
                         "[{}]: Only one reference can have Controller set to true. Found \"true\" in references \

@@ -1,6 +1,7 @@
 //! ResourceQuota: limits on a namespace's total usage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat_n;
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
@@ -149,12 +150,15 @@ fn applies(scope: &str, name: &str) -> bool {
     }
 }
 
-/// How many of the resources of the quota the scope does not apply to.
-fn misapplied(spec: &Cursor, scope: &str) -> usize {
+/// For each known scope, how many of the quota's resources it does not apply to.
+fn misapplied(spec: &Cursor) -> BTreeMap<&'static str, usize> {
     let hard = spec.child("hard");
-    hard.entries()
-        .filter(|(name, _)| is_counted(name) && !applies(scope, name))
-        .count()
+    let count = |scope| {
+        hard.entries()
+            .filter(|(name, _)| is_counted(name) && !applies(scope, name))
+            .count()
+    };
+    SCOPES.iter().map(|scope| (*scope, count(scope))).collect()
 }
 
 fn conflicts(e: &mut FieldErrors, list: &Cursor, scopes: &[&str], shown: &Value) {
@@ -167,13 +171,13 @@ fn conflicts(e: &mut FieldErrors, list: &Cursor, scopes: &[&str], shown: &Value)
 
 fn scopes(e: &mut FieldErrors, spec: &Cursor) {
     let list = spec.child("scopes");
-    for scope in list.items() {
-        if !SCOPES.contains(&scope.str()) {
-            check::invalid(e, &list, "unsupported scope");
-        }
-        for _ in 0..misapplied(spec, scope.str()) {
-            check::invalid(e, &list, MISAPPLIED);
-        }
+    let misapplied = misapplied(spec);
+    let faults = list.items().flat_map(|scope| match misapplied.get(scope.str()) {
+        None => repeat_n("unsupported scope", 1),
+        Some(count) => repeat_n(MISAPPLIED, *count),
+    });
+    for detail in faults.take(check::repeats_max(list.value())) {
+        check::invalid(e, &list, detail);
     }
     let all: Vec<&str> = list.items().map(|scope| scope.str()).collect();
     conflicts(e, &list, &all, list.value());
@@ -183,13 +187,18 @@ fn scopes(e: &mut FieldErrors, spec: &Cursor) {
 fn scope_selector(e: &mut FieldErrors, spec: &Cursor) {
     let list = spec.child("scopeSelector").child("matchExpressions");
     let path = spec.path().child("scopeSelector").child("matchExpressions");
+    let misapplied = misapplied(spec);
+    let mut repeats = 0..check::repeats_max(list.value());
     for item in list.items() {
         let c = Cursor::at(item.value(), path.clone());
         let (scope, operator, values) = (c.child("scopeName"), c.child("operator"), c.child("values"));
         if !SCOPES.contains(&scope.str()) {
             check::invalid_str(e, &scope, "unsupported scope");
         }
-        for _ in 0..misapplied(spec, scope.str()) {
+        for _ in repeats
+            .by_ref()
+            .take(misapplied.get(scope.str()).copied().unwrap_or(0))
+        {
             e.invalid(&path, spec.child("scopeSelector").value().clone(), MISAPPLIED);
         }
         let exists_only = !["PriorityClass", "VolumeAttributesClass"].contains(&scope.str());

@@ -297,7 +297,8 @@ fn changed(e: &mut FieldErrors, c: &Cursor, old: &Value, (key, unset, what): (&s
     let (now, before) = (cells::list(list.value()), cells::list(&old[key]));
     let at = |index: usize| list.path().index(index);
     if now.len() == before.len() {
-        for (index, _) in now.iter().zip(before).enumerate().filter(|(_, (a, b))| a != b) {
+        let changed = now.iter().zip(before).enumerate().filter(|(_, (a, b))| a != b);
+        for (index, _) in changed.take(check::repeats_max(list.value())) {
             e.invalid(&at(index), list.value().clone(), FIXED);
         }
         return;

@@ -320,7 +320,7 @@ fn unchanged(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
 /// A version objects are stored in cannot be dropped.
 fn stored_versions(e: &mut FieldErrors, obj: &Value) {
     let definition = Cursor::root(obj);
-    let served: Vec<&Value> = cells::list(&obj["spec"]["versions"])
+    let served: HashSet<&Value> = cells::list(&obj["spec"]["versions"])
         .iter()
         .map(|v| &v["name"])
         .collect();
@@ -329,19 +329,19 @@ fn stored_versions(e: &mut FieldErrors, obj: &Value) {
         e.invalid(list.path(), Value::Null, "must have at least one stored version");
         return;
     }
-    let mut unmatched: Vec<&Value> = cells::list(list.value()).iter().collect();
+    let mut unmatched: HashSet<&Value> = cells::list(list.value()).iter().collect();
+    let mut repeats = 0..check::repeats_max(list.value());
     for name in storage_versions(obj).filter(|_| !list.is_absent()) {
-        if !unmatched.contains(&&name) {
+        if !unmatched.remove(&name) && repeats.next().is_some() {
             check::invalid(
                 e,
                 &list,
                 format!("must have the storage version {}", name.as_str().unwrap_or("")),
             );
         }
-        unmatched.retain(|stored| **stored != name);
     }
     for version in list.items() {
-        if !served.contains(&version.value()) {
+        if !served.contains(version.value()) {
             let detail = format!(
                 "missing from spec.versions; {} was previously a storage version, and must remain in spec.versions \
                  until a storage migration ensures no data remains persisted in {} and removes {} from \

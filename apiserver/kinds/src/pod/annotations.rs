@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta};
 
 use super::ephemeral::MIRROR;
-use super::{all_containers, tolerations, volumes};
+use super::{all_containers, distinct_containers, tolerations, volumes};
+use crate::set;
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
@@ -88,7 +89,7 @@ pub fn match_fields(e: &mut FieldErrors, annotations: &Cursor, spec: &Cursor) {
     if let Some(said) = text(SECCOMP_POD) {
         agree(e, &seccomp(spec), seccomp(spec).value(), said, "seccomp");
     }
-    for container in all_containers(spec) {
+    for container in distinct_containers(spec) {
         let name = container.child("name").str();
         if let Some(said) = text(&format!("{SECCOMP}{name}")) {
             agree(
@@ -104,7 +105,7 @@ pub fn match_fields(e: &mut FieldErrors, annotations: &Cursor, spec: &Cursor) {
         return;
     }
     let of_pod = spec.child("securityContext").child("appArmorProfile");
-    for container in all_containers(spec) {
+    for container in distinct_containers(spec) {
         let own = container.child("securityContext").child("appArmorProfile");
         let profile = if own.is_absent() { &of_pod } else { &own };
         let name = container.child("name").str();
@@ -168,21 +169,22 @@ pub fn fill_app_armor(pod: &mut Value) {
     if pod["spec"]["os"]["name"] == "windows" {
         return;
     }
-    let annotations = meta::annotations(pod).clone();
-    let spec = crate::set::object(pod, "spec");
+    let mut annotations = meta::annotations(pod).clone();
+    let spec = set::object(pod, "spec");
     let of_pod = spec["securityContext"]["appArmorProfile"].clone();
     for key in ["initContainers", "containers"] {
-        for container in crate::set::items(spec, key) {
+        for container in set::items(spec, key) {
             let name = container["name"].as_str().unwrap_or("");
-            let said = annotations
-                .get(format!("{APP_ARMOR}{name}"))
-                .and_then(Value::as_str);
+            // Each annotation is used once, so that containers of one name do not multiply it.
+            let said = set::remove(&mut annotations, &format!("{APP_ARMOR}{name}"));
             let profile = said
+                .as_ref()
+                .and_then(Value::as_str)
                 .and_then(app_armor_field)
                 .filter(|profile| *profile != of_pod);
             if let Some(profile) = profile {
-                let context = crate::set::object(container, "securityContext");
-                crate::set::absent(context, "appArmorProfile", profile);
+                let context = set::object(container, "securityContext");
+                set::absent(context, "appArmorProfile", profile);
             }
         }
     }

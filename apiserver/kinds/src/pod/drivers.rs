@@ -171,7 +171,7 @@ fn quobyte(e: &mut FieldErrors, c: &Cursor) {
         e.required(tenant.path(), detail);
     } else {
         let wrong = registry.str().split(',').filter(|pair| !is_host_port(pair));
-        for _ in wrong {
+        for _ in wrong.take(check::repeats_max(registry.value())) {
             check::invalid_str(e, &registry, HOST_PORTS);
         }
     }

@@ -6,6 +6,8 @@ use serde_json::json;
 
 use crate::set;
 
+const LABEL_VALUE_BYTES_MAX: usize = 63;
+
 /// Merges the keys of every term of the pod.
 pub fn merge(pod: &mut Value) {
     let labels = pod["metadata"]["labels"].clone();
@@ -44,7 +46,13 @@ fn selector(term: &mut Value, labels: &Value, list: &str, operator: &str) {
     };
     for key in keys {
         let name = key.as_str().unwrap_or("");
-        let Some(value) = labels.get(name) else { continue };
+        // A longer value is refused as a label, and need not be copied.
+        let Some(value) = labels[name]
+            .as_str()
+            .filter(|value| value.len() <= LABEL_VALUE_BYTES_MAX)
+        else {
+            continue;
+        };
         set::absent(selector, "matchExpressions", json!([]));
         if let Some(expressions) = selector["matchExpressions"].as_array_mut() {
             expressions.push(json!({"key": name, "operator": operator, "values": [value]}));

@@ -52,6 +52,12 @@ fn all_containers<'a>(spec: &Cursor<'a>) -> impl Iterator<Item = Cursor<'a>> + u
     lists.into_iter().flat_map(|list| list.items())
 }
 
+/// The first container of each name, for rules that read an annotation by that name.
+fn distinct_containers<'a>(spec: &Cursor<'a>) -> impl Iterator<Item = Cursor<'a>> + use<'a> {
+    let mut seen = HashSet::new();
+    all_containers(spec).filter(move |container| seen.insert(container.child("name").str()))
+}
+
 /// Defaults of a template within another kind.
 pub fn set_template_defaults(template: &mut Value) {
     set_template_defaults_unrounded(template);

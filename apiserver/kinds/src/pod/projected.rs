@@ -32,7 +32,7 @@ pub fn sources(e: &mut FieldErrors, c: &Cursor) {
             check::required(e, &projection.child("name"));
             for item in projection.child("items").items() {
                 volumes::key_to_path(e, &item);
-                let name = projection.child("name").str();
+                let name = check::shortened(projection.child("name").str());
                 take(e, c, &mut paths, item.child("path").str(), name);
             }
         }

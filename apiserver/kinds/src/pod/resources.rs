@@ -252,12 +252,18 @@ fn claim_names(e: &mut FieldErrors, claims: &Cursor, known: &BTreeSet<&str>) {
 }
 
 fn unknown_claim(e: &mut FieldErrors, claim: &Cursor, known: &BTreeSet<&str>) {
-    let known = Vec::from_iter(known.iter().copied());
-    let detail = match known.as_slice() {
-        [] => "must be one of the names in pod.spec.resourceClaims which is empty".to_owned(),
-        known => format!(
+    const SHOWN_MAX: usize = 16;
+    let mut shown: Vec<&str> = known
+        .iter()
+        .take(SHOWN_MAX)
+        .map(|name| check::shortened(name))
+        .collect();
+    shown.extend((known.len() > SHOWN_MAX).then_some("..."));
+    let detail = match shown.is_empty() {
+        true => "must be one of the names in pod.spec.resourceClaims which is empty".to_owned(),
+        false => format!(
             "must be one of the names in pod.spec.resourceClaims: {}",
-            known.join(", ")
+            shown.join(", ")
         ),
     };
     let name = claim.child("name").str();

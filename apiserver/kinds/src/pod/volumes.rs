@@ -109,7 +109,7 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
     let (name, owner) = (volume.child("name"), pod.map_or("", meta::name));
     drivers::iscsi_interface(e, &volume.child("iscsi"), name.str(), &name);
     if first == Some("ephemeral") && !owner.is_empty() && !name.str().is_empty() {
-        let claim = format!("{owner}-{}", name.str());
+        let claim = format!("{}-{}", check::shortened(owner), name.str());
         for message in names::is_dns1123_subdomain(&claim) {
             check::invalid_str(e, &name, format!("PVC name {claim:?}: {message}"));
         }

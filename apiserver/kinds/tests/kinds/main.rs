@@ -9,6 +9,7 @@ mod definitions;
 mod devices;
 mod gated;
 mod invalid;
+mod large_inputs;
 mod pods;
 mod samples;
 mod stored_errors;

@@ -8,8 +8,9 @@ use std::collections::HashSet;
 use keelson_machinery::{Cursor, Value, meta, names};
 
 use super::affinity::{PREFERRED, REQUIRED};
-use super::all_containers;
+
 use super::annotations::{APP_ARMOR, SECCOMP, SECCOMP_POD, app_armor_field};
+use super::{all_containers, distinct_containers};
 use crate::warnings::{self, add};
 
 /// Checks that compare every pair of items stop at this many warnings.
@@ -69,7 +70,7 @@ pub fn pod(pod: &Cursor) -> Vec<String> {
 pub(crate) fn app_armor(template: &Cursor, converted: bool) -> Vec<String> {
     let (spec, mut out) = (template.child("spec"), Vec::new());
     let of_pod = &spec.value()["securityContext"]["appArmorProfile"];
-    for container in all_containers(&spec) {
+    for container in distinct_containers(&spec) {
         let key = format!("{APP_ARMOR}{}", container.child("name").str());
         let profile = meta::annotation(template.value(), &key).and_then(app_armor_field);
         let has_field = !container.value()["securityContext"]["appArmorProfile"].is_null();

@@ -4,9 +4,10 @@ use keelson_machinery::Value;
 
 use super::WARNINGS_MAX;
 use crate::cells::list;
+use crate::check::shortened;
 
 pub fn overlaps(out: &mut Vec<String>, volume: &Value) {
-    let name = &volume["name"];
+    let name = quoted(&volume["name"]);
     // Each file's path, and its source if the volume has several.
     let mut files = Vec::new();
     let mut kind = "Projected".to_owned();
@@ -33,10 +34,15 @@ pub fn overlaps(out: &mut Vec<String>, volume: &Value) {
     let paths: Vec<&str> = files.iter().map(|(path, _)| *path).collect();
     for (later, earlier) in overlapping(&paths, WARNINGS_MAX.saturating_sub(out.len())) {
         let ((path, source), (other, other_source)) = (&files[later], &files[earlier]);
+        let (path, other) = (shortened(path), shortened(other));
         out.push(format!(
             "volume {name} ({kind}): overlapping paths: {path:?}{source} with {other:?}{other_source}"
         ));
     }
+}
+
+fn quoted(name: &Value) -> Value {
+    shortened(name.as_str().unwrap_or("")).into()
 }
 
 /// The indexes of at most `count_max` pairs of paths of which one contains the other, the later path first.
@@ -67,6 +73,7 @@ fn files_of(parent: &Value) -> Option<(String, Vec<&str>)> {
             .get("secretName")
             .or(source.get("signerName"))
             .unwrap_or(&source["name"]);
+        let name = quoted(name);
         let (description, files) = match field.as_str() {
             "configMap" => (format!("ConfigMap {name}"), list(&source["items"])),
             "secret" => (format!("Secret {name}"), list(&source["items"])),

@@ -1,0 +1,64 @@
+//! The size of errors, warnings and defaults stays in proportion to the input.
+
+use keelson_kinds::find;
+use serde_json::{Value, json};
+
+use crate::pods::pod;
+
+const ITEMS: usize = 500;
+/// Room for the fixed text of each item's errors.
+const GROWTH_MAX: usize = 60;
+
+fn list(item: impl Fn(usize) -> Value) -> Value {
+    (0..ITEMS).map(item).collect()
+}
+
+#[test]
+fn large_value_is_not_repeated_for_each_item() {
+    let long = "a".repeat(50_000);
+    let owner =
+        |n| json!({"apiVersion": "v1", "kind": "A", "name": "a", "uid": format!("{n}"), "controller": true});
+    let claims = json!({"resourceClaims": list(|n| json!({"name": format!("a{n}"), "resourceClaimName": "a"})),
+        "containers": [{"resources": {"claims": list(|n| json!({"name": format!("b{n}")}))}}]});
+    let files = json!({"configMap": {"name": long, "items": list(|_| json!({"key": "a", "path": "a"}))}});
+    let mut named = pod(json!({"volumes": list(|n| json!({"name": format!("a{n}"), "ephemeral": {}}))}));
+    named["metadata"]["name"] = long.as_str().into();
+    let mut profiled = pod(json!({"containers": list(|_| json!({"name": "a"}))}));
+    profiled["metadata"]["annotations"] =
+        json!({"container.apparmor.security.beta.kubernetes.io/a": format!("localhost/{long}")});
+    let term = json!({"labelSelector": {}, "matchLabelKeys": ["a"]});
+    let mut labelled = pod(json!({"topologySpreadConstraints": list(|_| term.clone())}));
+    labelled["metadata"]["labels"] = json!({"a": long});
+    let cases = [
+        (
+            "configmaps",
+            json!({"metadata": {"ownerReferences": list(owner)}}),
+        ),
+        (
+            "resourcequotas",
+            json!({"spec": {"scopes": list(|n| json!(format!("unknown-scope-{n}")))}}),
+        ),
+        ("pods", pod(claims)),
+        (
+            "pods",
+            pod(json!({"volumes": [{"quobyte": {"registry": "not-a-host-and-port,".repeat(ITEMS)}}]})),
+        ),
+        (
+            "pods",
+            pod(json!({"volumes": [{"projected": {"sources": [files]}}]})),
+        ),
+        ("pods", named),
+        ("pods", profiled),
+        ("pods", labelled),
+    ];
+    let growths = cases.map(|(resource, mut object)| {
+        let (kind, sent_bytes) = (find("", resource).unwrap(), object.to_string().len());
+        kind.set_defaults(&mut object);
+        kind.prepare_create(&mut object);
+        let errors = kind.validate(&object, None).0;
+        let error_bytes: usize = errors.iter().map(|error| error.to_string().len()).sum();
+        let warning_bytes = kind.warnings(&object, None).concat().len();
+        (error_bytes + warning_bytes + object.to_string().len()) / sent_bytes
+    });
+    assert!(growths.iter().all(|growth| *growth <= GROWTH_MAX), "{growths:?}");
+}
