@@ -70,6 +70,7 @@ impl Kind for Pod {
         match old {
             None => {
                 super::validate_pod(&mut e, &pod);
+                match_keys::validate(&mut e, new);
                 if !spec.child("ephemeralContainers").is_empty() {
                     e.forbidden(
                         spec.child("ephemeralContainers").path(),

@@ -1,15 +1,42 @@
 //! `matchLabelKeys` of affinity terms and spread constraints: at creation the pod's own labels are merged into the
 //! selectors, so that schedulers need only the selectors (KEP-3633, KEP-3243).
 
-use keelson_machinery::Value;
+use keelson_machinery::{FieldErrors, Path, Value};
 use serde_json::json;
 
+use super::affinity::{PREFERRED, REQUIRED};
+use crate::cells::list;
 use crate::set;
 
 const LABEL_VALUE_BYTES_MAX: usize = 63;
+/// Each key becomes an expression that takes hundreds of times its size in memory.
+const KEYS_MAX: usize = 10_000;
+
+/// Refuses a new pod whose keys [`merge`] left out.
+pub fn validate(e: &mut FieldErrors, pod: &Value) {
+    if count(&pod["spec"]) > KEYS_MAX {
+        let detail = format!("may not have more than {KEYS_MAX} matchLabelKeys and mismatchLabelKeys in all");
+        e.forbidden(&Path::new("spec"), detail);
+    }
+}
+
+fn count(spec: &Value) -> usize {
+    let affinities = ["podAffinity", "podAntiAffinity"].map(|kind| &spec["affinity"][kind]);
+    let required = affinities.iter().flat_map(|affinity| list(&affinity[REQUIRED]));
+    let weighted = affinities.iter().flat_map(|affinity| list(&affinity[PREFERRED]));
+    let terms = required
+        .chain(weighted.map(|term| &term["podAffinityTerm"]))
+        .chain(list(&spec["topologySpreadConstraints"]));
+    terms
+        .map(|term| list(&term["matchLabelKeys"]).len() + list(&term["mismatchLabelKeys"]).len())
+        .sum()
+}
 
 /// Merges the keys of every term of the pod.
 pub fn merge(pod: &mut Value) {
+    if count(&pod["spec"]) > KEYS_MAX {
+        return;
+    }
     let labels = pod["metadata"]["labels"].clone();
     let spec = set::object(pod, "spec");
     for constraint in set::items(spec, "topologySpreadConstraints") {
@@ -22,10 +49,10 @@ pub fn merge(pod: &mut Value) {
         let Some(affinity) = set::some(affinity, key) else {
             continue;
         };
-        for term in set::items(affinity, "requiredDuringSchedulingIgnoredDuringExecution") {
+        for term in set::items(affinity, REQUIRED) {
             affinity_term(term, &labels);
         }
-        for weighted in set::items(affinity, "preferredDuringSchedulingIgnoredDuringExecution") {
+        for weighted in set::items(affinity, PREFERRED) {
             if let Some(term) = set::some(weighted, "podAffinityTerm") {
                 affinity_term(term, &labels);
             }

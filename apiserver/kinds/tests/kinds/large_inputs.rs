@@ -62,3 +62,18 @@ fn large_value_is_not_repeated_for_each_item() {
     });
     assert!(growths.iter().all(|growth| *growth <= GROWTH_MAX), "{growths:?}");
 }
+
+#[test]
+fn pod_with_too_many_label_keys_is_refused_unmerged() {
+    let term = json!({"topologyKey": "a", "labelSelector": {}, "mismatchLabelKeys": vec!["a"; 10_001]});
+    let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+    let mut sent = pod(json!({"affinity": {"podAffinity": terms}}));
+    sent["metadata"]["labels"] = json!({"a": "b"});
+    let created = crate::pods::created(sent.clone());
+    assert!(created["spec"]["affinity"] == sent["spec"]["affinity"]);
+    let errors = crate::pods::pods().validate(&created, None);
+    crate::certificates::assert_error(
+        &errors,
+        "more than 10000 matchLabelKeys and mismatchLabelKeys in all",
+    );
+}
