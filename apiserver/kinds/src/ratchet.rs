@@ -23,6 +23,10 @@ pub fn introduced(
     old: &Value,
     stored_errors: impl FnOnce() -> FieldErrors,
 ) -> FieldErrors {
+    // A full list may lack errors that nothing excuses.
+    if errors.is_full() {
+        return errors;
+    }
     let mut update = Update {
         new,
         old,

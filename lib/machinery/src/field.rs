@@ -183,7 +183,10 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// Every error of one object, in the order found.
+/// Errors beyond this many are left out, and one more says so.
+const ERRORS_MAX: usize = 10_000;
+
+/// The errors of one object, in the order found, up to a limit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FieldErrors(pub Vec<FieldError>);
 
@@ -192,8 +195,13 @@ impl FieldErrors {
         self.0.is_empty()
     }
 
+    /// Whether errors were left out. Removing those that are known does not show that there are no others.
+    pub fn is_full(&self) -> bool {
+        self.0.len() > ERRORS_MAX
+    }
+
     pub fn push(&mut self, kind: ErrorType, path: &Path, value: Option<Value>, detail: impl Into<String>) {
-        self.0.push(FieldError {
+        self.add(|| FieldError {
             kind,
             field: path.to_string(),
             value,
@@ -202,7 +210,22 @@ impl FieldErrors {
     }
 
     pub fn extend(&mut self, other: FieldErrors) {
-        self.0.extend(other.0);
+        for error in other.0 {
+            self.add(|| error);
+        }
+    }
+
+    fn add(&mut self, error: impl FnOnce() -> FieldError) {
+        match self.0.len() {
+            ..ERRORS_MAX => self.0.push(error()),
+            ERRORS_MAX => self.0.push(FieldError {
+                kind: ErrorType::TooMany,
+                field: "<nil>".to_owned(),
+                value: None,
+                detail: format!("only the first {ERRORS_MAX} errors are reported"),
+            }),
+            _ => {}
+        }
     }
 
     pub fn required(&mut self, path: &Path, detail: impl Into<String>) {

@@ -203,7 +203,7 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
         error.to_string().replace(path, "")
     };
     let mut e = spec_errors(new);
-    if !e.is_empty() {
+    if !e.is_empty() && !e.is_full() {
         let mut existing: HashSet<String> = spec_errors(old).0.iter().map(identity).collect();
         // Extensions work only in a structural schema, so the first one ends the exemption from its rules.
         if schemas(new).any(schema::uses_extensions) && !schemas(old).any(schema::uses_extensions) {

@@ -77,3 +77,11 @@ fn pod_with_too_many_label_keys_is_refused_unmerged() {
         "more than 10000 matchLabelKeys and mismatchLabelKeys in all",
     );
 }
+
+#[test]
+fn errors_stop_at_a_limit() {
+    let object = json!({"metadata": {"finalizers": vec!["a.b/?"; 20_000]}});
+    let errors = find("", "configmaps").unwrap().validate(&object, None).0;
+    assert_eq!(errors.len(), 10_001);
+    assert!(errors[10_000].detail.contains("first 10000 errors"));
+}

@@ -232,3 +232,9 @@ fn status_keeps_an_invalid_address() {
         assert_eq!(errors.0.len(), count, "{errors}");
     }
 }
+
+#[test]
+fn nothing_is_excused_once_errors_are_cut_off() {
+    let stored = Stored::new("configmaps", "/metadata/finalizers", json!(vec!["a.b/?"; 10_001]));
+    stored.refuses("/data/?", json!("a"), "first 10000 errors");
+}
