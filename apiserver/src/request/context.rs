@@ -124,8 +124,10 @@ impl Context {
 
     /// A warning, unless it was given before.
     pub fn warn(&mut self, text: impl Into<String>) {
+        // A response has room for fewer, and each one is compared with all before it.
+        const WARNINGS_MAX: usize = 512;
         let text = text.into();
-        if !text.is_empty() && !self.warnings.contains(&text) {
+        if self.warnings.len() < WARNINGS_MAX && !text.is_empty() && !self.warnings.contains(&text) {
             self.warnings.push(text);
         }
     }
