@@ -1,6 +1,6 @@
 //! Node ports: a bitmap over the range, in one key that upstream's servers use too.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use base64::Engine;
@@ -209,7 +209,7 @@ impl NodePorts {
         let spec = &mut service["spec"];
         let takes_ports = spec["type"] == "NodePort"
             || (spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false);
-        let (mut own, mut taken) = (before.ports.clone(), Vec::new());
+        let (mut own, mut taken) = (before.ports.iter().copied().collect::<HashSet<u16>>(), Vec::new());
         let mut take = |bitmap: &mut Bitmap, wanted: u16, index: usize| -> Result<u16, PortError> {
             if wanted != 0 && own.contains(&wanted) {
                 return Ok(wanted);
@@ -229,7 +229,7 @@ impl NodePorts {
             if let Some(bit) = self.bit(port) {
                 bitmap.set(bit, true);
             }
-            own.push(port);
+            own.insert(port);
             taken.push(port);
             Ok(port)
         };
@@ -238,6 +238,7 @@ impl NodePorts {
             check_sharing(spec).map_err(PortError::Refused)?;
         }
         let count = spec["ports"].as_array().map_or(0, Vec::len);
+        let mut given = Given::default();
         // Requested ports go first, so that a random choice cannot take them.
         for asked in [true, false] {
             for index in (0..count).filter(|_| takes_ports || asked) {
@@ -246,9 +247,10 @@ impl NodePorts {
                     let wanted = if asked || !is_new {
                         wanted
                     } else {
-                        shared_port(spec, index)
+                        given.shared_with(&spec["ports"][index])
                     };
                     spec["ports"][index]["nodePort"] = take(bitmap, wanted, index)?.into();
+                    given.add(&spec["ports"][index]);
                 }
             }
             let wanted = u16::try_from(spec["healthCheckNodePort"].as_u64().unwrap_or(0)).unwrap_or(0);
@@ -293,17 +295,36 @@ fn node_port(port: &Value) -> u16 {
         .unwrap_or(0)
 }
 
-/// The node port that another protocol of the same port already has, or 0.
-fn shared_port(spec: &Value, index: usize) -> u16 {
-    let ports = || spec["ports"].as_array().into_iter().flatten();
-    let own = &spec["ports"][index];
-    let is_free =
-        |number: &u16| !ports().any(|port| port["protocol"] == own["protocol"] && node_port(port) == *number);
-    ports()
-        .filter(|port| port["port"] == own["port"])
-        .map(node_port)
-        .find(is_free)
-        .unwrap_or(0)
+/// The node ports that a Service's entries have so far.
+#[derive(Default)]
+struct Given {
+    by_port: HashMap<Option<u64>, BTreeSet<u16>>,
+    with_protocol: HashSet<(u16, Value)>,
+}
+
+impl Given {
+    fn add(&mut self, entry: &Value) {
+        let number = node_port(entry);
+        self.by_port
+            .entry(entry["port"].as_u64())
+            .or_default()
+            .insert(number);
+        self.with_protocol.insert((number, entry["protocol"].clone()));
+    }
+
+    /// The node port that another protocol of the same port already has, or 0. A valid port has at most three entries.
+    fn shared_with(&self, entry: &Value) -> u16 {
+        let mut numbers = self
+            .by_port
+            .get(&entry["port"].as_u64())
+            .into_iter()
+            .flatten()
+            .copied()
+            .take(3);
+        numbers
+            .find(|number| !self.with_protocol.contains(&(*number, entry["protocol"].clone())))
+            .unwrap_or(0)
+    }
 }
 
 /// In a new Service, only entries with the same port number can share a node port.
