@@ -1,6 +1,6 @@
 //! Permission checks for dynamic resource allocation. They are part of the API, so no flag disables them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use keelson_auth::user::EXTRA_NODE_NAME;
 use keelson_auth::{Attributes, Decision};
@@ -126,14 +126,8 @@ fn check_drivers(
     if new["allocation"].is_null() {
         return;
     }
-    let (now, before) = (
-        items(&new["devices"]).as_slice(),
-        items(&old["devices"]).as_slice(),
-    );
-    let changed = now
-        .iter()
-        .chain(before)
-        .filter(|device| !now.contains(device) || !before.contains(device));
+    let [now, before]: [HashSet<&Value>; 2] = [new, old].map(|status| items(&status["devices"]).collect());
+    let changed = now.symmetric_difference(&before);
     let drivers: BTreeSet<&str> = changed.map(|device| str_of(&device["driver"])).collect();
     let associated = runs_on_allocated_node(a, &new["allocation"]).then_some("associated-node");
     let verbs: Vec<String> = associated

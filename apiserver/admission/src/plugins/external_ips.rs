@@ -1,5 +1,7 @@
 //! DenyServiceExternalIPs (off by default): rejects new `externalIPs` in Services.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{ObjectReader, Status};
 use serde_json::Value;
 
@@ -25,8 +27,9 @@ impl Admission for DenyServiceExternalIPs {
         _: &dyn ObjectReader,
     ) -> Result<(), Status> {
         let old = &a.old.unwrap_or(&Value::Null)["spec"]["externalIPs"];
+        let old: HashSet<&Value> = items(old).collect();
         let mut new = items(&service["spec"]["externalIPs"]);
-        match new.all(|ip| items(old).any(|own| own == ip)) {
+        match new.all(|ip| old.contains(ip)) {
             true => Ok(()),
             false => Err(a.forbidden(service, "Use of external IPs is denied by admission control")),
         }

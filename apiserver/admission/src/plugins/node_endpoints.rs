@@ -2,6 +2,8 @@
 //!
 //! An admission policy would need Nodes as its parameter, which every extension API server must then be able to watch.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{GroupResource, ObjectReader, Status};
 use serde_json::Value;
 
@@ -47,10 +49,11 @@ impl Admission for NodeEndpointRestriction {
         let node = reader
             .get_members(&NODES, None, node, &[("status", "addresses")])
             .unwrap_or_default();
-        let is_reported =
-            |address: &Value| items(&node["status"]["addresses"]).any(|own| own["address"] == *address);
+        let reported: HashSet<&Value> = items(&node["status"]["addresses"])
+            .map(|own| &own["address"])
+            .collect();
         let mut addresses = items(&slice["endpoints"]).flat_map(|endpoint| items(&endpoint["addresses"]));
-        match addresses.all(is_reported) {
+        match addresses.all(|address| reported.contains(address)) {
             true => Ok(()),
             false => Err(a.forbidden(
                 slice,

@@ -1,6 +1,8 @@
 //! OwnerReferencesPermissionEnforcement (off by default): changing an object's owners needs permission to delete it,
 //! and `blockOwnerDeletion` needs permission to update the owner's finalizers.
 
+use std::collections::HashSet;
+
 use keelson_auth::{Attributes, Decision};
 use keelson_machinery::{GroupResource, GroupVersion, ObjectReader, Status, meta};
 use keelson_schema::resources;
@@ -63,13 +65,17 @@ impl Admission for OwnerReferencesPermissionEnforcement {
             ..Attributes::default()
         };
         let blocks = |reference: &Value| reference["blockOwnerDeletion"] == true;
-        let newly_blocking = |reference: &&Value| {
-            blocks(reference)
-                && !old
-                    .iter()
-                    .any(|before| before["uid"] == reference["uid"] && blocks(before))
-        };
-        for reference in new.iter().filter(newly_blocking).filter(|_| !allowed(&any_owner)) {
+        let blocking: HashSet<&Value> = old
+            .iter()
+            .filter(|before| blocks(before))
+            .map(|before| &before["uid"])
+            .collect();
+        let newly_blocking = |reference: &&Value| blocks(reference) && !blocking.contains(&reference["uid"]);
+        let mut added = new.iter().filter(newly_blocking).peekable();
+        if added.peek().is_none() || allowed(&any_owner) {
+            return Ok(());
+        }
+        for reference in added {
             let (api_version, kind) = (str_of(&reference["apiVersion"]), str_of(&reference["kind"]));
             let Some((resource, namespaced)) = self.owner_resource(api_version, kind, reader) else {
                 let why = format!(

@@ -3,6 +3,8 @@
 //! The token comes through a projected volume `kube-api-access-xxxxx` with the cluster's CA and the namespace. Accounts
 //! annotated `kubernetes.io/enforce-mountable-secrets` limit their pods to the Secrets they list.
 
+use std::collections::HashSet;
+
 use keelson_auth::pod_references::{Referenced, is_mirror, refers_any};
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use serde_json::{Value, json};
@@ -12,6 +14,8 @@ use crate::{Admission, AdmissionAttributes, Operation};
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 const VOLUME_PREFIX: &str = "kube-api-access-";
+/// A longer name is invalid, and must not be copied into every container first.
+const VOLUME_NAME_BYTES_MAX: usize = 63;
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
@@ -109,7 +113,7 @@ fn automounts(pod: &Value, account: &Value) -> bool {
 fn mount_token(spec: &mut Value, suffix: &str) {
     let existing = items(&spec["volumes"])
         .map(|volume| str_of(&volume["name"]))
-        .find(|name| name.starts_with(VOLUME_PREFIX))
+        .find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= VOLUME_NAME_BYTES_MAX)
         .map(str::to_owned);
     let volume = existing
         .clone()
@@ -164,7 +168,9 @@ fn validate_mirror(pod: &Value) -> Result<(), &'static str> {
 fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
     let spec = &pod["spec"];
     let name = meta::name(account);
-    let mountable = |secret: &str| items(&account["secrets"]).any(|own| own["name"] == secret);
+    let [secrets, pull_secrets]: [HashSet<&str>; 2] = ["secrets", "imagePullSecrets"]
+        .map(|list| items(&account[list]).map(|own| str_of(&own["name"])).collect());
+    let mountable = |secret: &str| secrets.contains(secret);
     let refused = |what: String| {
         format!("{what} is not allowed because service account {name} does not reference that")
     };
@@ -203,7 +209,7 @@ fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
         .map(|secret| str_of(&secret["name"]))
         .enumerate()
     {
-        if !items(&account["imagePullSecrets"]).any(|own| own["name"] == secret) {
+        if !pull_secrets.contains(secret) {
             return Err(refused(format!("imagePullSecrets[{index}].name=\"{secret}\"")) + " imagePullSecret");
         }
     }

@@ -1,6 +1,8 @@
 //! PodTolerationRestriction and ExtendedResourceToleration (both off by default): tolerations from the namespace, and
 //! for the extended resources a pod asks for.
 
+use std::collections::HashMap;
+
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use keelson_rules::resources::{PodResources, Qos};
 use keelson_rules::taints::{self, TolerationRef};
@@ -9,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::settings::{Error, require, versioned};
-use crate::value::{items, push};
+use crate::value::{items, push, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
@@ -30,14 +32,63 @@ fn annotated(
         .map_err(|error| Status::internal(format!("invalid namespace annotation {key}: {error}")))
 }
 
-/// Adds a toleration unless the pod has a broader one.
-fn tolerate(pod: &mut Value, toleration: Value) {
-    if !items(&pod["spec"]["tolerations"]).any(|own| covers(own, &toleration)) {
-        push(&mut pod["spec"]["tolerations"], toleration);
+/// A list of tolerations, indexed to find those that cover another.
+struct Index<'a>(HashMap<[&'a str; 4], (usize, &'a Value)>);
+
+impl<'a> Index<'a> {
+    /// Of tolerations that differ only in their seconds, the first of the longest covers the others.
+    fn of(tolerations: impl Iterator<Item = &'a Value>) -> Self {
+        let mut longest = HashMap::new();
+        for (position, toleration) in tolerations.enumerate() {
+            let known = longest
+                .entry(Self::scope(toleration))
+                .or_insert((position, toleration));
+            if !covers(known.1, toleration) {
+                *known = (position, toleration);
+            }
+        }
+        Self(longest)
+    }
+
+    fn scope(toleration: &'a Value) -> [&'a str; 4] {
+        let field = |name: &str| str_of(&toleration[name]);
+        match field("operator") {
+            "Exists" => ["Exists", field("key"), "", field("effect")],
+            "" => ["Equal", field("key"), field("value"), field("effect")],
+            operator => [operator, field("key"), field("value"), field("effect")],
+        }
+    }
+
+    /// The positions and values of the longest tolerations that cover `other`.
+    fn covering(&self, other: &'a Value) -> impl Iterator<Item = (usize, &'a Value)> {
+        let [operator, key, value, effect] = Self::scope(other);
+        let scopes = [effect, ""].map(|effect| {
+            [
+                [operator, key, value, effect],
+                ["Exists", key, "", effect],
+                ["Exists", "", "", effect],
+            ]
+        });
+        let found = scopes
+            .into_iter()
+            .flatten()
+            .filter_map(|scope| self.0.get(&scope).copied());
+        found.filter(move |(_, own)| covers(own, other))
     }
 }
 
-/// As [`tolerate`], and removes the pod's tolerations that the added one makes redundant.
+/// Leaves out each toleration that a broader one, or an equal earlier one, makes redundant.
+fn without_redundant(all: &[Value]) -> Vec<Value> {
+    let index = Index::of(all.iter());
+    let kept = all.iter().enumerate().filter(|(position, toleration)| {
+        index
+            .covering(toleration)
+            .all(|(at, wide)| at >= *position && covers(toleration, wide))
+    });
+    kept.map(|(_, toleration)| toleration.clone()).collect()
+}
+
+/// Adds a toleration unless the pod has a broader one, and removes those that it makes redundant.
 pub(super) fn merge(pod: &mut Value, toleration: &Value) {
     let tolerations = &mut pod["spec"]["tolerations"];
     if items(tolerations).any(|own| covers(own, toleration)) {
@@ -142,10 +193,8 @@ impl Admission for PodTolerationRestriction {
         if added.is_empty() {
             return Ok(());
         }
-        let own = pod["spec"]["tolerations"].take();
-        for toleration in items(&own).chain(&added) {
-            merge(pod, toleration);
-        }
+        let all: Vec<Value> = items(&pod["spec"]["tolerations"]).cloned().chain(added).collect();
+        pod["spec"]["tolerations"] = without_redundant(&all).into();
         Ok(())
     }
 
@@ -208,8 +257,15 @@ impl Admission for ExtendedResourceToleration {
             .collect();
         names.sort_unstable();
         names.dedup();
-        for name in names {
-            tolerate(pod, no_schedule(&name));
+        let own = Index::of(items(&spec["tolerations"]));
+        let wanted: Vec<Value> = names.iter().map(|name| no_schedule(name)).collect();
+        let missing: Vec<Value> = wanted
+            .iter()
+            .filter(|one| own.covering(one).next().is_none())
+            .cloned()
+            .collect();
+        for toleration in missing {
+            push(&mut pod["spec"]["tolerations"], toleration);
         }
         Ok(())
     }
@@ -297,5 +353,42 @@ mod tests {
         let mut update = Case::pod(Operation::Update, pod.clone());
         update.old = Some(pod);
         assert_eq!(update.run(&plugin, &[]).message(), "");
+    }
+
+    #[test]
+    fn indexed_merge_equals_merging_one_by_one() {
+        let mut kinds = Vec::new();
+        for (operator, key, value) in [
+            ("Exists", "", ""),
+            ("Exists", "a", ""),
+            ("Equal", "a", "1"),
+            ("", "a", "1"),
+            ("Equal", "a", "2"),
+        ] {
+            for (effect, seconds) in [
+                ("", None),
+                ("NoExecute", None),
+                ("NoExecute", Some(1)),
+                ("NoExecute", Some(2)),
+            ] {
+                kinds.push(
+                    json!({"operator": operator, "key": key, "value": value, "effect": effect,
+    "tolerationSeconds": seconds}),
+                );
+            }
+        }
+        let count = kinds.len();
+        for choice in 0..count.pow(3) {
+            let all = [1, count, count * count].map(|step| kinds[choice / step % count].clone());
+            let mut pod = json!({});
+            for toleration in &all {
+                merge(&mut pod, toleration);
+            }
+            assert_eq!(
+                pod["spec"]["tolerations"],
+                json!(without_redundant(&all)),
+                "{all:?}"
+            );
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! The checks of the baseline level, which prevents known privilege escalations.
 
+use std::collections::HashSet;
+
 use keelson_auth::pod_references::containers;
 use serde_json::Value;
 
@@ -61,8 +63,11 @@ fn forbidden_annotations(
 
 /// Before v1.19 seccomp profiles were set by annotation.
 pub fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
+    let names: HashSet<&str> = containers(spec)
+        .map(|container| str_of(&container["name"]))
+        .collect();
     let selects = |key: &str| match key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/") {
-        Some(name) => containers(spec).any(|container| container["name"] == name),
+        Some(name) => names.contains(name),
         None => key == "seccomp.security.alpha.kubernetes.io/pod",
     };
     let found = forbidden_annotations(metadata, selects, "docker/default");
