@@ -12,6 +12,8 @@ use crate::user::{MASTERS, UserInfo};
 
 /// Rights, each of one verb on one resource, that are compared one by one.
 const RIGHTS_MAX: usize = 10_000;
+/// Their strings together: each right has its own copy of a name.
+const RIGHTS_MIB_MAX: usize = 8;
 
 /// Whether the write of a role or binding gives rights its author does not hold. `request` is the write itself; `old` the stored
 /// object of an update. Resources that are no roles or bindings pass.
@@ -158,6 +160,16 @@ fn confirm(rbac: &Rbac, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Re
     if wanted.iter().map(Rule::rights).fold(0, usize::saturating_add) > RIGHTS_MAX {
         return Err(format!(
             "the rules expand to more than {RIGHTS_MAX} permissions, which is too many to check"
+        ));
+    }
+    if wanted
+        .iter()
+        .map(Rule::expanded_bytes)
+        .fold(0, usize::saturating_add)
+        > RIGHTS_MIB_MAX << 20
+    {
+        return Err(format!(
+            "the rules expand to more than {RIGHTS_MIB_MAX} MiB, which is too much to check"
         ));
     }
     let missing = covers(&held, &wanted);

@@ -1,5 +1,7 @@
 //! One RBAC policy rule: what it allows, and which rules it covers.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value};
 
 use crate::authz::Attributes;
@@ -32,7 +34,15 @@ fn has_or_any(list: &[String], item: &str) -> bool {
 }
 
 fn has_all(list: &[String], items: &[String]) -> bool {
-    has(list, "*") || items.iter().all(|item| has(list, item))
+    has(list, "*") || includes(list, items)
+}
+
+fn includes(list: &[String], items: &[String]) -> bool {
+    if let [item] = items {
+        return has(list, item);
+    }
+    let list: HashSet<&String> = list.iter().collect();
+    items.iter().all(|item| list.contains(item))
 }
 
 impl Rule {
@@ -107,16 +117,33 @@ impl Rule {
 
     /// A `*` among the names is an ordinary name.
     fn covers_names(&self, other: &Rule) -> bool {
-        self.names.is_empty()
-            || (!other.names.is_empty() && other.names.iter().all(|name| has(&self.names, name)))
+        self.names.is_empty() || (!other.names.is_empty() && includes(&self.names, &other.names))
     }
 
     fn covers_resources(&self, other: &Rule) -> bool {
-        has_all(&self.resources, &other.resources)
-            || other.resources.iter().all(|resource| {
-                let any = resource.split_once('/').map(|(_, sub)| format!("*/{sub}"));
-                has(&self.resources, resource) || any.is_some_and(|any| has(&self.resources, &any))
-            })
+        if has_all(&self.resources, &other.resources) {
+            return true;
+        }
+        let of_any: HashSet<&str> = self
+            .resources
+            .iter()
+            .filter_map(|own| own.strip_prefix("*/"))
+            .collect();
+        if of_any.is_empty() {
+            return false;
+        }
+        let has_subresource = |resource: &String| {
+            resource
+                .split_once('/')
+                .is_some_and(|(_, sub)| of_any.contains(sub))
+        };
+        let rest: Vec<String> = other
+            .resources
+            .iter()
+            .filter(|resource| !has_subresource(resource))
+            .cloned()
+            .collect();
+        includes(&self.resources, &rest)
     }
 
     /// How many rules `parts` gives.
@@ -124,6 +151,19 @@ impl Rule {
         let objects = [self.groups.len(), self.resources.len(), self.names.len().max(1)];
         let on_objects = objects.into_iter().fold(self.verbs.len(), usize::saturating_mul);
         on_objects.saturating_add(self.urls.len().saturating_mul(self.verbs.len()))
+    }
+
+    /// The most bytes that the strings of `parts` have together.
+    pub(super) fn expanded_bytes(&self) -> usize {
+        let lists = [
+            &self.verbs,
+            &self.groups,
+            &self.resources,
+            &self.names,
+            &self.urls,
+        ];
+        let longest = lists.map(|list| list.iter().map(String::len).max().unwrap_or(0));
+        self.rights().saturating_mul(longest.iter().sum())
     }
 
     /// The rule as rules of one verb and one resource (and name) or URL each.
@@ -199,24 +239,23 @@ pub fn covers(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
 /// Joins rules on the same resource (and name) into one with all their verbs.
 fn compact(rules: impl Iterator<Item = Rule>) -> Vec<Rule> {
     let mut compacted: Vec<Rule> = Vec::new();
-    for rule in rules {
-        let same = compacted.iter_mut().find(|other| {
-            rule.urls.is_empty()
-                && other.urls.is_empty()
-                && other.groups == rule.groups
-                && other.resources == rule.resources
-                && other.names == rule.names
-        });
-        match same {
-            Some(other) => {
-                for verb in rule.verbs {
-                    if !has(&other.verbs, &verb) {
-                        other.verbs.push(verb);
-                    }
-                }
-            }
-            None => compacted.push(rule),
+    let (mut positions, mut seen) = (HashMap::new(), HashSet::new());
+    for mut rule in rules {
+        if !rule.urls.is_empty() {
+            compacted.push(rule);
+            continue;
         }
+        let verbs = std::mem::take(&mut rule.verbs);
+        let object = [rule.groups.clone(), rule.resources.clone(), rule.names.clone()];
+        let position = *positions.entry(object).or_insert_with(|| {
+            compacted.push(rule);
+            compacted.len() - 1
+        });
+        compacted[position].verbs.extend(
+            verbs
+                .into_iter()
+                .filter(|verb| seen.insert((position, verb.clone()))),
+        );
     }
     compacted
 }
@@ -317,5 +356,14 @@ mod tests {
         };
         assert_eq!(covers(&named("*"), &named("db")), named("db"));
         assert!(covers(&named("*"), &named("*")).is_empty());
+    }
+
+    #[test]
+    fn expansion_counts_a_long_name_for_each_verb() {
+        let rule = Rule::from_value(
+            &serde_json::json!({"verbs": ["a", "b"], "apiGroups": [""], "resources": ["c"],
+    "resourceNames": ["d".repeat(98)]}),
+        );
+        assert_eq!(rule.expanded_bytes(), 200);
     }
 }
