@@ -1,5 +1,7 @@
 //! Reads a pod's resource fields from JSON.
 
+use std::collections::HashMap;
+
 use keelson_machinery::quantity::Quantity;
 use serde_json::Value;
 
@@ -21,10 +23,22 @@ fn amounts(resources: &Value) -> Amounts {
     }
 }
 
-fn container(spec: &Value, statuses: &Value, is_init: bool) -> Container {
-    let status = items(statuses)
-        .find(|status| status["name"] == spec["name"])
-        .unwrap_or(&Value::Null);
+fn containers<'a>(
+    specs: &'a Value,
+    statuses: &'a Value,
+    is_init: bool,
+) -> impl Iterator<Item = Container> + 'a {
+    let statuses: HashMap<_, _> = items(statuses)
+        .rev()
+        .map(|status| (status["name"].as_str(), status))
+        .collect();
+    items(specs).map(move |spec| {
+        let status = statuses.get(&spec["name"].as_str()).copied();
+        container(spec, status.unwrap_or(&Value::Null), is_init)
+    })
+}
+
+fn container(spec: &Value, status: &Value, is_init: bool) -> Container {
     Container {
         long_running: !is_init || spec["restartPolicy"] == "Always",
         desired: amounts(&spec["resources"]),
@@ -47,9 +61,8 @@ impl PodResources {
     }
 
     fn read_json(spec: &Value, status: &Value) -> Self {
-        let init =
-            items(&spec["initContainers"]).map(|c| container(c, &status["initContainerStatuses"], true));
-        let regular = items(&spec["containers"]).map(|c| container(c, &status["containerStatuses"], false));
+        let init = containers(&spec["initContainers"], &status["initContainerStatuses"], true);
+        let regular = containers(&spec["containers"], &status["containerStatuses"], false);
         Self {
             containers: init.chain(regular).collect(),
             pod_level: amounts(&spec["resources"]),

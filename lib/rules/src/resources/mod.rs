@@ -46,7 +46,12 @@ pub fn peak(containers: impl IntoIterator<Item = (ResourceList, bool)>) -> Resou
         if long_running {
             add(&mut running, &amount);
         } else {
-            add(&mut amount, &running);
+            // What only the sidecars use is no more now than at the end.
+            for (name, quantity) in &mut amount {
+                if let Some(used) = running.get(name) {
+                    *quantity = quantity.add(used);
+                }
+            }
             raise_to(&mut init_peak, &amount);
         }
     }
