@@ -110,24 +110,24 @@ impl Proxy {
     /// Syncs after every change, at most once per `pause`. Lost rules wait for at most `RETRY`.
     pub async fn run(
         mut self,
-        mut receiver: mpsc::Receiver<Message>,
+        mut receiver: mpsc::Receiver<Vec<Message>>,
         pause: Duration,
         recorder: Recorder,
     ) -> Result<()> {
         let (rules, addresses) = (Monitor::nftables()?, Monitor::addresses()?);
         while self.unsynced > 0 {
-            let Some(message) = receiver.recv().await else {
+            let Some(batch) = receiver.recv().await else {
                 return Ok(());
             };
-            self.take_in(message)?;
+            self.take_in_all(batch)?;
         }
         let (mut is_due, mut earliest, mut flows_retry) = (true, Instant::now(), Instant::now());
         let mut reports = Reports::new(recorder, self.context.node.name.clone());
         let mut slow_pass = Schedule::new(Instant::now());
         loop {
             tokio::select! {
-                Some(message) = receiver.recv() => {
-                    self.take_in(message)?;
+                Some(batch) = receiver.recv() => {
+                    self.take_in_all(batch)?;
                     is_due = true;
                 }
                 () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
@@ -140,8 +140,8 @@ impl Proxy {
                 () = sleep_until(slow_pass.due) => is_due |= self.slow_pass(&mut slow_pass, &mut reports).await,
                 () = sleep_until(flows_retry), if !is_due && self.unchecked.has_failed() => is_due = true,
                 () = sleep_until(earliest), if is_due => {
-                    while let Ok(message) = receiver.try_recv() {
-                        self.take_in(message)?;
+                    while let Ok(batch) = receiver.try_recv() {
+                        self.take_in_all(batch)?;
                     }
                     earliest = Instant::now() + pause;
                     match self.sync(&mut reports).await {
@@ -159,6 +159,10 @@ impl Proxy {
                 }
             }
         }
+    }
+
+    fn take_in_all(&mut self, batch: Vec<Message>) -> Result<(), NodeChanged> {
+        batch.into_iter().try_for_each(|message| self.take_in(message))
     }
 
     fn take_in(&mut self, message: Message) -> Result<(), NodeChanged> {

@@ -27,8 +27,8 @@ const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 const OURS: &str = "!service.kubernetes.io/service-proxy-name";
 const OURS_WITH_ADDRESS: &str = "!service.kubernetes.io/service-proxy-name,!service.kubernetes.io/headless";
 
-/// Starts the watches.
-pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
+/// Starts the watches. The differences of a new list are sent together, so that no sync sees a part of them.
+pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Vec<Message>>) {
     let client = &keelson_client::without_managed_fields(client.clone());
     let config = watcher::Config::default;
     let parse = |key: &str| {
@@ -92,15 +92,14 @@ pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
 
 fn forward<K: keelson_client::Object>(
     mut changes: keelson_client::changes::Changes<K>,
-    sender: &mpsc::Sender<Message>,
+    sender: &mpsc::Sender<Vec<Message>>,
     message: impl Fn(Change<K>) -> Option<Message> + Send + Sync + 'static,
 ) {
     let sender = sender.clone();
     tokio::spawn(async move {
-        while let Some(converted) = changes.next_with(|change, _| message(change)).await {
-            if let Some(message) = converted
-                && sender.send(message).await.is_err()
-            {
+        while let Some(batch) = changes.next_batch_with(|change, _| message(change)).await {
+            let messages = Vec::from_iter(batch.into_iter().flatten());
+            if !messages.is_empty() && sender.send(messages).await.is_err() {
                 return;
             }
         }

@@ -1,7 +1,11 @@
-//! A watch for those who keep their own form of the objects: changes one by one, and of the objects only the keys are
-//! remembered, so that what vanished while the watch was down is told when the list comes again.
+//! A watch for programs that keep their own form of the objects. Only keys and versions are remembered here.
+//!
+//! The first list is delivered as it arrives, and ends with `Change::Synced`. A later list is held back until it is
+//! complete, because a part of it would show new objects beside the ones that they replaced. Then its differences are
+//! delivered, deletions first. [`Changes::next_batch_with`] returns them together.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use futures::StreamExt;
 use kube::Api;
@@ -26,8 +30,12 @@ pub enum Change<K> {
 pub struct Changes<K> {
     events: Watch<K>,
     key: fn(&K) -> String,
-    known: HashSet<String>,
+    /// The `version` of each delivered object.
+    known: HashMap<String, u64>,
+    /// The keys in the list that is being read.
     listed: HashSet<String>,
+    /// The new and changed objects of that list, unless it is the first.
+    held: Option<Vec<K>>,
     ready: VecDeque<Change<K>>,
     synced: bool,
     failures: WatchFailures,
@@ -38,7 +46,8 @@ pub fn changes<K: Object>(api: Api<K>, config: watcher::Config, key: fn(&K) -> S
     Changes {
         events: watch(api, config),
         key,
-        known: HashSet::new(),
+        known: HashMap::new(),
+        held: None,
         listed: HashSet::new(),
         ready: VecDeque::new(),
         synced: false,
@@ -60,6 +69,8 @@ impl<K: Object> Changes<K> {
             if let Some(change) = self.ready.pop_front() {
                 return Some(change);
             }
+            // A long list may have enlarged the queue.
+            self.ready.shrink_to(1);
             match self.events.next().await? {
                 Ok(event) => self.take(event),
                 Err(error) => self.failures.failed(&error).await,
@@ -70,17 +81,25 @@ impl<K: Object> Changes<K> {
     /// What `handle` makes of the next change and the object's name. A change on which it panics is logged and left out.
     pub async fn next_with<T>(&mut self, mut handle: impl FnMut(Change<K>, &str) -> T) -> Option<T> {
         loop {
-            let change = self.next().await?;
-            let kind = K::kind(&());
-            let name = match &change {
-                Change::Applied(object) => format!("{kind} {}", namespaced_key(object)),
-                Change::Gone(key) => format!("{kind} {key}"),
-                Change::Synced => kind.into_owned(),
-            };
-            if let Some(handled) = crate::set_aside::on_panic(|| name.clone(), || handle(change, &name)) {
+            if let Some(handled) = handle_or_skip(self.next().await?, &mut handle) {
                 return Some(handled);
             }
         }
+    }
+
+    /// Like [`Self::next_with`], but returns all differences of a later list at once. A program that applies a whole
+    /// batch before it acts never acts on a mixture of the old and the new list.
+    pub async fn next_batch_with<T>(
+        &mut self,
+        mut handle: impl FnMut(Change<K>, &str) -> T,
+    ) -> Option<Vec<T>> {
+        let mut batch = vec![self.next_with(&mut handle).await?];
+        batch.extend(
+            self.ready
+                .drain(..)
+                .filter_map(|change| handle_or_skip(change, &mut handle)),
+        );
+        Some(batch)
     }
 
     fn take(&mut self, event: watcher::Event<K>) {
@@ -88,24 +107,33 @@ impl<K: Object> Changes<K> {
             self.failures.succeeded();
         }
         match event {
-            watcher::Event::Init => self.listed.clear(),
+            watcher::Event::Init => {
+                self.listed.clear();
+                self.held = (self.synced || !self.known.is_empty()).then(Vec::new);
+            }
             watcher::Event::InitApply(object) => {
-                self.listed.insert((self.key)(&object));
-                self.ready.push_back(Change::Applied(object));
+                let key = (self.key)(&object);
+                let is_unchanged = object.meta().resource_version.is_some()
+                    && self.known.get(&key) == Some(&version(&object));
+                self.listed.insert(key);
+                match &mut self.held {
+                    _ if is_unchanged => {}
+                    Some(held) => held.push(object),
+                    None => self.deliver(object),
+                }
             }
             watcher::Event::InitDone => {
-                let fresh = std::mem::take(&mut self.listed);
-                self.ready
-                    .extend(self.known.difference(&fresh).cloned().map(Change::Gone));
-                self.known = fresh;
+                let listed = std::mem::take(&mut self.listed);
+                let gone = self.known.extract_if(|key, _| !listed.contains(key));
+                self.ready.extend(gone.map(|(key, _)| Change::Gone(key)));
+                for object in self.held.take().unwrap_or_default() {
+                    self.deliver(object);
+                }
                 if !std::mem::replace(&mut self.synced, true) {
                     self.ready.push_back(Change::Synced);
                 }
             }
-            watcher::Event::Apply(object) => {
-                self.known.insert((self.key)(&object));
-                self.ready.push_back(Change::Applied(object));
-            }
+            watcher::Event::Apply(object) => self.deliver(object),
             watcher::Event::Delete(object) => {
                 let key = (self.key)(&object);
                 self.known.remove(&key);
@@ -113,6 +141,32 @@ impl<K: Object> Changes<K> {
             }
         }
     }
+
+    fn deliver(&mut self, object: K) {
+        self.known.insert((self.key)(&object), version(&object));
+        self.ready.push_back(Change::Applied(object));
+    }
+}
+
+/// A hash of an object's UID and resource version.
+fn version<K: Object>(object: &K) -> u64 {
+    let (meta, mut hasher) = (object.meta(), DefaultHasher::new());
+    (&meta.uid, &meta.resource_version).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns `None`, and logs the object's name, if `handle` panics.
+fn handle_or_skip<K: Object, T>(
+    change: Change<K>,
+    handle: &mut impl FnMut(Change<K>, &str) -> T,
+) -> Option<T> {
+    let kind = K::kind(&());
+    let name = match &change {
+        Change::Applied(object) => format!("{kind} {}", namespaced_key(object)),
+        Change::Gone(key) => format!("{kind} {key}"),
+        Change::Synced => kind.into_owned(),
+    };
+    crate::set_aside::on_panic(|| name.clone(), || handle(change, &name))
 }
 
 #[cfg(test)]
@@ -137,7 +191,8 @@ mod tests {
         Changes {
             events: Watch::of(futures::stream::iter(events).map(erase).boxed()),
             key: namespaced_key::<ConfigMap>,
-            known: HashSet::new(),
+            known: HashMap::new(),
+            held: None,
             listed: HashSet::new(),
             ready: VecDeque::new(),
             synced: false,
@@ -152,29 +207,38 @@ mod tests {
         assert_eq!(changes.next_with(handle).await.unwrap(), "ConfigMap /");
     }
 
-    #[tokio::test]
-    async fn what_vanished_between_lists_is_told() {
-        use watcher::Event::{Apply, Init, InitApply, InitDone};
-        let events = [
-            Init,
-            InitApply(object("a")),
-            InitApply(object("b")),
-            InitDone,
-            Apply(object("c")),
-            Init,
-            InitApply(object("b")),
-            InitDone,
-        ];
-        let mut changes = changes_of(events.into());
-        let mut told = Vec::new();
-        while let Some(change) = changes.next().await {
-            told.push(match change {
-                Change::Applied(object) => format!("+{}", object.metadata.name.unwrap()),
-                Change::Gone(key) => format!("-{key}"),
-                Change::Synced => "synced".to_owned(),
-            });
+    /// The batches for these events: `[` and `]` enclose a list, and `a1` is version 1 of the object `a`.
+    async fn batches(events: &str) -> Vec<String> {
+        let event = |word: &str| match word {
+            "[" => watcher::Event::Init,
+            "]" => watcher::Event::InitDone,
+            _ => {
+                let mut object = object(&word[..1]);
+                object.metadata.resource_version = Some(word[1..].to_owned());
+                watcher::Event::InitApply(object)
+            }
+        };
+        let describe = |change: Change<ConfigMap>, _: &str| match change {
+            Change::Applied(object) => format!("+{}", object.metadata.name.unwrap()),
+            Change::Gone(key) => format!("-{}", &key[1..]),
+            Change::Synced => "synced".to_owned(),
+        };
+        let (mut changes, mut batches) = (changes_of(events.split(' ').map(event).collect()), Vec::new());
+        while let Some(batch) = changes.next_batch_with(describe).await {
+            batches.push(batch.join(" "));
         }
-        told[5..].sort();
-        assert_eq!(told, ["+a", "+b", "synced", "+c", "+b", "-/a", "-/c"]);
+        batches
+    }
+
+    #[tokio::test]
+    async fn delivers_the_differences_of_a_later_list_together_with_deletions_first() {
+        let batches = batches("[ a1 b1 c1 ] [ b1 c2 d1 ] [ b1 c2 d1 ]").await;
+        assert_eq!(batches, ["+a", "+b", "+c", "synced", "-a +c +d"]);
+    }
+
+    #[tokio::test]
+    async fn interrupted_list_leaves_nothing_behind() {
+        assert_eq!(batches("[ a1 [ b1 ]").await, ["+a", "-a +b synced"]);
+        assert_eq!(batches("[ a1 ] [ a2 b1 [ a2 ]").await, ["+a", "synced", "+a"]);
     }
 }

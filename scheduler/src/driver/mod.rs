@@ -72,17 +72,7 @@ struct Driver {
 pub async fn run(scheduler: Scheduler, context: Context, lead: impl Future<Output = ()>, shutdown: Shutdown) {
     let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
     watches::start_all(&context.client, &sender);
-    let mut driver = Driver {
-        scheduler,
-        context,
-        sender,
-        started: Instant::now(),
-        unsynced: watches::KINDS,
-        writes: 0,
-        waits: Waits::default(),
-        written: HashMap::new(),
-        leading: false,
-    };
+    let mut driver = Driver::new(scheduler, context, sender);
     let mut lead = std::pin::pin!(lead);
     driver.take_in(Input::Detail(Detail::TaintRulesKnown(false)));
     loop {
@@ -114,6 +104,20 @@ async fn sleep(due: Option<Duration>) {
 }
 
 impl Driver {
+    fn new(scheduler: Scheduler, context: Context, sender: mpsc::Sender<Input>) -> Self {
+        Self {
+            scheduler,
+            context,
+            sender,
+            started: Instant::now(),
+            unsynced: watches::KINDS,
+            writes: 0,
+            waits: Waits::default(),
+            written: HashMap::new(),
+            leading: false,
+        }
+    }
+
     fn now(&self) -> Millis {
         self.started.elapsed().as_millis() as Millis
     }
@@ -143,6 +147,7 @@ impl Driver {
                 );
                 return;
             }
+            Input::Batch(inputs) => return inputs.into_iter().for_each(|input| self.take_in(input)),
             Input::RefusalFailed(uid, spared) => {
                 self.scheduler.refusal_failed(&uid, &spared, now);
                 Message::Written(uid)

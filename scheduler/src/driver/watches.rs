@@ -48,8 +48,22 @@ pub(crate) enum Input {
     Detail(Detail),
     /// What follows from the change of one object, with its name.
     Object(String, Vec<Input>),
+    /// Changes between which no decision may be made, such as the differences of a new list.
+    Batch(Vec<Input>),
     /// Like `Message::Written`, but a write failed. These victims were not deleted.
     RefusalFailed(Uid, Vec<Arc<Pod>>),
+}
+
+impl Input {
+    fn into_messages(self) -> Vec<Message> {
+        match self {
+            Self::Message(message) => vec![message],
+            Self::Object(_, inputs) | Self::Batch(inputs) => {
+                inputs.into_iter().flat_map(Self::into_messages).collect()
+            }
+            Self::Detail(_) | Self::RefusalFailed(..) => Vec::new(),
+        }
+    }
 }
 
 fn observed(event: Observed) -> [Input; 1] {
@@ -65,14 +79,8 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
     start_all(client, &inputs);
     tokio::spawn(async move {
         while let Some(input) = receiver.recv().await {
-            let inputs = match input {
-                Input::Object(_, inputs) => inputs,
-                other => vec![other],
-            };
-            for input in inputs {
-                if let Input::Message(message) = input
-                    && sender.send(message).await.is_err()
-                {
+            for message in input.into_messages() {
+                if sender.send(message).await.is_err() {
                     return;
                 }
             }
@@ -320,8 +328,8 @@ fn follow<K: keelson_client::Object, I: IntoIterator<Item = Input>>(
             };
             Input::Object(name.to_owned(), inputs)
         };
-        while let Some(input) = changes.next_with(&mut convert).await {
-            if sender.send(input).await.is_err() {
+        while let Some(batch) = changes.next_batch_with(&mut convert).await {
+            if sender.send(Input::Batch(batch)).await.is_err() {
                 return;
             }
         }
