@@ -199,7 +199,8 @@ fn importance(pod: &Pod) -> (Reverse<i32>, i64) {
 
 /// The order in which pods are spared, and whether the deletion of each would violate a disruption budget.
 ///
-/// Violating pods come first. Pods that are already preempted come last, because sparing them saves nothing.
+/// Violating pods come first. Pods that are already preempted come last, because sparing them saves nothing, and
+/// choosing them again violates nothing.
 fn reprieve_order(
     input: Input,
     mut allowances: Allowances,
@@ -207,8 +208,10 @@ fn reprieve_order(
 ) -> Vec<(Arc<Pod>, bool)> {
     let preempted = &input.cluster.details.preempted;
     let mut order = Vec::from_iter(by_importance.iter().map(|pod| {
-        let is_counted = preempted.get(&pod.uid).is_some_and(|victim| !victim.deleting);
-        (pod.clone(), !is_counted && allowances.take(input, pod))
+        let victim = preempted.get(&pod.uid);
+        let is_counted = victim.is_some_and(|victim| !victim.deleting);
+        let exceeds = !is_counted && allowances.take(input, pod);
+        (pod.clone(), exceeds && victim.is_none())
     }));
     order.sort_by_key(|(pod, violates)| (preempted.contains_key(&pod.uid), !violates));
     order

@@ -202,3 +202,26 @@ fn victims_count_against_their_budget_before_the_watch_shows_them() {
         ["db-a", "web-c"]
     );
 }
+
+#[test]
+fn terminating_victim_does_not_violate_its_budget_again() {
+    let mut world = World::new(&["a", "b"].map(|name| node(name, "{}")));
+    let on = |node: &str, cores| with(cpu(cores), "nodeName", json!(node));
+    let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"});
+    let metadata = json!({"name": "victim", "namespace": "default", "uid": "victim", "labels": {"app": "db"},
+        "deletionTimestamp": "2026-01-01T00:00:00Z"});
+    let victim = json!({"metadata": metadata, "spec": on("a", "2"), "status": {"conditions": [condition]}});
+    world.see(Observed::Pod(object(victim)));
+    world.pod("low", json!({}), on("a", "2"));
+    world.pod("medium", json!({}), with(on("b", "4"), "priority", json!(50)));
+    let budget = Budget {
+        selector: Selector::from_map(Some(&object(json!({"app": "db"})))),
+        allowed: 0,
+        disrupted: Vec::new(),
+    };
+    let key = ("default".into(), "db".into());
+    world.see(Observed::Object(ObjectChange::Budget(key, Some(budget))));
+    world.preemptor("urgent", "2", None);
+    let decision = world.decide().unwrap();
+    assert!(decision.ends_with(r#"takes ["victim"] from a"#), "{decision}");
+}
