@@ -6,6 +6,8 @@
 //! Invariants: a pod is in the queue, under way (popped, its decision not yet reported), assumed, or placed, and never
 //! in two of these; what is assumed counts on its node exactly once, also after the watch shows it.
 
+mod refusal;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -13,16 +15,15 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::cache::cluster::Cluster;
 use crate::cache::details::Detail;
-use crate::cache::devices::{Allocator, ClaimRef, DeviceChange};
+use crate::cache::devices::{ClaimRef, DeviceChange};
 use crate::cache::observed::{ObjectChange, Observed};
 use crate::cache::reservation::Reservation;
-use crate::decision::diagnosis::Diagnosis;
 use crate::decision::evaluate::{self, Input};
 use crate::decision::nominations::Nominations;
-use crate::decision::preemption::{self, Candidate};
+use crate::decision::preemption;
 use crate::extenders::Advice;
 use crate::framework::columns::{Columns, ColumnsCache};
-use crate::framework::plugins::{PLUGINS, PluginSet, Row, dynamic_resources, pod_topology_spread};
+use crate::framework::plugins::{Row, dynamic_resources, pod_topology_spread};
 use crate::framework::profile::Profile;
 use crate::model::class::{ClassId, Classes, Requirements};
 use crate::model::hint::Change;
@@ -431,94 +432,6 @@ impl Scheduler {
         self.queue.notice(Change::PodAdded { class: &placed.class }, now);
     }
 
-    fn refuse(
-        &mut self,
-        popped: Popped,
-        diagnosis: Diagnosis,
-        refused_by: PluginSet,
-        preempted: Option<Result<Candidate, String>>,
-        now: Millis,
-    ) -> Decision {
-        let pod = popped.pod.clone();
-        let mut victims = Vec::new();
-        let deallocation = self.deallocation(&pod, &diagnosis);
-        let (message, nomination) = match preempted {
-            _ if deallocation.is_some() => (
-                diagnosis.message(Some("deallocating a ResourceClaim")),
-                Nomination::Keep,
-            ),
-            None => (diagnosis.message(None), Nomination::Clear),
-            Some(Ok(candidate)) => {
-                let node = self.cluster.node(candidate.node).name.clone();
-                // Pods of lower priority that hoped for this node look for another one.
-                for other in self.nominations.below(pod.class.priority, &node) {
-                    self.end_nomination(&other.uid, None, now);
-                    self.queue.activate(&other.uid, now);
-                }
-                self.end_nomination(&pod.uid, Some(&node), now);
-                self.nominations.set(&pod, Some(&node));
-                victims = self.assume_preempted(candidate.victims);
-                let message = format!(
-                    "{} preemption: found a potential placement for pod on node {node}, preempting {} victims",
-                    diagnosis.message(None),
-                    victims.len()
-                );
-                (message, Nomination::Node(node))
-            }
-            Some(Err(why)) => {
-                // The first half is the answer of DynamicResources, which has nothing to give back.
-                let after = format!("no new claims to deallocate, preemption: {why}");
-                let nomination = if why.starts_with("not eligible") {
-                    Nomination::Keep
-                } else {
-                    Nomination::Clear
-                };
-                (diagnosis.message(Some(&after)), nomination)
-            }
-        };
-        if nomination == Nomination::Clear {
-            self.end_nomination(&pod.uid, None, now);
-        }
-        self.queue.requeue(popped, Failure::Refused(refused_by), now);
-        Decision::Refuse {
-            pod,
-            message,
-            nomination,
-            victims,
-            deallocation,
-        }
-    }
-
-    /// Marks the victims of an earlier decision as deleting, so that only one deletion of a pod is under way.
-    fn assume_preempted(&mut self, mut victims: Vec<Arc<Pod>>) -> Vec<Arc<Pod>> {
-        for victim in victims.iter_mut().filter(|victim| !victim.deleting) {
-            if self
-                .cluster
-                .details
-                .preempted
-                .insert(victim.uid.clone(), victim.clone())
-                .is_some()
-            {
-                Arc::make_mut(victim).deleting = true;
-            }
-        }
-        victims
-    }
-
-    /// A write for a refused pod failed, and the `spared` victims were not deleted. The pod is tried again after its
-    /// backoff, and so are the other pods that waited for these victims.
-    pub(crate) fn refusal_failed(&mut self, uid: &Uid, spared: &[Arc<Pod>], now: Millis) {
-        for victim in spared {
-            self.cluster.details.preempted.remove(&victim.uid);
-        }
-        self.queue.retry_after_backoff(uid, now);
-        if let Some(node) = spared.first().and_then(|victim| victim.node.as_deref()) {
-            for waiting in self.nominations.on(node) {
-                self.queue.retry_after_backoff(&waiting.uid, now);
-            }
-        }
-    }
-
     /// The binding of a pod ended. After a failure the pod is tried again.
     pub fn bound(&mut self, uid: &Uid, success: bool, now: Millis) {
         let reservation = self.cluster.objects.reservations.remove(uid);
@@ -550,20 +463,6 @@ impl Scheduler {
         if let Some(pod) = removed {
             self.queue.notice(Change::PodRemoved { class: &pod.class }, now);
         }
-    }
-
-    fn deallocation(&self, pod: &Pod, diagnosis: &Diagnosis) -> Option<Box<ResourceClaim>> {
-        let mut plugins = diagnosis
-            .refusals
-            .iter()
-            .filter_map(|refusal| PLUGINS.get(refusal.row));
-        if pod.class.device_claims.is_empty() || !plugins.any(|row| row.name == dynamic_resources::ROW.name) {
-            return None;
-        }
-        Allocator::new(&self.cluster.objects.devices, &pod.class)
-            .ok()?
-            .deallocation(&pod.uid)
-            .map(Box::new)
     }
 
     /// Pods known to be on a node or assumed there.
