@@ -14,7 +14,7 @@ pub struct ExtenderConfig {
     pub prioritize_verb: String,
     pub bind_verb: String,
     #[serde(rename = "preemptVerb")]
-    _preempt_verb: String,
+    pub(crate) preempt_verb: String,
     pub weight: i64,
     #[serde(rename = "enableHTTPS")]
     enable_https: bool,

@@ -26,10 +26,6 @@ const PLUGIN_CONFIG: &[Setting] = &[valued(
     "the device search is limited by steps, not by time",
 )
 .harmless(&["10s"])];
-const EXTENDER: &[Setting] = &[valued(
-    "preemptVerb",
-    "extenders are not consulted during preemption",
-)];
 /// Extension points whose work follows the plugin's `filter` or `score` setting.
 const IMPLIED_POINTS: [&str; 8] = [
     "queueSort",
@@ -48,9 +44,6 @@ pub(super) fn warnings(document: &Value) -> Result<Vec<String>, Refused> {
     let mut warnings = check_fields(document, TOP_LEVEL)?;
     for section in ["clientConnection", "leaderElection"] {
         warnings.extend(unknown_fields(section, &document[section]));
-    }
-    for extender in items(&document["extenders"]) {
-        warnings.extend(check_fields(&extender, EXTENDER)?);
     }
     for profile in items(&document["profiles"]) {
         warnings.extend(check_fields(&profile, &[SAMPLING])?);
@@ -76,7 +69,6 @@ pub fn help() -> String {
     let sections = [
         ("KubeSchedulerConfiguration", TOP_LEVEL),
         ("pluginConfig", PLUGIN_CONFIG),
-        ("Extender", EXTENDER),
     ];
     sections
         .map(|(kind, fields)| describe_fields(kind, fields))

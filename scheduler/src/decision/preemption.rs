@@ -13,6 +13,7 @@ use crate::cache::cluster::NodeIndex;
 use crate::cache::objects::ObjectKey;
 use crate::decision::diagnosis::{Diagnosis, histogram};
 use crate::decision::evaluate::{Input, full_check, shift_all};
+use crate::extenders::PreemptionAdvice;
 use crate::framework::plugins::{Cycle, NodeView, PluginSet, Reason};
 use crate::model::node::Node;
 use crate::model::pod::Pod;
@@ -35,7 +36,13 @@ const NO_VICTIMS: Reason = Reason::Borrowed("No preemption victims found for inc
 
 /// The best candidate, or upstream's words for why there is none.
 pub fn preempt(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Result<Candidate, String> {
-    choose(input, pod, diagnosis, &mut PluginSet::default())
+    choose(
+        input,
+        pod,
+        diagnosis,
+        &PreemptionAdvice::default(),
+        &mut PluginSet::default(),
+    )
 }
 
 /// Like [`preempt`]. Adds to `refused_by` the plugins that refuse a node even without its victims, because a change
@@ -44,12 +51,37 @@ pub(crate) fn choose(
     input: Input,
     pod: &Pod,
     diagnosis: &Diagnosis,
+    advice: &PreemptionAdvice,
     refused_by: &mut PluginSet,
 ) -> Result<Candidate, String> {
+    let mut candidates = candidates(input, pod, diagnosis, advice, refused_by)?;
+    if let Some(approved) = &advice.approved {
+        candidates = Vec::from_iter(approved.iter().map(|(node, victims)| Candidate {
+            node: *node,
+            victims: victims.pods.clone(),
+            violations: victims.violations,
+        }));
+    }
+    let mut best = candidates
+        .into_iter()
+        .min_by_key(cost)
+        .ok_or("no candidate node for preemption")?;
+    best.victims.sort_by_key(|p| importance(p));
+    Ok(best)
+}
+
+/// The nodes on which preemption helps, or upstream's words for why there is none.
+pub(crate) fn candidates(
+    input: Input,
+    pod: &Pod,
+    diagnosis: &Diagnosis,
+    advice: &PreemptionAdvice,
+    refused_by: &mut PluginSet,
+) -> Result<Vec<Candidate>, String> {
     if !pod.class.preempts {
         return Err("not eligible due to preemptionPolicy=Never.".into());
     }
-    if waits_for_victims(input, pod, diagnosis) {
+    if waits_for_victims(input, pod, diagnosis, advice) {
         return Err("not eligible due to a terminating pod on the nominated node.".into());
     }
     let helpable = diagnosis.helpable();
@@ -77,12 +109,15 @@ pub(crate) fn choose(
             break;
         }
     }
-    let best = candidates.into_iter().min_by_key(cost);
-    best.ok_or_else(|| {
-        let rest = diagnosis.total - helpable.len();
-        let rest = (rest > 0).then_some((NOT_HELPFUL, rest));
-        histogram(diagnosis.total, reasons.into_iter().map(|r| (r, 1)).chain(rest))
-    })
+    if !candidates.is_empty() {
+        return Ok(candidates);
+    }
+    let rest = diagnosis.total - helpable.len();
+    let rest = (rest > 0).then_some((NOT_HELPFUL, rest));
+    Err(histogram(
+        diagnosis.total,
+        reasons.into_iter().map(|r| (r, 1)).chain(rest),
+    ))
 }
 
 /// Whether a pod terminates because a scheduler preempted it.
@@ -98,16 +133,19 @@ pub(crate) fn is_preempted(pod: &api::Pod) -> bool {
 
 /// The pod has made room on its nominated node already and the victims are still ending. A pod that terminates for
 /// another reason does not count: it may be stuck, and says nothing about the room that was made.
-fn waits_for_victims(input: Input, pod: &Pod, diagnosis: &Diagnosis) -> bool {
+fn waits_for_victims(input: Input, pod: &Pod, diagnosis: &Diagnosis, advice: &PreemptionAdvice) -> bool {
     let nominated = input
         .nominations
         .node_of(&pod.uid)
         .and_then(|name| input.cluster.find(name));
     let preempted = &input.cluster.details.preempted;
     nominated.is_some_and(|index| {
-        let mut pods = input.cluster.node(index).pods.iter();
-        diagnosis.helpable().contains(&index)
-            && pods.any(|p| p.class.priority < pod.class.priority && preempted.contains_key(&p.uid))
+        let node = input.cluster.node(index);
+        (diagnosis.helpable().contains(&index) || advice.resolvable.contains(&node.name))
+            && node
+                .pods
+                .iter()
+                .any(|p| p.class.priority < pod.class.priority && preempted.contains_key(&p.uid))
     })
 }
 

@@ -21,7 +21,7 @@ use crate::cache::reservation::Reservation;
 use crate::decision::evaluate::{self, Input};
 use crate::decision::nominations::Nominations;
 use crate::decision::preemption;
-use crate::extenders::Advice;
+use crate::extenders::{Advice, PreemptionAdvice};
 use crate::framework::columns::{Columns, ColumnsCache};
 use crate::framework::plugins::{Row, dynamic_resources, pod_topology_spread};
 use crate::framework::profile::Profile;
@@ -359,6 +359,16 @@ impl Scheduler {
 
     /// Decides on a pod that [`Self::next`] returned.
     pub fn decide_on(&mut self, popped: Popped, advice: Option<&Advice>, now: Millis) -> Decision {
+        self.decide_with(popped, advice, &PreemptionAdvice::default(), now)
+    }
+
+    pub(crate) fn decide_with(
+        &mut self,
+        popped: Popped,
+        advice: Option<&Advice>,
+        on_preemption: &PreemptionAdvice,
+        now: Millis,
+    ) -> Decision {
         let pod = popped.pod.clone();
         self.decisions += 1;
         if let Some(claim) = self.cluster.objects.devices.leftover_claim(&pod) {
@@ -409,7 +419,7 @@ impl Scheduler {
             Err(diagnosis) => {
                 let mut refused_by = diagnosis.plugins();
                 let preempted = (input.profile.preempts && diagnosis.total > 0)
-                    .then(|| preemption::choose(input, &pod, &diagnosis, &mut refused_by));
+                    .then(|| preemption::choose(input, &pod, &diagnosis, on_preemption, &mut refused_by));
                 self.refuse(popped, diagnosis, refused_by, preempted, now)
             }
         };

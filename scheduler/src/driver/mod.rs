@@ -33,7 +33,7 @@ use self::writes::BindError;
 use crate::cache::details::Detail;
 use crate::cache::reservation::Reservation;
 use crate::decision::scheduler::{Decision, Nomination, Scheduler};
-use crate::extenders::{self, Extenders};
+use crate::extenders::{self, Extenders, PreemptionAdvice};
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
 use crate::model::pod::{Pod, Uid};
 use crate::queue::{Cause, Failure, Millis, Popped};
@@ -236,14 +236,23 @@ impl Driver {
         const PANICKED: &str = "internal error; see the scheduler's log";
         let pod = popped.pod.clone();
         let name = || format!("Pod {}", pod.full_name());
-        let mut advice = None;
-        if self.context.extenders.are_interested(&pod) {
-            let nodes =
-                set_aside::on_panic(name, || self.scheduler.feasible_nodes(&pod)).context(PANICKED)?;
-            advice = Some(self.context.extenders.consult(&pod, nodes).await?);
+        let (extenders, scheduler) = (&self.context.extenders, &mut self.scheduler);
+        let (mut advice, mut on_preemption) = (None, PreemptionAdvice::default());
+        if extenders.are_interested(&pod) {
+            let nodes = set_aside::on_panic(name, || scheduler.feasible_nodes(&pod)).context(PANICKED)?;
+            advice = Some(extenders.consult_with(&pod, nodes, &mut on_preemption).await?);
+        }
+        if !extenders.reviewers(&pod).is_empty() {
+            let propose = || scheduler.propose_victims(&pod, advice.as_ref(), &on_preemption);
+            let proposal = set_aside::on_panic(name, propose).context(PANICKED)?;
+            on_preemption.approved = Some(extenders.review(&pod, proposal, &scheduler.cluster).await?);
         }
         let now = self.now();
-        set_aside::on_panic(name, || self.scheduler.decide_on(popped, advice.as_ref(), now)).context(PANICKED)
+        let decide = || {
+            self.scheduler
+                .decide_with(popped, advice.as_ref(), &on_preemption, now)
+        };
+        set_aside::on_panic(name, decide).context(PANICKED)
     }
 
     /// Runs a pod's write in the background, after its previous one.

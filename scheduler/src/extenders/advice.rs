@@ -4,6 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
+use super::preemption::Proposal;
+
 /// Extenders score from 0 to 10, plugins from 0 to 100.
 const SCORE_SCALE: i64 = 10;
 
@@ -16,6 +18,15 @@ pub struct Advice {
     pub scores: HashMap<Box<str>, i64>,
 }
 
+/// What the extenders said about preemption. `Advice` is a released type and cannot gain a field.
+#[derive(Debug, Default)]
+pub(crate) struct PreemptionAdvice {
+    /// The rejected nodes in `FailedNodes`, which may pass once their victims are gone.
+    pub resolvable: HashSet<Box<str>>,
+    /// The only candidates that may be chosen, if an extender reviews them.
+    pub approved: Option<Proposal>,
+}
+
 /// A field of a response. Like Go's decoder, this ignores the case of names.
 pub(super) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
@@ -24,22 +35,30 @@ pub(super) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
         .map_or(&Value::Null, |(_, value)| value)
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 impl Advice {
     /// Moves the nodes that an `ExtenderFilterResult` does not list from `nodes` to `rejected`.
-    pub(super) fn apply_filter(&mut self, result: &Value, nodes: &mut Vec<Box<str>>) {
+    pub(super) fn apply_filter(
+        &mut self,
+        result: &Value,
+        nodes: &mut Vec<Box<str>>,
+        preemption: &mut PreemptionAdvice,
+    ) {
         let objects = items(field(field(result, "Nodes"), "items")).map(|node| &node["metadata"]["name"]);
         let passed: HashSet<&str> = items(field(result, "NodeNames"))
             .chain(objects)
             .filter_map(Value::as_str)
             .collect();
         for node in nodes.extract_if(.., |node| !passed.contains(&**node)) {
-            let reason = ["FailedAndUnresolvableNodes", "FailedNodes"]
-                .iter()
-                .find_map(|list| field(result, list)[&*node].as_str());
+            let [unresolvable, failed] = ["FailedAndUnresolvableNodes", "FailedNodes"]
+                .map(|list| field(result, list)[&*node].as_str());
+            if unresolvable.is_none() && failed.is_some() {
+                preemption.resolvable.insert(node.clone());
+            }
+            let reason = unresolvable.or(failed);
             self.rejected.insert(
                 node,
                 reason

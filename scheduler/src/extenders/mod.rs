@@ -1,12 +1,15 @@
-//! Scheduler extenders: HTTP services that filter and score nodes after the plugins, and may bind pods.
+//! Scheduler extenders: HTTP services that filter and score nodes after the plugins, and may review
+//! preemption and bind pods.
 
 mod advice;
+pub(crate) mod preemption;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 pub use advice::Advice;
+pub(crate) use advice::PreemptionAdvice;
 use anyhow::Context;
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1 as api;
@@ -48,6 +51,8 @@ pub struct Extenders {
     api: Client,
     /// Whole Node objects, kept only if an extender has no node cache of its own.
     nodes: Option<Informer<api::Node>>,
+    /// Whole Pod objects, kept only if such an extender reviews preemption.
+    pods: Option<Informer<api::Pod>>,
 }
 
 impl Extender {
@@ -88,11 +93,15 @@ impl Extender {
         response
             .context("timed out")
             .flatten()
-            .map_err(|source| ExtenderError::Call {
-                host: self.host.clone(),
-                verb: verb.to_owned(),
-                source,
-            })
+            .map_err(|source| self.failure(verb, source))
+    }
+
+    fn failure(&self, verb: &str, source: anyhow::Error) -> ExtenderError {
+        ExtenderError::Call {
+            host: self.host.clone(),
+            verb: verb.to_owned(),
+            source,
+        }
     }
 
     async fn post(&self, verb: &str, arguments: &Value) -> anyhow::Result<Value> {
@@ -146,7 +155,17 @@ impl Extenders {
         let needs_nodes = configs.iter().any(|config| !config.node_cache_capable);
         let nodes =
             needs_nodes.then(|| keelson_client::informer(Api::all(api.clone()), watcher::Config::default()));
-        Ok(Self { all, api, nodes })
+        let needs_pods = configs
+            .iter()
+            .any(|config| !config.node_cache_capable && !config.preempt_verb.is_empty());
+        let pods =
+            needs_pods.then(|| keelson_client::informer(Api::all(api.clone()), watcher::Config::default()));
+        Ok(Self {
+            all,
+            api,
+            nodes,
+            pods,
+        })
     }
 
     /// Whether any extender handles the pod.
@@ -165,7 +184,18 @@ impl Extenders {
     ///
     /// # Errors
     /// The filter call of an extender that is not ignorable failed.
-    pub async fn consult(&self, pod: &Pod, mut nodes: Vec<Box<str>>) -> Result<Advice, ExtenderError> {
+    pub async fn consult(&self, pod: &Pod, nodes: Vec<Box<str>>) -> Result<Advice, ExtenderError> {
+        self.consult_with(pod, nodes, &mut PreemptionAdvice::default())
+            .await
+    }
+
+    /// Like [`Self::consult`], and notes what the responses mean for preemption.
+    pub(crate) async fn consult_with(
+        &self,
+        pod: &Pod,
+        mut nodes: Vec<Box<str>>,
+        preemption: &mut PreemptionAdvice,
+    ) -> Result<Advice, ExtenderError> {
         let mut advice = Advice::default();
         if nodes.is_empty() {
             return Ok(advice);
@@ -187,7 +217,7 @@ impl Extenders {
                 )
                 .await
             {
-                Ok(result) => advice.apply_filter(&result, &mut nodes),
+                Ok(result) => advice.apply_filter(&result, &mut nodes, preemption),
                 Err(error) if extender.config.ignorable => log_skipped(error),
                 Err(error) => return Err(error),
             }

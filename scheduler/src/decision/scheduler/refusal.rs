@@ -7,12 +7,36 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use super::{Decision, Nomination, Scheduler};
 use crate::cache::devices::Allocator;
 use crate::decision::diagnosis::Diagnosis;
-use crate::decision::preemption::Candidate;
+use crate::decision::evaluate::evaluate;
+use crate::decision::preemption::{self, Candidate};
+use crate::extenders::preemption::{Proposal, Victims};
+use crate::extenders::{Advice, PreemptionAdvice};
 use crate::framework::plugins::{PLUGINS, PluginSet, dynamic_resources};
 use crate::model::pod::{Pod, Uid};
 use crate::queue::{Failure, Millis, Popped};
 
 impl Scheduler {
+    /// The candidates that the extenders review. There are none if the pod fits or cannot preempt.
+    pub(crate) fn propose_victims(
+        &mut self,
+        pod: &Pod,
+        advice: Option<&Advice>,
+        on_preemption: &PreemptionAdvice,
+    ) -> Proposal {
+        let (at, id, columns) = self.take_columns(pod);
+        let input = self.input(at, &columns, advice);
+        let diagnosis = evaluate(input, pod).err().filter(|_| input.profile.preempts);
+        let candidates = diagnosis.and_then(|diagnosis| {
+            preemption::candidates(input, pod, &diagnosis, on_preemption, &mut PluginSet::default()).ok()
+        });
+        self.columns[at].put(id, columns);
+        let entry = |candidate: Candidate| {
+            let (pods, violations) = (candidate.victims, candidate.violations);
+            (candidate.node, Victims { pods, violations })
+        };
+        candidates.into_iter().flatten().map(entry).collect()
+    }
+
     pub(super) fn refuse(
         &mut self,
         popped: Popped,
