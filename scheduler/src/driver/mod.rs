@@ -218,6 +218,10 @@ impl Driver {
             } => Some(self.waits.add(&pod, reservation, context.volume_waits.clone())),
             Decision::Bind { .. } => None,
             Decision::Refuse { victims, .. } => {
+                if !victims.is_empty() {
+                    context.metrics.preemption_attempts.inc();
+                    context.metrics.preemption_victims.observe(victims.len() as f64);
+                }
                 // A victim that still waits for its volumes or devices only has to give up the node.
                 victims.retain(|victim| !self.waits.cancel(&victim.uid));
                 None
@@ -465,8 +469,6 @@ struct Spared(Vec<Arc<Pod>>);
 
 /// Deletes the victims in order. After a failure the pod cannot fit, so the remaining ones are spared.
 async fn preempt(context: &Context, pod: &Pod, node: &str, mut victims: Vec<Arc<Pod>>) -> Result<(), Spared> {
-    context.metrics.preemption_attempts.inc();
-    context.metrics.preemption_victims.observe(victims.len() as f64);
     victims.retain(|victim| !victim.deleting);
     for (at, victim) in victims.iter().enumerate() {
         if let Err(error) = writes::evict(&context.client, pod, victim).await {

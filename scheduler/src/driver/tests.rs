@@ -1,5 +1,7 @@
 //! The writes that decisions cause, against an API server that refuses all of them.
 
+mod preemption;
+
 use http_body_util::BodyExt;
 use keelson_base::metrics::Registry;
 use kube::client::Body;
