@@ -1,9 +1,11 @@
 //! InterPodAffinity: pods near or away from other pods, by topology domain, as both the incoming pod and the pods
 //! already placed ask.
+//!
+//! A pod can have tens of thousands of terms, so counts are kept for each topology, not for each term.
 
 use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score, Verdict};
 use crate::cache::cluster::{Cluster, NO_DOMAIN, NodeIndex, Topology};
-use crate::model::class::{Class, Requirements};
+use crate::model::class::{Class, Placement, Requirements};
 use crate::model::hint::Change;
 use crate::model::terms::AffinityTerm;
 
@@ -44,56 +46,89 @@ struct InterPodAffinity {
     hard_weight: i32,
 }
 
-/// Pods per domain for one term.
-struct Counted<'a> {
-    term: AffinityTerm,
+/// Weights per domain of one topology.
+pub struct Weights<'a> {
     topology: &'a Topology,
     /// By domain.
-    pods: Vec<i32>,
+    sums: Vec<i64>,
 }
 
-impl<'a> Counted<'a> {
-    fn new(cluster: &'a Cluster, term: &AffinityTerm) -> Self {
-        let topology = topology(cluster, &term.topology_key);
-        Self {
-            term: term.clone(),
-            topology,
-            pods: vec![0; topology.domains()],
-        }
-    }
-
-    fn add(&mut self, node: NodeIndex, by: i32) {
-        if let Some(pods) = self.pods.get_mut(domain(self.topology, node) as usize) {
-            *pods += by;
-        }
-    }
-
-    fn at(&self, node: NodeIndex) -> i32 {
-        self.pods
-            .get(domain(self.topology, node) as usize)
-            .copied()
-            .unwrap_or(0)
+impl Weights<'_> {
+    /// `None` if the node lacks the topology's label.
+    fn at(&self, node: NodeIndex) -> Option<i64> {
+        self.sums.get(domain(self.topology, node)).copied()
     }
 }
 
-/// What the filter prepares.
+/// Adds weighted terms to the domains of some nodes, once for each of their pods. Returns the sum of what was added.
+fn add<'a, 't>(
+    all: &mut Vec<Weights<'a>>,
+    cluster: &'a Cluster,
+    terms: impl Iterator<Item = (i64, &'t AffinityTerm)>,
+    pods: &[(NodeIndex, i32)],
+) -> i64 {
+    // By position in `all`.
+    let mut weights: Vec<i64> = Vec::new();
+    for (weight, term) in terms {
+        // No node has a key that has no topology.
+        let Some(topology) = cluster.topology(&term.topology_key) else {
+            continue;
+        };
+        let known = all.iter().position(|w| std::ptr::eq(w.topology, topology));
+        let at = known.unwrap_or_else(|| {
+            let sums = vec![0; topology.domains()];
+            all.push(Weights { topology, sums });
+            all.len() - 1
+        });
+        weights.resize(all.len(), 0);
+        weights[at] += weight;
+    }
+    let mut added = 0;
+    for (of_topology, weight) in all.iter_mut().zip(weights).filter(|(_, weight)| *weight != 0) {
+        for (node, count) in pods {
+            if let Some(sum) = of_topology.sums.get_mut(domain(of_topology.topology, *node)) {
+                *sum += weight * i64::from(*count);
+                added += weight * i64::from(*count);
+            }
+        }
+    }
+    added
+}
+
+/// Like [`add`], for the pods of a placement. Most placements match no term, and cost nothing then.
+fn add_placed<'a, 't>(
+    all: &mut Vec<Weights<'a>>,
+    cluster: &'a Cluster,
+    terms: impl Iterator<Item = (i64, &'t AffinityTerm)>,
+    placement: &Placement,
+) -> i64 {
+    let mut terms = terms.peekable();
+    if terms.peek().is_none() {
+        return 0;
+    }
+    let pods = Vec::from_iter(placement.nodes.iter().map(|(node, count)| (node, count.all)));
+    add(all, cluster, terms, &pods)
+}
+
+/// What the filter prepares. Each pod counts once for each term.
 #[derive(Default)]
 pub struct Counts<'a> {
-    /// Per required affinity term: pods that match all of them.
-    affinity: Vec<Counted<'a>>,
-    /// Per required anti-affinity term: pods that match it.
-    anti_affinity: Vec<Counted<'a>>,
-    /// Per anti-affinity term of placed pods that matches the incoming one: those pods.
-    repelling: Vec<Counted<'a>>,
+    /// The pods that match all required affinity terms.
+    affinity: Vec<Weights<'a>>,
+    /// The sum of `affinity`.
+    affinity_total: i64,
+    /// An affinity term has a key that no node has.
+    has_unknown_key: bool,
+    /// The incoming pod matches its own affinity terms.
+    matches_itself: bool,
+    /// The pods that match a required anti-affinity term.
+    anti_affinity: Vec<Weights<'a>>,
+    /// The placed pods whose anti-affinity matches the incoming one.
+    repelling: Vec<Weights<'a>>,
 }
 
-fn topology<'a>(cluster: &'a Cluster, key: &str) -> &'a Topology {
-    static NOWHERE: std::sync::LazyLock<Topology> = std::sync::LazyLock::new(Topology::default);
-    cluster.topology(key).unwrap_or(&NOWHERE)
-}
-
-fn domain(topology: &Topology, index: NodeIndex) -> u32 {
-    topology.domain.get(index as usize).copied().unwrap_or(NO_DOMAIN)
+fn domain(topology: &Topology, index: NodeIndex) -> usize {
+    topology.domain.get(index as usize).copied().unwrap_or(NO_DOMAIN) as usize
 }
 
 /// Whether a term means pods of a class.
@@ -109,35 +144,60 @@ fn all_mean(cluster: &Cluster, terms: &[AffinityTerm], class: &Requirements) -> 
     terms.iter().all(|term| means(cluster, term, class))
 }
 
+/// The terms that match a class, each with the weight 1.
+fn matching<'t>(
+    cluster: &Cluster,
+    terms: &'t [AffinityTerm],
+    class: &Requirements,
+) -> impl Iterator<Item = (i64, &'t AffinityTerm)> {
+    terms
+        .iter()
+        .filter(move |term| means(cluster, term, class))
+        .map(|term| (1, term))
+}
+
+/// The same, but none unless all match.
+fn all_matching<'t>(
+    cluster: &Cluster,
+    terms: &'t [AffinityTerm],
+    class: &Requirements,
+) -> impl Iterator<Item = (i64, &'t AffinityTerm)> {
+    let terms = if all_mean(cluster, terms, class) {
+        terms
+    } else {
+        &[]
+    };
+    terms.iter().map(|term| (1, term))
+}
+
 impl Filter for InterPodAffinity {
     fn prepare(&self, cycle: &mut Cycle, pod: &Class) -> Option<Verdict> {
         let cluster = cycle.cluster;
-        let mut counts = Counts::default();
-        for placement in cluster.placements_with_affinity() {
-            for term in placement
-                .class
-                .anti_affinity
+        let mut counts = Counts {
+            has_unknown_key: pod
+                .affinity
                 .iter()
-                .filter(|t| means(cluster, t, pod))
-            {
-                let mut counted = Counted::new(cluster, term);
-                for (index, count) in placement.nodes.iter() {
-                    counted.add(index, count.all);
-                }
-                counts.repelling.push(counted);
-            }
+                .any(|term| cluster.topology(&term.topology_key).is_none()),
+            matches_itself: all_mean(cluster, &pod.affinity, pod),
+            ..Counts::default()
+        };
+        // A node needs the label of every affinity term, even if no pod matches.
+        add(
+            &mut counts.affinity,
+            cluster,
+            pod.affinity.iter().map(|term| (0, term)),
+            &[],
+        );
+        for placement in cluster.placements_with_affinity() {
+            let terms = matching(cluster, &placement.class.anti_affinity, pod);
+            add_placed(&mut counts.repelling, cluster, terms, placement);
         }
-        counts.affinity = pod.affinity.iter().map(|t| Counted::new(cluster, t)).collect();
-        counts.anti_affinity = pod
-            .anti_affinity
-            .iter()
-            .map(|t| Counted::new(cluster, t))
-            .collect();
-        if !counts.affinity.is_empty() || !counts.anti_affinity.is_empty() {
+        if !pod.affinity.is_empty() || !pod.anti_affinity.is_empty() {
             for placement in cluster.placements() {
-                for (index, count) in placement.nodes.iter() {
-                    shift_own(&mut counts, cluster, pod, &placement.class, index, count.all);
-                }
+                let near = all_matching(cluster, &pod.affinity, &placement.class);
+                counts.affinity_total += add_placed(&mut counts.affinity, cluster, near, placement);
+                let away = matching(cluster, &pod.anti_affinity, &placement.class);
+                add_placed(&mut counts.anti_affinity, cluster, away, placement);
             }
         }
         cycle.affinity_filter = counts;
@@ -145,115 +205,56 @@ impl Filter for InterPodAffinity {
     }
 
     fn shift(&self, cycle: &mut Cycle, pod: &Class, node: NodeIndex, other: &Class, by: i32) {
-        let cluster = cycle.cluster;
-        let counts = &mut cycle.affinity_filter;
-        shift_own(counts, cluster, pod, other, node, by);
-        for term in other.anti_affinity.iter().filter(|t| means(cluster, t, pod)) {
-            let mut counted = Counted::new(cluster, term);
-            counted.add(node, by);
-            counts.repelling.push(counted);
-        }
+        let (cluster, counts, pods) = (cycle.cluster, &mut cycle.affinity_filter, &[(node, by)]);
+        let near = all_matching(cluster, &pod.affinity, other);
+        counts.affinity_total += add(&mut counts.affinity, cluster, near, pods);
+        add(
+            &mut counts.anti_affinity,
+            cluster,
+            matching(cluster, &pod.anti_affinity, other),
+            pods,
+        );
+        add(
+            &mut counts.repelling,
+            cluster,
+            matching(cluster, &other.anti_affinity, pod),
+            pods,
+        );
     }
 
-    fn active(&self, cycle: &Cycle, _: &Requirements) -> bool {
-        let counts = &cycle.affinity_filter;
-        !(counts.affinity.is_empty() && counts.anti_affinity.is_empty() && counts.repelling.is_empty())
+    fn active(&self, cycle: &Cycle, pod: &Requirements) -> bool {
+        !(pod.affinity.is_empty()
+            && pod.anti_affinity.is_empty()
+            && cycle.affinity_filter.repelling.is_empty())
     }
 
-    fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
+    fn filter(&self, cycle: &Cycle, _: &Requirements, at: NodeView) -> Verdict {
         let counts = &cycle.affinity_filter;
-        if !near_enough(cycle.cluster, counts, pod, at.index) {
+        if !near_enough(counts, at.index) {
             return Verdict::unresolvable("node(s) didn't match pod affinity rules");
         }
-        if counts.anti_affinity.iter().any(|c| c.at(at.index) > 0) {
+        let has_pods = |weights: &Weights| weights.at(at.index) > Some(0);
+        if counts.anti_affinity.iter().any(has_pods) {
             return Verdict::unschedulable("node(s) didn't match pod anti-affinity rules");
         }
-        // Terms of one topology are summed: a trial takes pods out by a count of -1.
-        let repelled = |c: &Counted| {
-            let same = counts
-                .repelling
-                .iter()
-                .filter(|o| std::ptr::eq(o.topology, c.topology));
-            same.map(|o| o.at(at.index)).sum::<i32>() > 0
-        };
-        if counts.repelling.iter().any(repelled) {
+        if counts.repelling.iter().any(has_pods) {
             return Verdict::unschedulable("node(s) didn't satisfy existing pods anti-affinity rules");
         }
         Verdict::Fit
     }
 }
 
-/// Counts pods of a class for the incoming pod's own terms.
-fn shift_own(counts: &mut Counts, cluster: &Cluster, pod: &Class, other: &Class, node: NodeIndex, by: i32) {
-    if !counts.affinity.is_empty() && all_mean(cluster, &pod.affinity, other) {
-        counts.affinity.iter_mut().for_each(|c| c.add(node, by));
-    }
-    for counted in &mut counts.anti_affinity {
-        if means(cluster, &counted.term, other) {
-            counted.add(node, by);
-        }
-    }
-}
-
 /// Every affinity term has a pod in the node's domain; or no pod matches anywhere and the pod matches its own terms,
 /// so that the first of a group can start.
-fn near_enough(cluster: &Cluster, counts: &Counts, pod: &Requirements, node: NodeIndex) -> bool {
-    if counts
-        .affinity
-        .iter()
-        .any(|c| domain(c.topology, node) == NO_DOMAIN)
-    {
-        return false;
-    }
-    if counts.affinity.iter().all(|c| c.at(node) > 0) {
-        return true;
-    }
-    let none_anywhere = counts.affinity.iter().all(|c| c.pods.iter().all(|p| *p == 0));
-    none_anywhere && all_mean(cluster, &pod.affinity, pod)
-}
-
-/// Weights per domain of one topology.
-pub struct Weights<'a> {
-    topology: &'a Topology,
-    /// By domain.
-    sums: Vec<i64>,
-}
-
-/// Adds up weights per topology.
-struct Sums<'a> {
-    cluster: &'a Cluster,
-    weights: Vec<Weights<'a>>,
-}
-
-impl<'a> Sums<'a> {
-    fn add(&mut self, term: &AffinityTerm, nodes: &crate::model::class::Placement, weight: i64) {
-        let topology: &'a Topology = topology(self.cluster, &term.topology_key);
-        let at = self
-            .weights
-            .iter()
-            .position(|w| std::ptr::eq(w.topology, topology))
-            .unwrap_or_else(|| {
-                self.weights.push(Weights {
-                    topology,
-                    sums: vec![0; topology.domains()],
-                });
-                self.weights.len() - 1
-            });
-        for (index, count) in nodes.nodes.iter() {
-            if let Some(sum) = self.weights[at].sums.get_mut(domain(topology, index) as usize) {
-                *sum += weight * i64::from(count.all);
-            }
-        }
-    }
+fn near_enough(counts: &Counts, node: NodeIndex) -> bool {
+    let is_first = counts.affinity_total == 0 && counts.matches_itself;
+    let is_met = |weights: &Weights| weights.at(node).is_some_and(|pods| pods > 0 || is_first);
+    !counts.has_unknown_key && counts.affinity.iter().all(is_met)
 }
 
 impl Score for InterPodAffinity {
     fn prepare(&self, cycle: &mut Cycle, pod: &Class, _: &[NodeIndex]) {
-        let cluster = cycle.cluster;
-        let mut sums = Sums {
-            cluster,
-            weights: Vec::new(),
-        };
+        let (cluster, mut sums) = (cycle.cluster, Vec::new());
         let near = pod.preferred_affinity.iter().map(|(w, t)| (i64::from(*w), t));
         let away = pod
             .preferred_anti_affinity
@@ -265,9 +266,11 @@ impl Score for InterPodAffinity {
         }
         if !own.is_empty() {
             for placement in cluster.placements() {
-                for (weight, term) in own.iter().filter(|(_, t)| means(cluster, t, &placement.class)) {
-                    sums.add(term, placement, *weight);
-                }
+                let terms = own
+                    .iter()
+                    .copied()
+                    .filter(|(_, t)| means(cluster, t, &placement.class));
+                add_placed(&mut sums, cluster, terms, placement);
             }
         }
         for placement in cluster.placements_with_affinity() {
@@ -278,15 +281,13 @@ impl Score for InterPodAffinity {
                 .preferred_anti_affinity
                 .iter()
                 .map(|(w, t)| (-i64::from(*w), t));
-            for (weight, term) in hard
+            let terms = hard
                 .chain(near)
                 .chain(away)
-                .filter(|(_, t)| means(cluster, t, pod))
-            {
-                sums.add(term, placement, weight);
-            }
+                .filter(|(_, t)| means(cluster, t, pod));
+            add_placed(&mut sums, cluster, terms, placement);
         }
-        cycle.affinity_score = sums.weights;
+        cycle.affinity_score = sums;
     }
 
     fn active(&self, cycle: &Cycle, _: &Requirements) -> bool {
@@ -298,10 +299,7 @@ impl Score for InterPodAffinity {
     }
 
     fn score(&self, cycle: &Cycle, _: &Requirements, at: NodeView) -> i64 {
-        let weights = cycle.affinity_score.iter();
-        weights
-            .filter_map(|w| w.sums.get(domain(w.topology, at.index) as usize))
-            .sum()
+        cycle.affinity_score.iter().filter_map(|w| w.at(at.index)).sum()
     }
 
     fn normalize(&self, _: &Cycle, _: &[NodeIndex], scores: &mut [i64]) {
