@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::cache::details::Details;
 use crate::cache::objects::Objects;
-use crate::model::class::{ClassId, NodeCounts, Placement};
+use crate::model::class::{ClassId, NodeCounts, Placement, Requirements};
 use crate::model::node::Node;
 use crate::model::pod::{Pod, Uid};
 
@@ -68,6 +68,10 @@ pub struct Cluster {
     with_affinity: BTreeSet<ClassId>,
     topologies: HashMap<Box<str>, Topology>,
     image_nodes: HashMap<Box<str>, u32>,
+    /// How many live nodes have each label key.
+    label_nodes: HashMap<Box<str>, u32>,
+    /// A label key has appeared that no node had, so pods may name a key that lacks its topology.
+    pub(crate) has_new_label_key: bool,
     pub objects: Objects,
     pub(crate) details: Details,
 }
@@ -169,6 +173,23 @@ impl Cluster {
         self.topologies.insert(key.into(), topology);
     }
 
+    /// Keeps the topologies that a pod names. Keys that no node has are left out: a pod can invent any number of them,
+    /// and each would cost an entry for every node.
+    pub(crate) fn want_topologies_of(&mut self, pod: &Requirements) {
+        let preferred = pod.preferred_affinity.iter().chain(&pod.preferred_anti_affinity);
+        let terms = pod
+            .affinity
+            .iter()
+            .chain(&pod.anti_affinity)
+            .chain(preferred.map(|(_, term)| term));
+        let spread = pod.spread.iter().map(|constraint| &constraint.topology_key);
+        for key in terms.map(|term| &term.topology_key).chain(spread) {
+            if self.label_nodes.contains_key(key) {
+                self.want_topology(key);
+            }
+        }
+    }
+
     /// A node object appeared or changed. Returns what it offered before, when it was live.
     pub fn set_node(&mut self, fresh: Node) -> Option<Node> {
         let index = self.slot(&fresh.name);
@@ -184,6 +205,12 @@ impl Cluster {
         let images_changed = !was_live || node.images != fresh.images;
         if images_changed {
             count_images(&mut self.image_nodes, node, -1);
+        }
+        if node.labels != fresh.labels {
+            let keys = self.label_nodes.len();
+            count_labels(&mut self.label_nodes, &fresh, 1);
+            self.has_new_label_key |= self.label_nodes.len() > keys;
+            count_labels(&mut self.label_nodes, node, -1);
         }
         node.set_offer(fresh);
         if images_changed {
@@ -205,6 +232,7 @@ impl Cluster {
         };
         let node = &mut self.nodes[index as usize];
         count_images(&mut self.image_nodes, node, -1);
+        count_labels(&mut self.label_nodes, node, -1);
         node.set_offer(Node::default());
         self.live[index as usize] = false;
         self.live_count -= 1;
@@ -319,11 +347,19 @@ impl Cluster {
 }
 
 fn count_images(counts: &mut HashMap<Box<str>, u32>, node: &Node, by: i32) {
-    for image in node.images.keys() {
-        let count = counts.entry(image.clone()).or_default();
+    count_names(counts, node.images.keys().map(|image| &**image), by);
+}
+
+fn count_labels(counts: &mut HashMap<Box<str>, u32>, node: &Node, by: i32) {
+    count_names(counts, node.labels.iter().map(|(key, _)| key), by);
+}
+
+fn count_names<'a>(counts: &mut HashMap<Box<str>, u32>, names: impl Iterator<Item = &'a str>, by: i32) {
+    for name in names {
+        let count = counts.entry(name.into()).or_default();
         *count = count.saturating_add_signed(by);
         if *count == 0 {
-            counts.remove(image);
+            counts.remove(name);
         }
     }
 }

@@ -192,24 +192,7 @@ impl Scheduler {
                 .preempted
                 .insert(pod.uid.clone(), pod.clone());
         }
-        let wanted = pod
-            .class
-            .affinity
-            .iter()
-            .chain(&pod.class.anti_affinity)
-            .map(|t| &t.topology_key);
-        let preferred = pod
-            .class
-            .preferred_affinity
-            .iter()
-            .chain(&pod.class.preferred_anti_affinity);
-        let spread = pod.class.spread.iter().map(|c| &c.topology_key);
-        for key in wanted
-            .chain(preferred.map(|(_, t)| &t.topology_key))
-            .chain(spread)
-        {
-            self.cluster.want_topology(key);
-        }
+        self.cluster.want_topologies_of(&pod.class);
         match &pod.node {
             Some(_) if pod.finished => self.pod_gone(&pod.uid, now),
             Some(node) => {
@@ -334,6 +317,11 @@ impl Scheduler {
 
     /// The position of the pod's profile, and the refreshed columns of its class with their key.
     fn take_columns(&mut self, pod: &Pod) -> (usize, ClassId, Columns) {
+        if std::mem::take(&mut self.cluster.has_new_label_key) {
+            self.classes
+                .iter()
+                .for_each(|class| self.cluster.want_topologies_of(class));
+        }
         let at = self
             .profiles
             .iter()

@@ -291,6 +291,11 @@ pub struct Classes {
 const SWEEP_MIN: usize = 256;
 
 impl Classes {
+    /// The classes of all known pods, and some that are no longer used.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Class> {
+        self.known.iter().map(|class| &*class.0)
+    }
+
     /// The class of these requirements; a new one where there was none.
     pub fn intern(&mut self, requirements: Requirements) -> Arc<Class> {
         if let Some(known) = self.known.get(&requirements) {

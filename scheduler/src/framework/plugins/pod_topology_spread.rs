@@ -65,12 +65,12 @@ impl PodTopologySpread {
     /// The constraints a pod is under, required or not; its own, or else the defaults.
     fn constraints(&self, cluster: &Cluster, pod: &Requirements, required: bool) -> Vec<SpreadConstraint> {
         if !pod.spread.is_empty() {
-            return pod
-                .spread
-                .iter()
-                .filter(|c| c.required == required)
-                .cloned()
-                .collect();
+            let own = pod.spread.iter().filter(|c| c.required == required);
+            // A key that no node has rules out every node, whatever the other constraints say.
+            return match own.clone().find(|c| cluster.topology(&c.topology_key).is_none()) {
+                Some(unknown) => vec![unknown.clone()],
+                None => own.cloned().collect(),
+            };
         }
         let defaults: Vec<_> = self.defaults.iter().filter(|c| c.required == required).collect();
         if defaults.is_empty() {
@@ -153,6 +153,12 @@ fn domain(topology: &Topology, index: NodeIndex) -> u32 {
     topology.domain.get(index as usize).copied().unwrap_or(NO_DOMAIN)
 }
 
+/// By node index: whether the node has the labels of all constraints.
+fn labelled_nodes(cluster: &Cluster, constraints: &[(SpreadConstraint, &Topology)]) -> Vec<bool> {
+    let has_all = |index| constraints.iter().all(|(_, t)| domain(t, index) != NO_DOMAIN);
+    (0..cluster.slots() as NodeIndex).map(has_all).collect()
+}
+
 impl Filter for PodTopologySpread {
     fn prepare(&self, cycle: &mut Cycle, pod: &Class) -> Option<Verdict> {
         let (cluster, columns) = (cycle.cluster, cycle.columns);
@@ -160,8 +166,8 @@ impl Filter for PodTopologySpread {
         if constraints.is_empty() {
             return None;
         }
-        let topologies: Vec<&Topology> = constraints.iter().map(|(_, t)| *t).collect();
-        let labelled = |i: NodeIndex| topologies.iter().all(|t| domain(t, i) != NO_DOMAIN);
+        let has_labels = labelled_nodes(cluster, &constraints);
+        let labelled = |i: NodeIndex| has_labels[i as usize];
         let counted = constraints.into_iter().map(|(constraint, topology)| {
             let counts =
                 |i: NodeIndex| cluster.is_live(i) && labelled(i) && included(columns, &constraint, i);
@@ -260,8 +266,9 @@ impl Score for PodTopologySpread {
         let (cluster, columns) = (cycle.cluster, cycle.columns);
         let constraints = with_topology(cluster, self.constraints(cluster, pod, false));
         let all_labels = !pod.spread.is_empty() || !self.system_defaults;
-        let topologies: Vec<&Topology> = constraints.iter().map(|(_, t)| *t).collect();
-        let labelled = |i: NodeIndex| !all_labels || topologies.iter().all(|t| domain(t, i) != NO_DOMAIN);
+        let has_labels =
+            (all_labels && !constraints.is_empty()).then(|| labelled_nodes(cluster, &constraints));
+        let labelled = |i: NodeIndex| has_labels.as_ref().is_none_or(|all| all[i as usize]);
         let scored = feasible.iter().filter(|i| labelled(**i)).count();
         let constraints = constraints.into_iter().map(|(constraint, topology)| {
             let mut reachable = vec![false; topology.domains()];
