@@ -48,3 +48,5 @@ pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const EXTENDER_RESPONSE_MAX: usize = 256 << 20;
 /// Decoded specs of new pods that are kept for their next events.
 pub(crate) const RECENT_SPECS_MAX: usize = 256;
+/// Extended resources that are named as lacking on one node. A pod can request any number of them.
+pub(crate) const LACKING_RESOURCES_MAX: usize = 32;

@@ -60,11 +60,11 @@ impl Objects {
             let kind = self.selectors.get(&**kind)?;
             kind.get(&(pod.namespace.clone(), name.clone()))
         });
-        let mut all = services
+        let all = services
             .map(|(_, s)| s)
             .chain(controller.filter(|s| s.matches(&pod.labels)));
-        let first = all.next()?.clone();
-        Some(all.fold(first, |sum, next| sum.and(next)))
+        let all = Vec::from_iter(all);
+        (!all.is_empty()).then(|| Selector::all_of(&all))
     }
 
     /// The names of a pod's claims, each with the claim if it is known.
@@ -82,9 +82,9 @@ impl Objects {
 
     /// The disruption budgets that cover a pod.
     pub fn budgets_of(&self, pod: &Pod) -> impl Iterator<Item = (&ObjectKey, &Budget)> {
-        let (namespace, labels) = (pod.class.namespace.clone(), pod.class.labels.clone());
+        let class = &pod.class;
         self.budgets
             .iter()
-            .filter(move |((ns, _), budget)| *ns == namespace && budget.selector.matches(&labels))
+            .filter(move |((ns, _), budget)| *ns == class.namespace && budget.selector.matches(&class.labels))
     }
 }

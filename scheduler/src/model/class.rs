@@ -11,6 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{self as api, PodSpec};
 use keelson_rules::resources::PodResources;
 
+use super::distinct;
 use super::labels::{Labels, NodeTerm};
 use super::resources::{Resources, pod_requests};
 use super::terms::{AffinityTerm, HostPort, SpreadConstraint, Toleration};
@@ -44,7 +45,9 @@ pub struct Requirements {
     pub anti_affinity: Box<[AffinityTerm]>,
     pub preferred_affinity: Box<[Weighted<AffinityTerm>]>,
     pub preferred_anti_affinity: Box<[Weighted<AffinityTerm>]>,
+    /// Sorted by `new`, for binary search.
     pub tolerations: Box<[Toleration]>,
+    /// Sorted by `new`, for binary search.
     pub host_ports: Box<[HostPort]>,
     pub spread: Box<[SpreadConstraint]>,
     /// Images of all containers, normalised to have a tag.
@@ -81,23 +84,13 @@ impl Requirements {
             request,
             scored_request,
             node_selector: Labels::new(spec.node_selector.as_ref()),
-            tolerations: spec
-                .tolerations
-                .iter()
-                .flatten()
-                .filter_map(Toleration::new)
-                .collect(),
+            tolerations: Toleration::sorted(spec.tolerations.iter().flatten().filter_map(Toleration::new)),
             host_ports: host_ports(spec),
             spread: spread.map(|c| SpreadConstraint::new(c, &labels)).collect(),
             images: images(spec),
             device_claims: ClaimRef::of_pod(pod),
             features: features(spec),
-            volumes: spec
-                .volumes
-                .iter()
-                .flatten()
-                .filter_map(|v| Volume::new(v, name))
-                .collect(),
+            volumes: distinct(spec.volumes.iter().flatten().filter_map(|v| Volume::new(v, name))),
             controller: controller.map(|o| (o.kind.as_str().into(), o.name.as_str().into())),
             labels,
             ..Self::default()
@@ -184,7 +177,7 @@ fn host_ports(spec: &PodSpec) -> Box<[HostPort]> {
     let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let containers = spec.containers.iter().chain(sidecars);
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    ports
+    let mut ports: Box<[HostPort]> = ports
         .filter_map(|p| {
             let port = p.host_port.filter(|port| *port > 0)?;
             let ip = p
@@ -198,7 +191,9 @@ fn host_ports(spec: &PodSpec) -> Box<[HostPort]> {
                 port,
             })
         })
-        .collect()
+        .collect();
+    ports.sort_unstable_by(|a, b| a.order().cmp(&b.order()));
+    ports
 }
 
 fn features(spec: &PodSpec) -> Box<[&'static str]> {

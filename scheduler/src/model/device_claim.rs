@@ -15,23 +15,19 @@ pub enum ClaimRef {
 impl ClaimRef {
     /// The distinct claims of a pod.
     pub fn of_pod(pod: &Pod) -> Box<[Self]> {
-        let mut claims = Vec::new();
-        for entry in rules::pod_claims(pod) {
-            let claim = match rules::claim_name(pod, entry) {
-                ClaimName::NotNeeded => continue,
-                ClaimName::Pending => Self::Pending,
-                ClaimName::Known(name) => Self::Named {
+        let claims = rules::pod_claims(pod)
+            .iter()
+            .filter_map(|entry| match rules::claim_name(pod, entry) {
+                ClaimName::NotNeeded => None,
+                ClaimName::Pending => Some(Self::Pending),
+                ClaimName::Known(name) => Some(Self::Named {
                     name: name.into(),
                     owner: entry
                         .resource_claim_template_name
                         .as_ref()
                         .and(pod.metadata.uid.clone()),
-                },
-            };
-            if !claims.contains(&claim) {
-                claims.push(claim);
-            }
-        }
-        claims.into()
+                }),
+            });
+        super::distinct(claims)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! An empty selector matches everything; an invalid one matches nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -41,13 +41,17 @@ impl Labels {
 pub struct Requirement {
     key: Box<str>,
     operator: Operator,
+    /// Sorted, if the operator is `In` or `NotIn`.
     values: Box<[Box<str>]>,
 }
 
 impl Requirement {
     fn new(key: &str, operator: &str, values: Option<&Vec<String>>) -> Option<Self> {
         let operator = keelson_rules::selector::operator(operator)?;
-        let values = values.into_iter().flatten().map(|v| v.as_str().into()).collect();
+        let mut values: Box<[Box<str>]> = values.into_iter().flatten().map(|v| v.as_str().into()).collect();
+        if matches!(operator, Operator::In | Operator::NotIn) {
+            values.sort_unstable();
+        }
         Some(Self {
             key: key.into(),
             operator,
@@ -70,7 +74,14 @@ impl NodeRequirement for Requirement {
     }
 
     fn matches_value(&self, value: Option<&str>) -> bool {
-        self.operator.matches(&self.values, value)
+        let relevant = match (self.operator, value) {
+            (Operator::In | Operator::NotIn, Some(value)) if self.values.len() > 1 => {
+                let found = self.values.binary_search_by(|one| (**one).cmp(value));
+                found.map_or(&[][..], |at| &self.values[at..=at])
+            }
+            _ => &self.values[..],
+        };
+        self.operator.matches(relevant, value)
     }
 }
 
@@ -129,6 +140,20 @@ impl Selector {
             (Some(own), Some(other)) => Self(Some(own.into_iter().chain(other.iter().cloned()).collect())),
             _ => Self::nothing(),
         }
+    }
+
+    /// All of these selectors, with each requirement once.
+    pub(crate) fn all_of(selectors: &[&Self]) -> Self {
+        let lists: Option<Vec<_>> = selectors.iter().map(|selector| selector.0.as_deref()).collect();
+        let mut seen = HashSet::new();
+        Self(lists.map(|lists| {
+            lists
+                .into_iter()
+                .flatten()
+                .filter(|one| seen.insert(*one))
+                .cloned()
+                .collect()
+        }))
     }
 
     /// This selector, and the same value as `labels` has for each of `keys` (absent keys are left out).

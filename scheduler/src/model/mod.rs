@@ -18,3 +18,9 @@ pub type ObjectKey = (Box<str>, Box<str>);
 
 /// Milliseconds of the process's clock.
 pub type Millis = u64;
+
+/// The items in their order, without repetitions.
+fn distinct<T: Clone + Eq + std::hash::Hash>(items: impl Iterator<Item = T>) -> Box<[T]> {
+    let (items, mut seen) = (Vec::from_iter(items), std::collections::HashSet::new());
+    items.iter().filter(|item| seen.insert(*item)).cloned().collect()
+}

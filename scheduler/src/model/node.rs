@@ -27,6 +27,7 @@ pub struct Node {
     pub pods: Vec<Arc<Pod>>,
     pub requested: Resources,
     pub scored_requested: Resources,
+    /// In the order of `pods`.
     pub ports: Vec<HostPort>,
 }
 
@@ -99,13 +100,12 @@ impl Node {
     /// Takes a pod off the node.
     pub fn remove_pod(&mut self, uid: &Uid) -> Option<Arc<Pod>> {
         let at = self.pods.iter().position(|p| p.uid == *uid)?;
-        let pod = self.pods.swap_remove(at);
+        let pod = self.pods.remove(at);
         self.requested.add(&pod.class.request, -1);
         self.scored_requested.add(&pod.class.scored_request, -1);
-        for port in &pod.class.host_ports {
-            if let Some(at) = self.ports.iter().position(|p| p == port) {
-                self.ports.swap_remove(at);
-            }
+        if !pod.class.host_ports.is_empty() {
+            let start: usize = self.pods[..at].iter().map(|p| p.class.host_ports.len()).sum();
+            self.ports.drain(start..start + pod.class.host_ports.len());
         }
         Some(pod)
     }

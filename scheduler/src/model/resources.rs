@@ -54,9 +54,8 @@ impl Resources {
             "ephemeral-storage" => self.ephemeral_storage,
             _ => self
                 .scalars
-                .iter()
-                .find(|(n, _)| &**n == name)
-                .map_or(0, |(_, v)| *v),
+                .binary_search_by(|(n, _)| (**n).cmp(name))
+                .map_or(0, |at| self.scalars[at].1),
         }
     }
 
@@ -66,11 +65,20 @@ impl Resources {
         self.milli_cpu = sum(self.milli_cpu, other.milli_cpu);
         self.memory = sum(self.memory, other.memory);
         self.ephemeral_storage = sum(self.ephemeral_storage, other.ephemeral_storage);
+        let mut new = Vec::new();
         for (name, amount) in &other.scalars {
             match self.scalars.binary_search_by(|(n, _)| n.cmp(name)) {
                 Ok(at) => self.scalars[at].1 = sum(self.scalars[at].1, *amount),
-                Err(at) => self.scalars.insert(at, (name.clone(), sum(0, *amount))),
+                Err(_) => new.push((name.clone(), sum(0, *amount))),
             }
+        }
+        if !new.is_empty() {
+            self.scalars.append(&mut new);
+            self.scalars.sort();
+        }
+        // Pods can invent names, which must not outlive them.
+        if times < 0 && !other.scalars.is_empty() {
+            self.scalars.retain(|(_, amount)| *amount != 0);
         }
     }
 }

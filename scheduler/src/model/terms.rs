@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{self as api, PodAffinityTerm};
 use keelson_rules::taints::{TaintRef, TolerationRef};
 
+use super::distinct;
 use super::labels::{Labels, Selector};
 
 /// What a taint does to pods that do not tolerate it.
@@ -79,6 +80,32 @@ impl Toleration {
         })
     }
 
+    /// The key, and the value unless the toleration can match several.
+    fn order(&self) -> (&str, Option<&str>) {
+        let is_exact = matches!(&*self.operator, "" | "Equal");
+        (&self.key, is_exact.then_some(&*self.value))
+    }
+
+    /// Without duplicates, in the order that [`Self::any_tolerates`] needs.
+    pub(crate) fn sorted(all: impl Iterator<Item = Self>) -> Box<[Self]> {
+        let mut all = distinct(all);
+        all.sort_by(|a, b| a.order().cmp(&b.order()));
+        all
+    }
+
+    /// Whether one of the tolerations tolerates the taint. It tries only those with the taint's key and value, or none.
+    pub(crate) fn any_tolerates(sorted: &[Self], taint: &Taint) -> bool {
+        let (key, value) = (&*taint.key, Some(&*taint.value));
+        [(key, value), (key, None), ("", value), ("", None)]
+            .into_iter()
+            .any(|wanted| {
+                let rest = &sorted[sorted.partition_point(|t| t.order() < wanted)..];
+                rest.iter()
+                    .take_while(|t| t.order() == wanted)
+                    .any(|t| t.tolerates(taint))
+            })
+    }
+
     /// Whether it tolerates the taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         let toleration = TolerationRef {
@@ -104,13 +131,31 @@ pub struct HostPort {
     pub port: i32,
 }
 
+const ANY_IP: &str = "0.0.0.0";
+
 impl HostPort {
     /// Whether both cannot be on one node.
     pub fn conflicts(&self, other: &Self) -> bool {
-        let any = "0.0.0.0";
         self.port == other.port
             && self.protocol == other.protocol
-            && (self.ip == other.ip || &*self.ip == any || &*other.ip == any)
+            && (self.ip == other.ip || &*self.ip == ANY_IP || &*other.ip == ANY_IP)
+    }
+
+    /// The order of a pod's ports.
+    pub(crate) fn order(&self) -> (i32, &str, &str) {
+        (self.port, &self.protocol, &self.ip)
+    }
+
+    /// Whether the sorted ports of two pods conflict. The shorter list is looked up in the longer.
+    pub(crate) fn any_conflict(a: &[Self], b: &[Self]) -> bool {
+        let (shorter, longer) = if a.len() < b.len() { (a, b) } else { (b, a) };
+        shorter.iter().any(|own| {
+            // The empty address finds the first entry with this port and protocol.
+            [&*own.ip, ANY_IP, ""].into_iter().any(|ip| {
+                let at = longer.partition_point(|other| other.order() < (own.port, &*own.protocol, ip));
+                longer.get(at).is_some_and(|other| other.conflicts(own))
+            })
+        })
     }
 }
 
@@ -119,6 +164,7 @@ impl HostPort {
 pub struct AffinityTerm {
     pub topology_key: Box<str>,
     pub selector: Selector,
+    /// Sorted.
     namespaces: Box<[Box<str>]>,
     namespace_selector: Option<Selector>,
 }
@@ -136,6 +182,7 @@ impl AffinityTerm {
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(namespace.into());
         }
+        namespaces.sort_unstable();
         Self {
             topology_key: term.topology_key.as_str().into(),
             selector: Selector::new(term.label_selector.as_ref()),
@@ -146,7 +193,7 @@ impl AffinityTerm {
 
     /// Whether a pod of this namespace (with these labels of its own) and these labels is meant.
     pub fn matches(&self, namespace: &str, namespace_labels: &Labels, labels: &Labels) -> bool {
-        let in_namespace = self.namespaces.iter().any(|n| &**n == namespace)
+        let in_namespace = self.namespaces.binary_search_by(|n| (**n).cmp(namespace)).is_ok()
             || self
                 .namespace_selector
                 .as_ref()
@@ -210,6 +257,11 @@ mod tests {
         for (text, expected) in cases {
             let toleration = Toleration::new(&serde_json::from_str(text).unwrap()).unwrap();
             assert_eq!(toleration.tolerates(&dedicated), expected, "{text}");
+            assert_eq!(
+                Toleration::any_tolerates(&[toleration], &dedicated),
+                expected,
+                "{text}"
+            );
         }
         let sla = taint(r#"{"key":"sla","value":"900","effect":"NoSchedule"}"#);
         let above =
@@ -233,6 +285,12 @@ mod tests {
         for (a, b, expected) in cases {
             assert_eq!(a.conflicts(&b), expected, "{a:?} {b:?}");
             assert_eq!(b.conflicts(&a), expected, "{b:?} {a:?}");
+            let (a, b) = ([a], [b]);
+            assert_eq!(
+                [HostPort::any_conflict(&a, &b), HostPort::any_conflict(&b, &a)],
+                [expected; 2],
+                "{a:?} {b:?}"
+            );
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
+use crate::model::terms::HostPort;
 
 pub(super) const ROW: Row = Row {
     name: "NodePorts",
@@ -14,10 +15,7 @@ pub(super) const ROW: Row = Row {
     },
     hint: |change, pod| match change {
         Change::NodeAdded(_) => true,
-        Change::PodRemoved { class, .. } => class
-            .host_ports
-            .iter()
-            .any(|freed| pod.host_ports.iter().any(|own| own.conflicts(freed))),
+        Change::PodRemoved { class, .. } => HostPort::any_conflict(&class.host_ports, &pod.host_ports),
         _ => false,
     },
 };
@@ -26,10 +24,10 @@ struct NodePorts;
 
 impl Filter for NodePorts {
     fn filter(&self, _: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
-        if pod
-            .host_ports
-            .iter()
-            .any(|own| at.node.ports.iter().any(|taken| taken.conflicts(own)))
+        let mut taken = at.node.pods.iter().map(|other| &other.class.host_ports);
+        if !pod.host_ports.is_empty()
+            && !at.node.ports.is_empty()
+            && taken.any(|taken| HostPort::any_conflict(taken, &pod.host_ports))
         {
             return Verdict::unschedulable("node(s) didn't have free ports for the requested pod ports");
         }

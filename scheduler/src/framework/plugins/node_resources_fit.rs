@@ -3,6 +3,7 @@
 
 use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Reason, Row, Scope, Score, Verdict};
 use crate::framework::args::{ScoringStrategy, WeightedResource};
+use crate::limits::LACKING_RESOURCES_MAX;
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
 use crate::model::node::Node;
@@ -110,13 +111,21 @@ fn insufficient(pod: &Requirements, node: &Node, ignored: impl Fn(&str) -> bool)
         storage.1,
         storage.2,
     );
+    let mut named = 0;
     for (name, amount) in asked.scalars.iter().filter(|(name, _)| !ignored(name)) {
-        check(
-            format!("Insufficient {name}").into(),
-            *amount,
-            has.get(name),
-            used.get(name),
-        );
+        let has = has.get(name);
+        if *amount <= has.saturating_sub(used.get(name)).max(0) {
+            continue;
+        }
+        let never = *amount > has;
+        if named < LACKING_RESOURCES_MAX {
+            named += 1;
+            let reason = format!("Insufficient {name}").into();
+            lacks.push(Lack { reason, never });
+        } else if never && let Some(last) = lacks.last_mut() {
+            last.never = true;
+            break;
+        }
     }
     lacks
 }

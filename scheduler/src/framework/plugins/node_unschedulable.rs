@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
-use crate::model::terms::{Effect, Taint};
+use crate::model::terms::{Effect, Taint, Toleration};
 
 pub(super) const ROW: Row = Row {
     name: "NodeUnschedulable",
@@ -34,7 +34,7 @@ struct NodeUnschedulable;
 
 impl Filter for NodeUnschedulable {
     fn filter(&self, _: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
-        if !at.node.unschedulable || pod.tolerations.iter().any(|t| t.tolerates(&CORDON)) {
+        if !at.node.unschedulable || Toleration::any_tolerates(&pod.tolerations, &CORDON) {
             return Verdict::Fit;
         }
         Verdict::unresolvable("node(s) were unschedulable")

@@ -6,7 +6,7 @@ use crate::cache::cluster::NodeIndex;
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
 use crate::model::node::Node;
-use crate::model::terms::Effect;
+use crate::model::terms::{Effect, Toleration};
 
 pub(super) const ROW: Row = Row {
     name: "TaintToleration",
@@ -26,7 +26,7 @@ pub(super) const ROW: Row = Row {
 /// Whether the pod tolerates every taint of the node that keeps pods away.
 pub fn tolerates(pod: &Requirements, node: &Node) -> bool {
     let mut taints = node.taints.iter().filter(|t| t.effect.repels());
-    taints.all(|taint| pod.tolerations.iter().any(|t| t.tolerates(taint)))
+    taints.all(|taint| Toleration::any_tolerates(&pod.tolerations, taint))
 }
 
 struct TaintToleration;
@@ -43,14 +43,13 @@ impl Filter for TaintToleration {
 impl Score for TaintToleration {
     /// How many `PreferNoSchedule` taints are not tolerated.
     fn score(&self, _: &Cycle, pod: &Requirements, at: NodeView) -> i64 {
-        let prefer = Effect::PreferNoSchedule;
-        let tolerations = pod
-            .tolerations
+        let taints = at
+            .node
+            .taints
             .iter()
-            .filter(|t| t.effect.is_none_or(|e| e == prefer));
-        let taints = at.node.taints.iter().filter(|t| t.effect == prefer);
+            .filter(|t| t.effect == Effect::PreferNoSchedule);
         taints
-            .filter(|taint| !tolerations.clone().any(|t| t.tolerates(taint)))
+            .filter(|taint| !Toleration::any_tolerates(&pod.tolerations, taint))
             .count() as i64
     }
 
