@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::cache::details::Details;
-use crate::cache::objects::Objects;
+use crate::cache::objects::{ObjectKey, Objects};
 use crate::model::class::{ClassId, NodeCounts, Placement, Requirements};
 use crate::model::node::Node;
 use crate::model::pod::{Pod, Uid};
@@ -66,6 +66,8 @@ pub struct Cluster {
     placements: HashMap<ClassId, Placement>,
     by_namespace: HashMap<Box<str>, BTreeSet<ClassId>>,
     with_affinity: BTreeSet<ClassId>,
+    /// The placed classes that use each PersistentVolumeClaim.
+    by_claim: BTreeSet<(ObjectKey, ClassId)>,
     topologies: HashMap<Box<str>, Topology>,
     image_nodes: HashMap<Box<str>, u32>,
     /// How many live nodes have each label key.
@@ -134,6 +136,19 @@ impl Cluster {
     pub fn placements_in(&self, namespace: &str) -> impl Iterator<Item = &Placement> {
         let ids = self.by_namespace.get(namespace).into_iter().flatten();
         ids.filter_map(|id| self.placements.get(id))
+    }
+
+    /// Classes that use a PersistentVolumeClaim and have pods on nodes.
+    pub(crate) fn placements_with_claim(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> impl Iterator<Item = &Placement> {
+        let key: ObjectKey = (namespace.into(), name.into());
+        let users = self.by_claim.range((key.clone(), ClassId::MIN)..);
+        users
+            .take_while(move |(claim, _)| *claim == key)
+            .filter_map(|(_, id)| self.placements.get(id))
     }
 
     /// All classes that have pods on nodes.
@@ -319,7 +334,13 @@ impl Cluster {
 
     fn count(&mut self, pod: &Pod, index: NodeIndex, by: i32) {
         let class = &pod.class;
+        let uses = || {
+            class
+                .claim_names()
+                .map(|name| ((class.namespace.clone(), Box::from(name)), class.id))
+        };
         let placement = self.placements.entry(class.id).or_insert_with(|| {
+            self.by_claim.extend(uses());
             self.by_namespace
                 .entry(class.namespace.clone())
                 .or_default()
@@ -336,6 +357,7 @@ impl Cluster {
         if placement.nodes.is_empty() {
             self.placements.remove(&class.id);
             self.with_affinity.remove(&class.id);
+            uses().for_each(|entry| _ = self.by_claim.remove(&entry));
             if let Some(ids) = self.by_namespace.get_mut(&class.namespace) {
                 ids.remove(&class.id);
                 if ids.is_empty() {

@@ -9,7 +9,7 @@ pub use crate::model::ObjectKey;
 use crate::model::class::Requirements;
 use crate::model::labels::{Labels, Selector};
 use crate::model::pod::{Pod, Uid};
-use crate::model::volume::{BoundVolume, Capacity, Claim, Class, Volume, VolumeLimits};
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class, VolumeLimits};
 
 /// Something that selects the pods it belongs with: Service, ReplicationController, ReplicaSet, StatefulSet.
 pub type SelectorKind = &'static str;
@@ -72,12 +72,8 @@ impl Objects {
         &'a self,
         pod: &'p Requirements,
     ) -> impl Iterator<Item = (&'p str, Option<&'a Claim>)> {
-        pod.volumes.iter().filter_map(move |volume| match volume {
-            Volume::Claim { name, .. } => {
-                Some((&**name, self.claims.get(&(pod.namespace.clone(), name.clone()))))
-            }
-            Volume::Disk { .. } => None,
-        })
+        pod.claim_names()
+            .map(move |name| (name, self.claims.get(&(pod.namespace.clone(), name.into()))))
     }
 
     /// The disruption budgets that cover a pod.

@@ -1,6 +1,6 @@
 //! Chooses storage for `WaitForFirstConsumer` claims: an existing volume that the node reaches, or else provisioning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -41,6 +41,28 @@ struct Unbound<'a> {
     segments: Option<Vec<(&'a ObjectKey, &'a Capacity)>>,
 }
 
+/// The choices of the pods whose binding is under way.
+#[derive(Default)]
+struct InFlight<'a> {
+    /// The node and the choice, by the claim's UID.
+    by_claim: HashMap<&'a Option<String>, (&'a str, &'a VolumeChoice)>,
+    volumes: HashSet<&'a str>,
+}
+
+impl<'a> InFlight<'a> {
+    fn new(objects: &'a Objects) -> Self {
+        let mut all = Self::default();
+        for reserved in objects.reservations.values() {
+            for choice in &reserved.volumes {
+                all.by_claim
+                    .insert(&choice.claim.metadata.uid, (&*reserved.node, choice));
+                all.volumes.extend(choice.volume.as_deref());
+            }
+        }
+        all
+    }
+}
+
 /// The unbound claims of one pod with their candidates, smallest claim first and otherwise in the pod's order.
 #[derive(Default)]
 pub struct UnboundClaims<'a>(Vec<Unbound<'a>>);
@@ -52,13 +74,16 @@ impl<'a> UnboundClaims<'a> {
             .claims_of(pod)
             .filter_map(|(_, claim)| claim?.unbound.as_ref())
             .collect();
-        let mut names = BTreeSet::new();
+        if claims.is_empty() {
+            return Self::default();
+        }
+        let (mut names, in_flight) = (BTreeSet::new(), InFlight::new(objects));
         claims.retain(|claim| names.insert(claim.metadata.name.clone()));
         claims.sort_by_key(|claim| volumes::requested(claim));
         Self(
             claims
                 .into_iter()
-                .map(|claim| Unbound::new(objects, claim))
+                .map(|claim| Unbound::new(objects, claim, &in_flight))
                 .collect(),
         )
     }
@@ -66,7 +91,7 @@ impl<'a> UnboundClaims<'a> {
     /// # Errors
     /// Why the node does not fit.
     pub fn choose(&self, node: &Node) -> Result<Vec<VolumeChoice>, NoStorage> {
-        let mut choices: Vec<VolumeChoice> = Vec::new();
+        let (mut choices, mut chosen) = (Vec::new(), HashSet::<&str>::new());
         for unbound in &self.0 {
             if unbound
                 .selected_node
@@ -74,15 +99,10 @@ impl<'a> UnboundClaims<'a> {
             {
                 return Err(NoStorage::Volume);
             }
-            let is_chosen = |name: &str| {
-                choices
-                    .iter()
-                    .any(|choice| choice.volume.as_deref() == Some(name))
-            };
-            let volume = unbound
-                .volumes
-                .iter()
-                .find(|(name, volume)| volume.is_reachable(&node.name, &node.labels) && !is_chosen(name));
+            let volume = unbound.volumes.iter().find(|(name, volume)| {
+                !chosen.contains(name) && volume.is_reachable(&node.name, &node.labels)
+            });
+            chosen.extend(volume.map(|(name, _)| *name));
             if volume.is_none() {
                 unbound.check_provisioning(node)?;
             }
@@ -124,14 +144,8 @@ impl<'a> UnboundClaims<'a> {
 }
 
 impl<'a> Unbound<'a> {
-    fn new(objects: &'a Objects, claim: &'a Arc<PersistentVolumeClaim>) -> Self {
-        let in_flight = || {
-            objects
-                .reservations
-                .values()
-                .flat_map(|reserved| reserved.volumes.iter().map(|choice| (&*reserved.node, choice)))
-        };
-        let own = in_flight().find(|(_, choice)| choice.claim.metadata.uid == claim.metadata.uid);
+    fn new(objects: &'a Objects, claim: &'a Arc<PersistentVolumeClaim>, in_flight: &InFlight<'a>) -> Self {
+        let own = in_flight.by_claim.get(&claim.metadata.uid).copied();
         let annotated = claim
             .metadata
             .annotations
@@ -148,7 +162,7 @@ impl<'a> Unbound<'a> {
                 reserved.push((&**name, volume));
             } else if selected_node.is_none()
                 && volumes::is_available_for(object, claim)
-                && !in_flight().any(is_picked)
+                && !in_flight.volumes.contains(&**name)
             {
                 free.push((&**name, volume));
             }

@@ -22,6 +22,10 @@ use crate::model::device_claim::ClaimRef;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClassId(u64);
 
+impl ClassId {
+    pub(crate) const MIN: Self = Self(0);
+}
+
 /// A preference with its weight.
 pub type Weighted<T> = (i32, T);
 
@@ -151,6 +155,14 @@ impl Requirements {
             volumes: Box::default(),
             ..self.clone()
         }
+    }
+
+    /// The names of the pod's PersistentVolumeClaims.
+    pub(crate) fn claim_names(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match volume {
+            Volume::Claim { name, .. } => Some(&**name),
+            Volume::Disk { .. } => None,
+        })
     }
 
     /// Whether pods of this class are the kubelet's mirrors of systemd units. Annotations are not decoded here.

@@ -61,12 +61,13 @@ impl Filter for VolumeBinding {
         let objects = &cycle.cluster.objects;
         let mut immediate = false;
         for (name, claim) in objects.claims_of(pod) {
-            let ephemeral = pod
-                .volumes
-                .iter()
-                .any(|v| matches!(v, Volume::Claim { name: n, ephemeral: true } if **n == *name));
+            let is_ephemeral = || {
+                pod.volumes
+                    .iter()
+                    .any(|v| matches!(v, Volume::Claim { name: n, ephemeral: true } if **n == *name))
+            };
             let reason = match claim {
-                None if ephemeral => {
+                None if is_ephemeral() => {
                     format!(
                         "waiting for ephemeral volume controller to create the persistentvolumeclaim \"{name}\""
                     )
