@@ -146,14 +146,22 @@ impl Requirements {
         }
     }
 
-    /// Without what no plugin of `Scope::Node` reads and what often differs between the pods of one workload.
+    /// Only what the plugins of `Scope::Node` read. The rest can be large, and often differs within one workload.
     pub(crate) fn node_scoped(&self) -> Self {
         Self {
-            namespace: Box::default(),
-            labels: Labels::default(),
-            controller: None,
-            volumes: Box::default(),
-            ..self.clone()
+            scheduler_name: self.scheduler_name.clone(),
+            priority: self.priority,
+            preempts: self.preempts,
+            request: self.request.clone(),
+            scored_request: self.scored_request.clone(),
+            node_selector: self.node_selector.clone(),
+            node_terms: self.node_terms.clone(),
+            preferred_nodes: self.preferred_nodes.clone(),
+            tolerations: self.tolerations.clone(),
+            host_ports: self.host_ports.clone(),
+            images: self.images.clone(),
+            features: self.features.clone(),
+            ..Self::default()
         }
     }
 
@@ -292,10 +300,29 @@ pub struct Classes {
     last_id: u64,
     /// Sweep when `known` has grown to this.
     sweep_at: usize,
+    /// The size of the classes that were added since the last sweep.
+    added_bytes: usize,
+}
+
+/// Estimates the size of a value from what it hashes.
+#[derive(Default)]
+struct SizeEstimate(usize);
+
+impl Hasher for SizeEstimate {
+    fn write(&mut self, bytes: &[u8]) {
+        // Most parts also have a pointer and an allocation.
+        self.0 += bytes.len() + 16;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0 as u64
+    }
 }
 
 /// Fewer classes than this are not worth sweeping.
 const SWEEP_MIN: usize = 256;
+/// New classes of this size cause a sweep, however few they are.
+const SWEEP_BYTES: usize = 8 << 20;
 
 impl Classes {
     /// The classes of all known pods, and some that are no longer used.
@@ -308,10 +335,14 @@ impl Classes {
         if let Some(known) = self.known.get(&requirements) {
             return known.0.clone();
         }
-        if self.known.len() >= self.sweep_at.max(SWEEP_MIN) {
+        if self.known.len() >= self.sweep_at.max(SWEEP_MIN) || self.added_bytes >= SWEEP_BYTES {
             self.known.retain(|class| Arc::strong_count(&class.0) > 1);
             self.sweep_at = self.known.len() * 2;
+            self.added_bytes = 0;
         }
+        let mut size = SizeEstimate::default();
+        requirements.hash(&mut size);
+        self.added_bytes += size.0;
         self.last_id += 1;
         let class = Arc::new(Class {
             id: ClassId(self.last_id),

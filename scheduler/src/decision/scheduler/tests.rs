@@ -1,6 +1,7 @@
 //! Scheduling decisions for sequences of events.
 
 mod devices;
+mod large_pods;
 mod nominations;
 mod preemption;
 mod storage;

@@ -1,7 +1,7 @@
 //! Filters and scores: their contract, and the one table that lists them.
 //!
 //! A plugin is one file with a plain type that implements the points it needs. Plugins of `Scope::Node` look at the
-//! pod's class, without its namespace, labels, controller and volumes, and at one node only. Their results are cached
+//! part of the pod's class that `Requirements::node_scoped` keeps, and at one node only. Their results are cached
 //! (`columns`) until that node changes. Plugins of `Scope::Cluster` look at other nodes too; they prepare once per pod.
 
 use std::borrow::Cow;
