@@ -1,14 +1,19 @@
 //! Finds stale UDP flows. The kernel keeps sending a flow wherever its first packet went, so its conntrack entry must be
 //! deleted when that is no longer an endpoint, or never was one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use crate::limits::FLOW_ATTEMPTS_MAX;
 use crate::model::{Entry, Family, Protocol};
 
 /// UDP addresses of Services, each with the endpoints that may serve it.
 pub type Frontends = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
+
+/// The same, but the addresses of one port share their endpoints. A Service can have thousands of each.
+pub(crate) type SharedFrontends = BTreeMap<SocketAddr, Arc<BTreeSet<SocketAddr>>>;
 
 /// The conntrack entries that lead from one Service address to one destination.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +26,7 @@ pub struct Flow {
 /// The UDP addresses whose conntrack entries still have to be checked.
 #[derive(Default)]
 pub(crate) struct Backlog {
-    pub(crate) frontends: Frontends,
+    pub(crate) frontends: SharedFrontends,
     /// Consecutive failed attempts.
     failures: u32,
     /// Addresses were dropped unchecked, so the slow pass has to check all.
@@ -30,7 +35,7 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// Records an attempt that has left these addresses for the next.
-    pub(crate) fn succeeded(&mut self, left: Frontends) {
+    pub(crate) fn succeeded(&mut self, left: SharedFrontends) {
         (self.frontends, self.failures) = (left, 0);
     }
 
@@ -52,9 +57,26 @@ impl Backlog {
 
 /// The UDP frontends of a Service.
 pub fn frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> Frontends {
-    let mut frontends = Frontends::new();
+    let shared = shared_frontends(entry, node_port_ips).into_iter();
+    shared
+        .map(|(to, endpoints)| (to, Arc::unwrap_or_clone(endpoints)))
+        .collect()
+}
+
+pub(crate) fn shared_frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> SharedFrontends {
+    let mut frontends = SharedFrontends::new();
     let Some(info) = &entry.info else { return frontends };
+    let by_port = entry.endpoints_by_port();
     for port in info.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
+        let [v4, v6] = [Family::V4, Family::V6].map(|family| {
+            let serving = by_port
+                .of(port, family)
+                .into_iter()
+                .filter(|e| e.ready || e.serving);
+            Arc::new(BTreeSet::from_iter(
+                serving.map(|e| SocketAddr::new(e.ip, e.port)),
+            ))
+        });
         let ips = info
             .cluster_ips
             .iter()
@@ -63,32 +85,43 @@ pub fn frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> Frontends {
         let node_ports = node_port_ips.iter().map(|ip| (*ip, port.node_port));
         let addresses = ips.map(|ip| (*ip, port.port)).chain(node_ports);
         for (ip, number) in addresses.filter(|(_, number)| *number > 0) {
-            let endpoints = entry.endpoints(port, Family::of(ip));
-            let serving = endpoints.iter().filter(|e| e.ready || e.serving);
-            frontends.insert(
-                (ip, number).into(),
-                serving.map(|e| (e.ip, e.port).into()).collect(),
-            );
+            let endpoints = if ip.is_ipv4() { &v4 } else { &v6 };
+            frontends.insert((ip, number).into(), endpoints.clone());
         }
     }
     frontends
 }
 
 /// The frontends that differ, with their new endpoints. A removed one has none.
-pub fn changed(old: &Frontends, new: &Frontends) -> Frontends {
+pub fn changed<E>(old: &BTreeMap<SocketAddr, E>, new: &BTreeMap<SocketAddr, E>) -> BTreeMap<SocketAddr, E>
+where
+    E: Borrow<BTreeSet<SocketAddr>> + Clone + Default,
+{
+    // Shared endpoints are compared once.
+    let mut compared = HashMap::new();
     let addresses = old.keys().chain(new.keys());
-    let differing = addresses.filter(|to| old.get(to) != new.get(to));
+    let differing = addresses.filter(|to| {
+        let (Some(old), Some(new)) = (old.get(to), new.get(to)) else {
+            return true;
+        };
+        let (old, new): (&BTreeSet<SocketAddr>, &BTreeSet<SocketAddr>) = (old.borrow(), new.borrow());
+        let pair = (std::ptr::from_ref(old), std::ptr::from_ref(new));
+        *compared.entry(pair).or_insert_with(|| old != new)
+    });
     differing
         .map(|to| (*to, new.get(to).cloned().unwrap_or_default()))
         .collect()
 }
 
 /// The stale flows in the output of `conntrack -L`.
-pub fn stale(listing: &str, frontends: &Frontends) -> BTreeSet<Flow> {
+pub fn stale(
+    listing: &str,
+    frontends: &BTreeMap<SocketAddr, impl Borrow<BTreeSet<SocketAddr>>>,
+) -> BTreeSet<Flow> {
     let is_stale = |flow: &Flow| {
         frontends
             .get(&flow.to)
-            .is_some_and(|valid| !valid.contains(&flow.endpoint))
+            .is_some_and(|valid| !valid.borrow().contains(&flow.endpoint))
     };
     listing.lines().filter_map(parse).filter(is_stale).collect()
 }
@@ -139,7 +172,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.1 sport=8 dport=30053 src=10.0.0.2 dst=10.1.0.
 udp 17 9 src=10.1.0.9 dst=10.96.0.10 sport=9 dport=53 [UNREPLIED] src=10.96.0.10 dst=10.1.0.9 sport=53 dport=9
 udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0.9 sport=30053 dport=6";
 
-    fn service(endpoints: &[&str], port: u16) -> Frontends {
+    fn service(endpoints: &[&str], port: u16) -> SharedFrontends {
         let service = json!({"metadata": {"namespace": "ns", "name": "dns"}, "spec": {"clusterIP": "10.96.0.10",
             "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]}});
         let endpoints: Vec<_> = endpoints.iter().map(|ip| json!({"addresses": [ip]})).collect();
@@ -153,7 +186,14 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             )]
             .into(),
         };
-        frontends(&entry, &["192.0.2.1".parse().unwrap()])
+        shared_frontends(&entry, &["192.0.2.1".parse().unwrap()])
+    }
+
+    #[test]
+    fn addresses_of_a_port_share_their_endpoints() {
+        let frontends = changed(&SharedFrontends::new(), &service(&["10.0.0.1"], 53));
+        let [cluster_ip, node_port] = Vec::from_iter(frontends.into_values()).try_into().unwrap();
+        assert!(Arc::ptr_eq(&cluster_ip, &node_port));
     }
 
     #[test]
@@ -172,7 +212,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
 
     #[test]
     fn only_flows_that_miss_the_endpoints_of_a_changed_service_are_stale() {
-        let (none, both) = (Frontends::new(), service(&["10.0.0.1", "10.0.0.2"], 53));
+        let (none, both) = (SharedFrontends::new(), service(&["10.0.0.1", "10.0.0.2"], 53));
         let all = "10.0.0.1 10.96.0.10 10.0.0.2";
         for (old, new, expected) in [
             (&both, &both, ""),

@@ -133,7 +133,8 @@ impl Checked {
             .as_ref()
             .filter(|info| info.health_check_node_port > 0)?;
         let family = Family::of(*info.cluster_ips.first()?);
-        let endpoints = info.ports.iter().flat_map(|port| entry.endpoints(port, family));
+        let by_port = entry.endpoints_by_port();
+        let endpoints = info.ports.iter().flat_map(|port| by_port.of(port, family));
         let ready: BTreeSet<_> = endpoints.filter(|e| e.local && e.ready).map(|e| e.ip).collect();
         Some(Self {
             port: info.health_check_node_port,

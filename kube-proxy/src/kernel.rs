@@ -1,5 +1,8 @@
 //! Runs `nft` and `conntrack`, and sets the kernel's limits.
 
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -7,7 +10,7 @@ use keelson_hostnet::{Error, command};
 use keelson_machinery::time::parse_std_duration;
 
 use crate::census::Census;
-use crate::conntrack::{self, Flow, Frontends};
+use crate::conntrack::{self, Flow};
 use crate::flags::Flags;
 use crate::limits::{CONNTRACK_ENTRIES_MAX, FLOWS_MAX};
 use crate::model::Family;
@@ -26,7 +29,9 @@ pub(crate) async fn census(family: Family) -> Result<Census> {
 }
 
 /// Deletes up to `FLOWS_MAX` stale flows, and leaves in `unchecked` the addresses that have more.
-pub async fn clear_stale_flows(unchecked: &mut Frontends) -> Result<()> {
+pub async fn clear_stale_flows(
+    unchecked: &mut BTreeMap<SocketAddr, impl Borrow<BTreeSet<SocketAddr>>>,
+) -> Result<()> {
     let mut frontends = std::mem::take(unchecked);
     let mut stale = Vec::new();
     for (family, is_ipv6) in [("ipv4", false), ("ipv6", true)] {

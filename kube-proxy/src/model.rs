@@ -1,6 +1,6 @@
 //! Services and their endpoints as the proxy needs them. Made from API objects, free of I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -300,11 +300,35 @@ pub struct Entry {
 impl Entry {
     /// The endpoints of a port, each address once; a ready one wins over its double.
     pub fn endpoints(&self, port: &Port, family: Family) -> Vec<Endpoint> {
-        let mut found: BTreeMap<(IpAddr, u16), Endpoint> = BTreeMap::new();
+        self.endpoints_by_port().of(port, family)
+    }
+
+    /// For reading the endpoints of all ports: a Service can have thousands, and so can each of its slices.
+    pub(crate) fn endpoints_by_port(&self) -> EndpointsByPort<'_> {
+        let mut by_port: HashMap<_, Vec<&[Endpoint]>> = HashMap::new();
         for (name, protocol, endpoints) in self.slices.values().flat_map(|s| &s.ports) {
-            if *name != port.name || *protocol != port.protocol {
-                continue;
-            }
+            by_port
+                .entry((name.as_str(), *protocol))
+                .or_default()
+                .push(endpoints);
+        }
+        EndpointsByPort(by_port)
+    }
+}
+
+/// The endpoints of each slice, by port name and protocol.
+pub(crate) struct EndpointsByPort<'a>(HashMap<(&'a str, Protocol), Vec<&'a [Endpoint]>>);
+
+impl EndpointsByPort<'_> {
+    /// As [`Entry::endpoints`].
+    pub(crate) fn of(&self, port: &Port, family: Family) -> Vec<Endpoint> {
+        let mut found: BTreeMap<(IpAddr, u16), Endpoint> = BTreeMap::new();
+        for endpoints in self
+            .0
+            .get(&(port.name.as_str(), port.protocol))
+            .into_iter()
+            .flatten()
+        {
             for endpoint in endpoints.iter().filter(|e| Family::of(e.ip) == family) {
                 let key = (endpoint.ip, endpoint.port);
                 if !found.get(&key).is_some_and(|known| known.ready) {

@@ -21,13 +21,13 @@ impl Denied {
                 .filter_map(|(name, entry)| Some((name, entry.info.as_ref()?)))
         };
         let mut claims: HashMap<IpAddr, Vec<&ServiceName>> = HashMap::new();
-        let mut balanced: HashMap<IpAddr, Vec<&str>> = HashMap::new();
+        let mut balanced: HashMap<IpAddr, BTreeSet<&str>> = HashMap::new();
         for (name, info) in services() {
             for ip in info.external_ips.iter().chain(&info.load_balancer_ips) {
                 claims.entry(*ip).or_default().push(name);
             }
             for ip in &info.load_balancer_ips {
-                balanced.entry(*ip).or_default().push(&name.namespace);
+                balanced.entry(*ip).or_default().insert(&name.namespace);
             }
         }
         let mut denied = Self::default();
@@ -40,7 +40,7 @@ impl Denied {
         for (ip, namespaces) in balanced {
             for name in claims[&ip]
                 .iter()
-                .filter(|name| !namespaces.contains(&&*name.namespace))
+                .filter(|name| !namespaces.contains(name.namespace.as_str()))
             {
                 deny(name, ip);
             }

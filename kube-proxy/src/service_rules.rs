@@ -93,13 +93,19 @@ pub(crate) fn service_rules_with(
     piece
         .elements
         .insert((Map::ClusterIps, Key::Ip(cluster_ip)), Verdict::Member);
+    let of_family =
+        |ips: &[IpAddr]| Vec::from_iter(ips.iter().copied().filter(|ip| Family::of(*ip) == family));
+    let balancer_ips = of_family(&info.load_balancer_ips);
+    let external_ips = [of_family(&info.external_ips), balancer_ips.clone()].concat();
+    let (by_port, mut firewall_chain) = (entry.endpoints_by_port(), None);
     for port in &info.ports {
-        let chosen = choose(&entry.endpoints(port, family), &context.node);
+        let chosen = choose(&by_port.of(port, family), &context.node);
         let mut rules = PortRules {
             info,
             port,
             chosen,
             cluster_ip,
+            external_ips: &external_ips,
             family,
             context,
             piece: &mut piece,
@@ -107,6 +113,15 @@ pub(crate) fn service_rules_with(
         match slots.as_deref_mut().filter(|_| rules.fits_slots()) {
             Some(slots) => rules.fill(slots),
             None => rules.build(),
+        }
+        if !info.source_ranges.is_empty() && !balancer_ips.is_empty() {
+            let chain = firewall_chain.get_or_insert_with(|| rules.firewall(&balancer_ips));
+            for ip in &balancer_ips {
+                let key = Key::Service(*ip, port.protocol, port.port);
+                piece
+                    .elements
+                    .insert((Map::FirewallIps, key), Verdict::Goto(chain.clone()));
+            }
         }
     }
     piece
@@ -117,6 +132,8 @@ struct PortRules<'a> {
     port: &'a Port,
     chosen: Chosen,
     cluster_ip: IpAddr,
+    /// The external and load balancer addresses of the family.
+    external_ips: &'a [IpAddr],
     family: Family,
     context: &'a Context,
     piece: &'a mut Piece,
@@ -183,12 +200,7 @@ impl PortRules<'_> {
     }
 
     fn has_external(&self) -> bool {
-        self.port.node_port > 0 || self.external_ips().next().is_some()
-    }
-
-    fn external_ips(&self) -> impl Iterator<Item = IpAddr> + use<'_> {
-        let all = self.info.external_ips.iter().chain(&self.info.load_balancer_ips);
-        all.copied().filter(|ip| Family::of(*ip) == self.family)
+        self.port.node_port > 0 || !self.external_ips.is_empty()
     }
 
     fn used_endpoints(&self, cluster: bool, local: bool) -> Vec<Endpoint> {
@@ -321,8 +333,10 @@ impl PortRules<'_> {
         let reachable = serves || (self.info.external_local && has_cluster);
         let (protocol, port, node_port) = (self.port.protocol, self.port.port, self.port.node_port);
         let refusal = self.refusal();
-        let ips: Vec<IpAddr> = self.external_ips().collect();
-        let keys = ips.into_iter().map(|ip| Key::Service(ip, protocol, port));
+        let keys = self
+            .external_ips
+            .iter()
+            .map(|ip| Key::Service(*ip, protocol, port));
         let node_key = (node_port > 0).then_some(Key::NodePort(protocol, node_port));
         for key in keys.chain(node_key) {
             let on_node = matches!(key, Key::NodePort(..));
@@ -348,11 +362,10 @@ impl PortRules<'_> {
         if reachable {
             self.piece.chains.insert(chain, rules);
         }
-        self.firewall();
     }
 
-    /// `loadBalancerSourceRanges`.
-    fn firewall(&mut self) {
+    /// Adds the chain for `loadBalancerSourceRanges`, which all ports share, and returns its name.
+    fn firewall(&mut self, ips: &[IpAddr]) -> String {
         let mut ranges: Vec<IpNet> = self
             .info
             .source_ranges
@@ -360,16 +373,6 @@ impl PortRules<'_> {
             .filter(|r| Family::of(r.addr()) == self.family)
             .copied()
             .collect();
-        let ips: Vec<IpAddr> = self
-            .info
-            .load_balancer_ips
-            .iter()
-            .filter(|ip| Family::of(**ip) == self.family)
-            .copied()
-            .collect();
-        if self.info.source_ranges.is_empty() || ips.is_empty() {
-            return;
-        }
         // A node that has the load balancer's address on an interface uses it as the source of its own connections.
         let own = primary_addresses(self.context.node.addresses.iter());
         if own.iter().any(|ip| ranges.iter().any(|range| range.contains(ip))) {
@@ -384,12 +387,7 @@ impl PortRules<'_> {
         self.piece
             .chains
             .insert(chain.clone(), vec![rule(matches, Action::Drop)]);
-        for ip in ips {
-            let key = Key::Service(ip, self.port.protocol, self.port.port);
-            self.piece
-                .elements
-                .insert((Map::FirewallIps, key), Verdict::Goto(chain.clone()));
-        }
+        chain
     }
 
     /// `KIND-HASH-ns/name/proto/port[__ip/port]`, upstream's form.

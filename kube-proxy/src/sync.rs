@@ -15,7 +15,7 @@ use keelson_hostnet::nft::{self, Sentinel};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use crate::conntrack::{self, Backlog, frontends};
+use crate::conntrack::{self, Backlog, shared_frontends};
 use crate::flags::Flags;
 use crate::health::{Checked, Health, ServiceServers};
 use crate::kernel::{self, Sysctl};
@@ -223,8 +223,8 @@ impl Proxy {
             let new = self
                 .model
                 .get(&name)
-                .map(|entry| frontends(&denied.apply(&name, entry), &addresses));
-            let old = frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
+                .map(|entry| shared_frontends(&denied.apply(&name, entry), &addresses));
+            let old = shared_frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
             self.unchecked
                 .frontends
                 .extend(conntrack::changed(&old, &new.unwrap_or_default()));
@@ -236,7 +236,7 @@ impl Proxy {
             let entries = self.model.iter().map(|(name, entry)| denied.apply(name, entry));
             self.unchecked
                 .frontends
-                .extend(entries.flat_map(|entry| frontends(&entry, &addresses)));
+                .extend(entries.flat_map(|entry| shared_frontends(&entry, &addresses)));
         }
         self.denied = denied;
         self.node_port_ips = addresses;

@@ -367,3 +367,55 @@ fn reused_cluster_ip_passes_to_the_new_service_when_the_old_one_goes() {
         "10.244.0.3:8080 masq"
     );
 }
+
+#[test]
+fn ports_share_the_source_ranges() {
+    let ports = Vec::from_iter((1..=50).map(|n| json!({"name": format!("p{n}"), "port": n})));
+    let spec =
+        json!({"type": "LoadBalancer", "ports": ports, "loadBalancerSourceRanges": ["198.51.100.0/24"]});
+    let table = table(
+        service(spec, json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}})),
+        &[],
+    );
+    let piece = table.pieces().last().unwrap();
+    let guarded = piece
+        .elements
+        .keys()
+        .filter(|(map, _)| *map == crate::rules::Map::FirewallIps);
+    let chains = piece.chains.keys().filter(|name| name.starts_with("firewall-"));
+    assert_eq!((guarded.count(), chains.count()), (50, 1));
+}
+
+/// A search of all ports for each port would take minutes.
+#[test]
+fn looks_up_the_endpoints_of_each_port() {
+    const PORTS: u16 = 60_000;
+    let mut info = service(json!({"healthCheckNodePort": 30000}), json!({}));
+    let port = |port| crate::model::Port {
+        name: format!("p{port:05}"),
+        protocol: Protocol::Udp,
+        port,
+        node_port: 0,
+    };
+    info.ports = (1..=PORTS).map(port).collect();
+    let (_, _, endpoints) = slice(&[("10.244.0.2", "here", true)]).ports.remove(0);
+    let ports = info
+        .ports
+        .iter()
+        .map(|port| (port.name.clone(), port.protocol, endpoints.clone()));
+    let entry = Entry {
+        slices: [(
+            "s".to_owned(),
+            Slice {
+                ports: ports.collect(),
+            },
+        )]
+        .into(),
+        info: Some(info),
+    };
+    let mut slots = crate::slots::Slots::default();
+    crate::service_rules::service_rules_with(&entry, &Context::default(), Family::V4, Some(&mut slots));
+    assert_eq!(slots.endpoints.len(), usize::from(PORTS));
+    assert_eq!(crate::conntrack::frontends(&entry, &[]).len(), usize::from(PORTS));
+    assert_eq!(crate::health::Checked::new(&entry).unwrap().local_endpoints, 1);
+}
