@@ -34,8 +34,13 @@ pub const FILES_RESERVED: usize = 256;
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16_384;
 /// Entries kept behind a snapshot for followers that are a little behind.
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
+/// Fewer are kept if the newest segments before the snapshot have this size, counted before compression.
+pub(crate) const CATCH_UP_BYTES: u64 = 64 << 20;
 /// A snapshot is taken when the log has grown by this, or by `SNAPSHOT_LOG_SIZES` times the last snapshot if that is more.
 pub const SNAPSHOT_LOG_BYTES: u64 = 64 << 20;
+/// The same for a log that has fewer than `--snapshot-count` new entries. Only the segments between the last
+/// snapshot and the applied entry count, because a new snapshot frees no others.
+pub(crate) const SNAPSHOT_FEW_ENTRIES_LOG_BYTES: u64 = 128 << 20;
 /// With more, fewer bytes are written, but disk usage swings more widely and a start reads a longer log.
 pub const SNAPSHOT_LOG_SIZES: u64 = 1;
 /// Time after which a snapshot that could not be written is tried again.

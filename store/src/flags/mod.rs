@@ -203,7 +203,7 @@ pub struct Flags {
     /// History to keep: hours or a duration (periodic), or a number of revisions. 0 disables compaction.
     #[arg(long, default_value = "0")]
     pub auto_compaction_retention: String,
-    /// Minimum number of log entries between snapshots.
+    /// Minimum number of log entries between snapshots, unless they exceed 128 MiB and the last snapshot.
     #[arg(long, default_value_t = 10_000)]
     pub snapshot_count: u64,
     /// Raft heartbeat interval in milliseconds.

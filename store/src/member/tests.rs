@@ -2,6 +2,7 @@
 
 mod leadership;
 mod reads;
+mod snapshots;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -13,8 +13,9 @@ use keelson_store_raft::{Entry, EntryType, Message, MessageType, ProposeError, R
 
 use super::{Fatal, Keeper, Member, Proposal, Rest, Settings, Shared, Stalled, Transport, WalLog, batch};
 use crate::limits::{
-    APPLY_BATCH_ENTRIES, DISK_RETRY_MS, FORWARDED_MESSAGES_MAX, LEASE_RETRY_MS, LEASES_REVOKED_PER_TICK,
-    SNAPSHOT_LOG_BYTES, SNAPSHOT_LOG_SIZES, SNAPSHOT_RETRY_MS,
+    APPLY_BATCH_ENTRIES, CATCH_UP_BYTES, DISK_RETRY_MS, FORWARDED_MESSAGES_MAX, LEASE_RETRY_MS,
+    LEASES_REVOKED_PER_TICK, SNAPSHOT_FEW_ENTRIES_LOG_BYTES, SNAPSHOT_LOG_BYTES, SNAPSHOT_LOG_SIZES,
+    SNAPSHOT_RETRY_MS,
 };
 
 impl Member {
@@ -64,6 +65,9 @@ impl Member {
             engine_behind: false,
             stalled: None,
         };
+        if member.node.snapshot().has_file {
+            member.snapshot_bytes = member.snapshot_size(member.node.snapshot());
+        }
         let conf = member.node.conf_state();
         if conf.voters == [member.node.id()] && conf.voters_outgoing.is_empty() {
             // The only voter needs nobody's consent and no timeout.
@@ -351,6 +355,7 @@ impl Member {
         self.node.log_mut().wal.reset(state, base.index)?;
         self.keeper.restore(base)?;
         self.applied = base.index;
+        self.snapshot_bytes = self.snapshot_size(base);
         snapshot::purge(self.disk.as_ref(), &self.snapshot_dir)?;
         Ok(())
     }
@@ -495,15 +500,31 @@ impl Member {
         }
         let (base, has_file) = (self.node.snapshot().index, self.node.snapshot().has_file);
         let wanted = self.node.take_snapshot_wanted();
-        let worth = SNAPSHOT_LOG_BYTES.max(SNAPSHOT_LOG_SIZES * self.snapshot_bytes);
+        let is_long = |(stored, plain): (u64, u64), least: u64| {
+            let worth = least.max(SNAPSHOT_LOG_SIZES * self.snapshot_bytes);
+            // However well the log compresses, a start must not have more to read than the state holds.
+            stored >= worth || plain >= worth.max(self.shared.bytes_in_use())
+        };
         let wal = &self.node.log().wal;
-        // However well the log compresses, a start must not have more to read than the state holds.
-        let is_long = wal.bytes() >= worth || wal.plain_bytes() >= worth.max(self.shared.bytes_in_use());
-        let grown = is_long && self.applied >= base + self.settings.snapshot_count;
+        let has_many = self.applied >= base + self.settings.snapshot_count;
+        let grown = (has_many && is_long((wal.bytes(), wal.plain_bytes()), SNAPSHOT_LOG_BYTES))
+            || is_long(
+                wal.bytes_between(base, self.applied),
+                SNAPSHOT_FEW_ENTRIES_LOG_BYTES,
+            );
         if (wanted || grown) && (self.applied > base || !has_file) {
             self.snapshotting = true;
             self.keeper.snapshot();
         }
+    }
+
+    /// The size of a snapshot's file; 0 if there is none.
+    fn snapshot_size(&self, base: &SnapshotBase) -> u64 {
+        let path = snapshot::path(&self.snapshot_dir, base.term, base.index);
+        self.disk
+            .open(&path, false)
+            .and_then(|file| file.len())
+            .unwrap_or(0)
     }
 
     pub(super) fn snapshot_done(&mut self, outcome: Result<SnapshotBase, String>) {
@@ -520,10 +541,12 @@ impl Member {
         if base.index < known.index || (base.index == known.index && known.has_file) {
             return;
         }
-        let path = snapshot::path(&self.snapshot_dir, base.term, base.index);
-        let size = self.disk.open(&path, false).and_then(|file| file.len());
-        self.snapshot_bytes = size.unwrap_or(0);
-        let compact = base.index.saturating_sub(self.settings.catch_up_entries);
+        self.snapshot_bytes = self.snapshot_size(&base);
+        let by_bytes = self.node.log().wal.compaction_keeping(base.index, CATCH_UP_BYTES);
+        let compact = base
+            .index
+            .saturating_sub(self.settings.catch_up_entries)
+            .max(by_bytes);
         let done = self
             .node
             .set_snapshot(base, compact)

@@ -190,6 +190,33 @@ impl Wal {
             .sum()
     }
 
+    /// Bytes of the segments that began after entry `after` and not after entry `until`, as stored and without compression.
+    pub fn bytes_between(&self, after: u64, until: u64) -> (u64, u64) {
+        let later = self
+            .segments
+            .iter()
+            .filter(|segment| (after + 1..=until).contains(&segment.first_index));
+        later.fold((0, 0), |(stored, plain), segment| {
+            (stored + segment.bytes, plain + segment.bytes + segment.saved)
+        })
+    }
+
+    /// The index at which to compact so that the fewest segments up to entry `index` stay that have `plain_bytes`
+    /// without compression; 0 if all of them have less.
+    pub fn compaction_keeping(&self, index: u64, plain_bytes: u64) -> u64 {
+        let mut earlier = self
+            .segments
+            .iter()
+            .rev()
+            .filter(|segment| segment.first_index <= index);
+        let mut kept = 0;
+        let oldest = earlier.find(|segment| {
+            kept += segment.bytes + segment.saved;
+            kept >= plain_bytes
+        });
+        oldest.map_or(0, |segment| segment.first_index.saturating_sub(1))
+    }
+
     /// Whether later appends are compressed. Both forms are always read, but 0.2.0 reads only plain frames.
     pub fn set_compression(&mut self, compresses: bool) {
         self.compresses = compresses;
