@@ -18,13 +18,13 @@ use keelson_store_mvcc::range::{Found, Plan};
 use keelson_store_mvcc::txn::TxnPlan;
 use keelson_store_mvcc::{ApiError, Mvcc, validate};
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::jwt::Jwt;
 use crate::keeper;
 use crate::limits::{
-    READS_WAITING_MAX, RECORDS_READ_AT_ONCE, REQUEST_BYTES_MAX, REQUESTS_WAITING_MAX,
-    STREAMS_PER_CONNECTION_MAX, TXN_OPS_MAX,
+    READS_WAITING_MAX, RECORDS_READ_AT_ONCE, REQUEST_BYTES_MAX, REQUEST_BYTES_WAITING_MAX,
+    REQUESTS_WAITING_MAX, STREAMS_PER_CONNECTION_MAX, TXN_OPS_MAX,
 };
 use crate::member::{Input, Shared, request_timeout_ms};
 use crate::tokens::Tokens;
@@ -112,6 +112,8 @@ pub struct Api {
     inputs: mpsc::Sender<Input>,
     leader: Box<dyn Leader>,
     next_id: AtomicU64,
+    /// One permit for each byte that pending writes may still take.
+    write_bytes: Semaphore,
 }
 
 impl Api {
@@ -138,6 +140,7 @@ impl Api {
             inputs,
             leader,
             next_id: AtomicU64::new(first),
+            write_bytes: Semaphore::new(REQUEST_BYTES_WAITING_MAX),
         }
     }
 
@@ -202,11 +205,15 @@ impl Api {
             auth_revision: caller.revision,
             op: Some(op),
         };
-        if command.encoded_len() > self.options.request_bytes_max {
+        let bytes = command.encoded_len();
+        if bytes > self.options.request_bytes_max {
             return Err(self.refused(ApiError::RequestTooLarge));
         }
         let waiting = self.shared.wait(REQUESTS_WAITING_MAX);
-        if waiting.is_none() {
+        let room = self
+            .write_bytes
+            .try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
+        if waiting.is_none() || room.is_err() {
             return Err(self.refused(ApiError::RequestTooManyRequests));
         }
         let outcome = self.ask(|answer| Input::Propose(command, answer)).await;

@@ -11,6 +11,8 @@ pub const REQUEST_OVERHEAD_BYTES_MAX: usize = 512 << 10;
 pub const TXN_OPS_MAX: usize = 128;
 /// Writes waiting for their answer; more are refused as too many requests.
 pub const REQUESTS_WAITING_MAX: usize = 5_000;
+/// Their bytes.
+pub(crate) const REQUEST_BYTES_WAITING_MAX: usize = 256 << 20;
 /// Linearizable reads waiting to learn what is committed; more are refused as too many requests.
 pub const READS_WAITING_MAX: usize = 20_000;
 /// Records a range reads where requests are served. More are read on a thread of their own: they may come from a slow
@@ -67,6 +69,8 @@ pub const CHECK_PAUSE_MS: u64 = 50;
 pub const DISK_RETRY_MS: u64 = 200;
 /// Messages queued for one peer; more are dropped, which Raft repairs.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 4_096;
+/// Bytes of the entries in those messages.
+pub(crate) const PEER_QUEUE_BYTES_MAX: usize = 256 << 20;
 /// Questions of one member that wait for their turn, and as many for their answer; more are dropped.
 pub const PEER_ASKS_MAX: usize = 4_096;
 /// Messages with commands that a leader which hands over keeps for the next one; more are dropped.

@@ -327,3 +327,25 @@ async fn current_read_survives_a_concurrent_compaction() {
     let refused = api.find(&Caller::default(), old).await;
     assert!(matches!(refused, Err(ApiError::Compacted)), "{refused:?}");
 }
+
+#[tokio::test]
+async fn limits_the_bytes_of_pending_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, shared) = cold();
+    let (api, _received) = api(&shared, &Layout::new(dir.path()));
+    let large = pb::PutRequest {
+        value: vec![0; (1 << 20) - 100].into(),
+        ..put(0)
+    };
+    let nobody = Caller::default();
+    let write = || Box::pin(api.propose(&nobody, Op::Put(large.clone())));
+    let poll = |write: &mut _| futures::FutureExt::now_or_never(tokio::task::unconstrained(write));
+    let mut pending = Vec::from_iter((0..256).map(|_| write()));
+    assert!(pending.iter_mut().all(|write| poll(write).is_none()));
+    assert!(matches!(
+        poll(&mut write()),
+        Some(Err(ApiError::RequestTooManyRequests))
+    ));
+    pending.pop();
+    assert!(poll(&mut write()).is_none());
+}

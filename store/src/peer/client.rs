@@ -267,7 +267,7 @@ fn gather(
     let mut next = Some(first);
     while let Some(outgoing) = next {
         match outgoing {
-            Outgoing::Raft(message) => {
+            Outgoing::Raft(message, _room) => {
                 let encoded = keelson_store_raft::encode(message.as_ref());
                 bytes += encoded.len();
                 frame.raft.push(Bytes::from(encoded));

@@ -21,11 +21,11 @@ use keelson_store_mvcc::ApiError;
 use keelson_store_mvcc::hash::KvHash;
 use keelson_store_raft::{Message, Node};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::api::{Leader, Result as ApiResult};
-use crate::limits::PEER_QUEUE_MESSAGES_MAX;
+use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 use crate::member::{Input, Shared, Transport};
 
 use arrival::Arrivals;
@@ -48,7 +48,8 @@ pub struct Identity {
 
 /// What goes to a peer.
 enum Outgoing {
-    Raft(Box<Message>),
+    /// With its share of `Link::room`.
+    Raft(Box<Message>, OwnedSemaphorePermit),
     Ask(frame::Ask, oneshot::Sender<frame::Told>),
 }
 
@@ -79,6 +80,8 @@ struct Inner {
 struct Link {
     urls: Vec<String>,
     queue: mpsc::Sender<Outgoing>,
+    /// One permit for each byte of entries that the queue may still take.
+    room: Arc<Semaphore>,
     /// The snapshot that is being sent.
     snapshot: Option<AbortHandle>,
 }
@@ -159,6 +162,7 @@ impl Peers {
                 Link {
                     urls: member.peer_ur_ls.clone(),
                     queue,
+                    room: Arc::new(Semaphore::new(PEER_QUEUE_BYTES_MAX)),
                     snapshot: None,
                 },
             );
@@ -274,7 +278,16 @@ impl Transport for Peers {
                 }
                 continue;
             }
-            if link.queue.try_send(Outgoing::Raft(Box::new(message))).is_err() {
+            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+            let room = link
+                .room
+                .clone()
+                .try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+            if !room.is_ok_and(|room| {
+                link.queue
+                    .try_send(Outgoing::Raft(Box::new(message), room))
+                    .is_ok()
+            }) {
                 self.inner.shared.metrics.sent_failures_to(to).inc();
                 let _ = self.inner.inputs.send(Input::Unreachable(to));
             }

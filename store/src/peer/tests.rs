@@ -179,6 +179,26 @@ async fn bounds_the_peer_queue_and_reports_drops_to_raft() {
     assert!(matches!(asked, Err(ApiError::Unhealthy)), "{asked:?}");
 }
 
+#[tokio::test]
+async fn bounds_the_bytes_of_the_peer_queue() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let end = End::new(1, &[member(2, &silent.local_addr().unwrap().to_string())]);
+    let message = |bytes| {
+        let entry = keelson_store_raft::Entry {
+            data: vec![0; bytes],
+            ..Default::default()
+        };
+        Message {
+            to: 2,
+            entries: vec![entry],
+            ..Default::default()
+        }
+    };
+    end.peers.send(Vec::from_iter((0..258).map(|_| message(1 << 20))));
+    end.peers.send(vec![message(0)]);
+    assert_eq!(end.shared.metrics.sent_failures_to(2).get(), 2);
+}
+
 /// The answer to a keep-alive waits for a message that comes after it.
 #[tokio::test]
 async fn peer_requests_are_bounded_and_do_not_delay_messages() {
