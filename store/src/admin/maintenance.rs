@@ -15,6 +15,9 @@ use super::Error;
 use super::endpoints::{Endpoints, within};
 use crate::service::maintenance::COMPRESSION_TARGET;
 
+/// The default `--command-timeout` of the subcommands whose work grows with the store.
+const WHOLE_STORE_TIMEOUT: &str = "5m";
+
 /// A maintenance subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Maintenance {
@@ -35,8 +38,10 @@ pub(crate) enum Maintenance {
     },
     /// Has each endpoint release compacted records for reuse, and prints its size. Files do not shrink.
     #[command(alias = "defrag")]
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(WHOLE_STORE_TIMEOUT)))]
     Defragment(Endpoints),
     /// Prints each endpoint's hash of all keys, to find a member that differs.
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(WHOLE_STORE_TIMEOUT)))]
     Hash {
         /// The revision to hash. Defaults to each endpoint's current one.
         #[arg(long, default_value_t = 0, hide_default_value = true)]
@@ -189,4 +194,31 @@ async fn hash(channel: Channel, revision: i64) -> Result<Value, Status> {
         .await?
         .into_inner();
     Ok(json!({"hash": hash.hash, "revision": hash.hash_revision, "compacted": hash.compact_revision}))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn waits_longer_for_work_on_the_whole_store() {
+        for (line, expected_s) in [
+            ("hash", 300),
+            ("defrag", 300),
+            ("hash --command-timeout=1s", 1),
+            ("alarm list", 5),
+        ] {
+            let command = Maintenance::augment_subcommands(Command::new("kube-store").no_binary_name(true));
+            let matches = command.try_get_matches_from(line.split(' ')).unwrap();
+            let (Maintenance::Hash { endpoints, .. }
+            | Maintenance::Defragment(endpoints)
+            | Maintenance::Alarm { endpoints, .. }) = Maintenance::from_arg_matches(&matches).unwrap()
+            else {
+                panic!("{line}");
+            };
+            assert_eq!(endpoints.command_timeout.as_secs(), expected_s, "{line}");
+        }
+    }
 }
