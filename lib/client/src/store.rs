@@ -60,7 +60,7 @@ impl fmt::Display for Key {
 pub enum Event<K> {
     /// Was not there before.
     Added(Arc<K>),
-    /// Changed. After a reconnect `old` and `new` may be different objects (uid) of the same name.
+    /// Changed. In a subscription, which merges events, `old` and `new` may be different objects (uid) of one name.
     Modified {
         /// Before.
         old: Arc<K>,
@@ -251,17 +251,24 @@ impl Store {
             .insert(key, unchanged.cloned().unwrap_or(object));
     }
 
-    /// Ends a list: what differs from before, deletions first.
+    /// Ends a list: what differs from before, deletions first and additions last. An object that another of its name
+    /// has replaced is deleted, as the watch would have shown it.
     pub(crate) fn list_done(&mut self) -> Vec<Change> {
         let fresh = self.listing.take().unwrap_or_default();
         let gone: Vec<Cached> = self
             .objects
             .iter()
-            .filter(|(key, _)| !fresh.contains_key(key.as_ref()))
+            .filter(|(key, old)| {
+                fresh
+                    .get(key.as_ref())
+                    .is_none_or(|new| new.metadata().uid != old.metadata().uid)
+            })
             .map(|(_, object)| object.clone())
             .collect();
         let mut events: Vec<Change> = gone.into_iter().filter_map(|o| self.delete(o)).collect();
         events.extend(fresh.into_values().filter_map(|object| self.apply(object)));
+        // A change may free what a new object needs, such as a finished pod's room on its node.
+        events.sort_by_key(|event| matches!(event, Change::Added(_)));
         events
     }
 }
@@ -327,13 +334,16 @@ mod tests {
     #[test]
     fn a_list_yields_only_differences() {
         let mut store = Store::default();
-        for name in ["gone", "kept", "changed"] {
+        for name in ["gone", "kept", "changed", "replaced"] {
             store.apply(pod(name, "1", "n"));
         }
         store.list_start();
-        for (name, version) in [("kept", "1"), ("changed", "2"), ("new", "3")] {
+        for (name, version) in [("kept", "1"), ("changed", "2"), ("added", "3")] {
             store.list_item(pod(name, version, "n"));
         }
+        let mut successor = pod("replaced", "4", "n");
+        Arc::make_mut(&mut successor).metadata.uid = Some("other".into());
+        store.list_item(successor);
         let seen: Vec<String> = store
             .list_done()
             .iter()
@@ -347,7 +357,7 @@ mod tests {
                 }
             })
             .collect();
-        assert_eq!(seen, ["-gone", "~changed", "+new"]);
+        assert_eq!(seen, ["-gone", "-replaced", "~changed", "+added", "+replaced"]);
     }
 
     #[test]
