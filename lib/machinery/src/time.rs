@@ -1,12 +1,14 @@
 //! Times and durations as Kubernetes writes them; no clock is read here.
 
 mod rfc3339;
+mod wide;
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
 pub use rfc3339::TimeError;
+pub use wide::WideTime;
 
 /// Why a duration cannot be read. The texts are Go's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,17 +33,18 @@ pub fn format_micro(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
-/// Reads an RFC 3339 time of any offset and precision.
+/// Reads an RFC 3339 time of any offset and precision. One that is too late for jiff becomes [`Timestamp::MAX`].
 ///
 /// # Errors
 /// Go's text: `parsing time "x" as "2006-01-02T15:04:05Z07:00": cannot parse ...`.
 pub fn parse(text: &str) -> Result<Timestamp, String> {
-    rfc3339::parse(text, false).map_err(|error| error.to_string())
+    let time = WideTime::parse(text).map_err(|error| error.to_string())?;
+    Ok(time.nearest())
 }
 
-/// Reads a `metav1.MicroTime`, which has exactly six fractional digits.
+/// As [`parse`] for a `metav1.MicroTime`, which has exactly six fractional digits.
 pub fn parse_micro(text: &str) -> Result<Timestamp, TimeError> {
-    rfc3339::parse(text, true)
+    WideTime::parse_micro(text).map(WideTime::nearest)
 }
 
 /// kubectl's AGE form of a span in seconds: `45s`, `5m3s`, `3d4h`, `2y10d`.

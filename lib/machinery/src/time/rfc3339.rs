@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use jiff::Timestamp;
-use jiff::civil::Date;
-use jiff::tz::Offset;
+use jiff::civil::{self, Date};
+
+use super::WideTime;
 
 /// Why a time cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +23,7 @@ pub enum TimeError {
 }
 
 /// With `micro`, the seconds must have exactly six fractional digits.
-pub(super) fn parse(text: &str, micro: bool) -> Result<Timestamp, TimeError> {
+pub(super) fn parse(text: &str, micro: bool) -> Result<WideTime, TimeError> {
     let mut reader = Reader {
         text,
         rest: text,
@@ -36,7 +36,7 @@ pub(super) fn parse(text: &str, micro: bool) -> Result<Timestamp, TimeError> {
     let minute = reader.number(":", "04", "minute", 0..=59)?;
     let second = reader.number(":", "05", "second", 0..=59)?;
     let nanosecond = reader.fraction()?;
-    let offset = reader.offset()?;
+    let offset_s = reader.offset()?;
     if !reader.rest.is_empty() {
         return Err(TimeError::Trailing {
             text: text.to_owned(),
@@ -44,10 +44,12 @@ pub(super) fn parse(text: &str, micro: bool) -> Result<Timestamp, TimeError> {
         });
     }
     let date = Date::new(year as i16, month as i8, day as i8).map_err(|_| reader.out_of_range("day"))?;
-    let local = date.at(hour as i8, minute as i8, second as i8, nanosecond);
-    offset
-        .to_timestamp(local)
-        .map_err(|_| reader.out_of_range("year"))
+    let midnight_s = date.duration_since(civil::date(1970, 1, 1)).as_secs();
+    let since_midnight_s = (hour * 60 + minute) * 60 + second - offset_s;
+    Ok(WideTime::new(
+        midnight_s + i64::from(since_midnight_s),
+        nanosecond,
+    ))
 }
 
 struct Reader<'a> {
@@ -95,10 +97,11 @@ impl Reader<'_> {
         Ok(padded.fold(0, |value, digit| value * 10 + i32::from(digit - b'0')))
     }
 
-    fn offset(&mut self) -> Result<Offset, TimeError> {
+    /// In seconds east of UTC.
+    fn offset(&mut self) -> Result<i32, TimeError> {
         if let Some(rest) = self.rest.strip_prefix('Z') {
             self.rest = rest;
-            return Ok(Offset::UTC);
+            return Ok(0);
         }
         let sign = match self.rest.as_bytes() {
             [
@@ -115,8 +118,7 @@ impl Reader<'_> {
         self.rest = &self.rest[1..];
         let hours = self.number("", "07", "time zone offset hour", 0..=24)?;
         let minutes = self.number(":", "00", "time zone offset minute", 0..=60)?;
-        let seconds = (hours * 60 + minutes) * if sign == b'-' { -60 } else { 60 };
-        Offset::from_seconds(seconds).map_err(|_| self.out_of_range("time zone offset hour"))
+        Ok((hours * 60 + minutes) * if sign == b'-' { -60 } else { 60 })
     }
 
     fn expected(&self, expected: &'static str) -> TimeError {

@@ -34,7 +34,7 @@ fn within(path: &[u64], content: &[u8]) -> Vec<u8> {
 
 fn from_message(kind: (&str, &str), message: &[u8]) -> Result<Value, Status> {
     let framed = protobuf::frame(kind.0, kind.1, message);
-    body(&framed, Encoding::Protobuf, def_of(kind), Strictness::Warn, None).map(|decoded| decoded.value)
+    Ok(body(&framed, Encoding::Protobuf, def_of(kind), Strictness::Warn, None)?.value)
 }
 
 /// A frame of `kind` that holds another in the bytes field at `path`, 2,000 times over.
@@ -178,18 +178,18 @@ fn int_or_string_of_an_unknown_type_is_refused() {
 }
 
 #[test]
-fn times_before_year_zero_are_refused_in_every_encoding() {
+fn years_0_to_9999_are_accepted_in_every_encoding() {
     let kind = ("v1", "Event");
     for (field, number, fraction) in [("firstTimestamp", 6, ""), ("eventTime", 10, ".000000")] {
-        for (offset, seconds, stored) in [
-            (
-                "Z",
-                -62_167_219_200,
-                Some(format!("0000-01-01T00:00:00{fraction}Z")),
-            ),
-            ("+14:00", -62_167_269_600, None),
+        for (local, offset, seconds) in [
+            ("0000-01-01T00:00:00", "Z", -62_167_219_200),
+            ("0000-01-01T00:00:00", "+14:00", -62_167_269_600),
+            ("9999-12-31T23:59:59", "Z", 253_402_300_799),
+            ("9999-12-31T23:59:59", "-00:01", 253_402_300_859),
         ] {
-            let text = json!({field: format!("0000-01-01T00:00:00{fraction}{offset}")}).to_string();
+            let sent = format!("{local}{fraction}{offset}");
+            let text = json!({field: sent}).to_string();
+            let stored = (offset == "Z").then_some(sent);
             let decoded = [
                 json(text.as_bytes(), def_of(kind), Strictness::Warn).map(|decoded| decoded.value),
                 yaml(text.as_bytes(), def_of(kind), Strictness::Warn).map(|decoded| decoded.value),
@@ -302,4 +302,44 @@ fn stored_time_before_year_zero_is_read_and_encoded() {
     );
     assert_eq!(sent_back.unwrap().value, event);
     assert!(normalize_stored(&mut json!({"count": "1"}), def_of(("v1", "Event"))).is_err());
+}
+
+#[test]
+fn stored_time_of_any_year_is_read_and_encoded_unchanged() {
+    let def = def_of(("v1", "Event"));
+    for seconds in [
+        i64::MIN,
+        -400_000_000_000,
+        253_402_300_799,
+        253_402_300_800,
+        i64::MAX,
+    ] {
+        let time = |nanos| [integer(1, seconds), integer(2, nanos)].concat();
+        let fields = [within(&[6], &time(0)), within(&[10], &time(999_999_000))];
+        let mut event = protobuf::decode_as(&fields.concat(), def).unwrap();
+        normalize_stored(&mut event, def).unwrap();
+        let encoded = protobuf::encode_as(&event, def).unwrap();
+        for field in fields {
+            assert!(encoded.windows(field.len()).any(|part| part == field), "{event}");
+        }
+        assert!(fit_update(&mut event.clone(), Some(&event), def).is_ok());
+    }
+}
+
+#[test]
+fn integers_have_gos_range() {
+    let lease = |text: &str| {
+        let text = format!(r#"{{"spec":{{"leaseTransitions":{text}}}}}"#);
+        let decoded = json(
+            text.as_bytes(),
+            def_of(("coordination.k8s.io/v1", "Lease")),
+            Strictness::Warn,
+        );
+        decoded.ok()?.value["spec"]["leaseTransitions"].as_i64()
+    };
+    assert_eq!(
+        ["-0", "-2147483648", "2147483647"].map(lease),
+        [0, i32::MIN, i32::MAX].map(|n| Some(n.into()))
+    );
+    assert_eq!(["0.0", "1e0", "2147483648", "-2147483649"].map(lease), [None; 4]);
 }

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keelson_machinery::time::TimeError;
+use keelson_machinery::time::{TimeError, WideTime};
 use keelson_machinery::{Quantity, time};
 use serde_json::{Map, Value};
 
@@ -10,8 +10,6 @@ use super::invalid::Allowed;
 use super::{DEPTH_MAX, STRICT_ERRORS_MAX};
 use crate::types::{FieldDef, Shape, TypeDef};
 
-/// The first second of year 0. An earlier time has no RFC 3339 form in UTC, so no client could read it.
-const TIME_S_MIN: i64 = -62_167_219_200;
 /// Go's clients work through every digit of a huge quantity, including those that its exponent stands for, and can hang on it.
 const QUANTITY_DIGITS_MAX: usize = 1_024;
 
@@ -284,6 +282,13 @@ fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
         {
             Ok(())
         }
+        // serde_json reads `-0` as a float.
+        (Shape::Int32 | Shape::Int64, Value::Number(number))
+            if number.as_f64().is_some_and(is_minus_zero) =>
+        {
+            *value = 0.into();
+            Ok(())
+        }
         (Shape::Int32 | Shape::Int64, Value::Number(_)) => {
             let mut wrong = Wrong::of(value, shape);
             if let Wrong::Type { found, .. } = &mut wrong {
@@ -315,22 +320,23 @@ fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
     }
 }
 
+fn is_minus_zero(float: f64) -> bool {
+    float == 0.0 && float.is_sign_negative()
+}
+
 /// The stored form of a quantity, time or duration.
 fn canonical_text(text: &str, shape: &Shape) -> Result<String, Wrong> {
-    let in_range = |at: jiff::Timestamp| {
-        let is_writable = at.as_duration() >= jiff::SignedDuration::from_secs(TIME_S_MIN);
-        is_writable.then_some(at).ok_or_else(|| {
-            let (text, part) = (text.to_owned(), "year");
-            TimeError::Range { text, part }.to_string()
-        })
+    let time = |parsed: Result<WideTime, TimeError>| match parsed {
+        Ok(time) if time.is_rfc3339() => Ok(time),
+        Ok(_) => Err(format!(
+            "parsing time {text:?}: year out of range; the limits are 0 and 9999 in UTC"
+        )),
+        Err(error) => Err(error.to_string()),
     };
     let canonical = match shape {
         Shape::Quantity => return canonical_quantity(text),
-        Shape::Time => time::parse(text).and_then(in_range).map(time::format_rfc3339),
-        Shape::MicroTime => time::parse_micro(text)
-            .map_err(|error| error.to_string())
-            .and_then(in_range)
-            .map(time::format_micro),
+        Shape::Time => time(WideTime::parse(text)).map(WideTime::format),
+        Shape::MicroTime => time(WideTime::parse_micro(text)).map(WideTime::format_micro),
         _ => time::parse_duration(text).map(time::format_duration),
     };
     canonical.map_err(Wrong::Own)

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Timestamp;
+use keelson_machinery::time::WideTime;
 use keelson_machinery::{Quantity, time};
 use serde_json::{Map, Value};
 
@@ -152,7 +152,7 @@ fn put_special(
         (Shape::Quantity, Value::Number(number)) => wire::put_bytes(out, 1, number.to_string().as_bytes()),
         (Shape::Time | Shape::MicroTime | Shape::Any, Value::Null) => {}
         (Shape::Time | Shape::MicroTime, Value::String(text)) => {
-            let at = time::parse(text).or_else(|why| before_year_zero(text).ok_or(why));
+            let at = WideTime::parse(text).or_else(|why| WideTime::parse_any_year(text).ok_or(why));
             put_time(out, shape, at.map_err(|why| Error::value(field, why))?);
         }
         (Shape::Duration, Value::Null) => wire::put_int(out, 1, 0),
@@ -213,24 +213,12 @@ fn put_schema(
     }
 }
 
-/// A stored time such as `-001-12-31T10:00:00Z`. Upstream and releases up to 0.5.0 accepted it, and protobuf can hold it.
-fn before_year_zero(text: &str) -> Option<Timestamp> {
-    let (year, rest) = text.strip_prefix('-')?.split_once('-')?;
-    format!("-{year:0>6}-{rest}").parse().ok()
-}
-
-fn put_time(out: &mut Writer<'_>, shape: &Shape, at: Timestamp) {
+fn put_time(out: &mut Writer<'_>, shape: &Shape, at: WideTime) {
     let nanos = match shape {
-        Shape::MicroTime => at.subsec_nanosecond() / 1000 * 1000,
+        Shape::MicroTime => at.nanos() / 1000 * 1000,
         _ => 0,
     };
-    // jiff's parts share a sign; protobuf's nanoseconds count forward.
-    let (seconds, nanos) = if nanos < 0 {
-        (at.as_second() - 1, nanos + 1_000_000_000)
-    } else {
-        (at.as_second(), nanos)
-    };
-    wire::put_int(out, 1, seconds);
+    wire::put_int(out, 1, at.seconds());
     wire::put_int(out, 2, i64::from(nanos));
 }
 

@@ -4,7 +4,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::{SignedDuration, Timestamp};
+use keelson_machinery::time::WideTime;
 use keelson_machinery::{Quantity, time};
 use serde::de::IgnoredAny;
 use serde_json::{Map, Number, Value};
@@ -177,14 +177,9 @@ fn read_time(shape: &Shape, message: &[u8], field: &str) -> Result<Value, Error>
         }
         Ok(())
     })?;
-    let invalid = |why: jiff::Error| Error::value(field, why);
-    let at = Timestamp::from_second(seconds).map_err(invalid)?;
     Ok(match shape {
-        Shape::MicroTime => {
-            let fraction = SignedDuration::from_micros((nanos / 1000).into());
-            time::format_micro(at.checked_add(fraction).map_err(invalid)?).into()
-        }
-        _ => time::format_rfc3339(at).into(),
+        Shape::MicroTime => WideTime::new(seconds, nanos / 1000 * 1000).format_micro().into(),
+        _ => WideTime::new(seconds, 0).format().into(),
     })
 }
 
