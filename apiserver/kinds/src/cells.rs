@@ -92,7 +92,7 @@ pub fn age(obj: &Value, now: Timestamp) -> Value {
 
 /// Time since an RFC 3339 text, `<unknown>` where there is none.
 pub fn since(timestamp: &Value, now: Timestamp) -> String {
-    match timestamp.as_str().and_then(|text| text.parse::<Timestamp>().ok()) {
+    match timestamp.as_str().and_then(|text| time::parse(text).ok()) {
         Some(then) => time::human_duration(now.as_second() - then.as_second()),
         None => "<unknown>".to_owned(),
     }

@@ -102,7 +102,7 @@ fn value(secret: &Secret, key: &str) -> Option<String> {
 /// When a token expires; `None` when it does not, `Some(past)` when its date cannot be read.
 fn expires_s(secret: &Secret) -> Option<i64> {
     let text = value(secret, "expiration").filter(|text| !text.is_empty())?;
-    Some(text.parse::<Timestamp>().map_or(i64::MIN, |t| t.as_second()))
+    Some(keelson_machinery::time::parse(&text).map_or(i64::MIN, |t| t.as_second()))
 }
 
 /// The ID and secret of a token that is well-formed, not expired, and enabled for signing.

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 pub use keelson_identity::authn::bootstrap_token::split_token;
-use keelson_machinery::{GroupResource, ObjectReader};
+use keelson_machinery::{GroupResource, ObjectReader, time};
 use serde_json::Value;
 
 use super::AuthError;
@@ -74,9 +74,7 @@ pub(crate) fn same(one: &[u8], other: &[u8]) -> bool {
 fn expired(expiration: Option<&str>, now: Timestamp) -> bool {
     match expiration {
         None | Some("") => false,
-        Some(text) => text
-            .parse::<Timestamp>()
-            .map_or(true, |expiration| now > expiration),
+        Some(text) => time::parse(text).map_or(true, |expiration| now > expiration),
     }
 }
 
@@ -104,6 +102,11 @@ mod tests {
     use super::*;
     use keelson_testkit::Objects;
     use serde_json::json;
+
+    #[test]
+    fn token_that_ends_with_the_year_9999_has_not_expired() {
+        assert!(!expired(Some("9999-12-31T23:59:59Z"), Timestamp::UNIX_EPOCH));
+    }
 
     fn secret(change: impl FnOnce(&mut Value)) -> Value {
         let mut secret = json!({

@@ -189,11 +189,7 @@ fn completions(obj: &Value) -> String {
 }
 
 fn duration(status: &Value, now: Timestamp) -> String {
-    let at = |key: &str| {
-        status[key]
-            .as_str()
-            .and_then(|text| text.parse::<Timestamp>().ok())
-    };
+    let at = |key: &str| status[key].as_str().and_then(|text| time::parse(text).ok());
     let Some(start) = at("startTime") else {
         return String::new();
     };

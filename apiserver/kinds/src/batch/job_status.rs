@@ -2,7 +2,7 @@
 //!
 //! A rule applies only if the update changes the fields it covers, since a spec change can invalidate the others.
 
-use jiff::Timestamp;
+use keelson_machinery::time::WideTime;
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::indexes;
@@ -102,7 +102,7 @@ fn outcome(e: &mut FieldErrors, update: &Update, status: &Cursor) {
             _ => {}
         }
     }
-    let at = |c: &Cursor| c.str().parse::<Timestamp>().ok();
+    let at = |c: &Cursor| WideTime::parse(c.str()).ok();
     if let (Some(started), Some(ended)) = (at(&start), at(&end))
         && ended < started
         && update.changes(&["startTime", "completionTime"])

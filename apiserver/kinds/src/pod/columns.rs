@@ -45,7 +45,7 @@ impl Summary {
         self.restarts += container["restartCount"].as_i64().unwrap_or(0);
         let finished = container["lastState"]["terminated"]["finishedAt"]
             .as_str()
-            .and_then(|text| text.parse::<Timestamp>().ok());
+            .and_then(|text| time::parse(text).ok());
         self.last_restart = self.last_restart.max(finished);
     }
 }

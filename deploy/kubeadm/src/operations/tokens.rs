@@ -131,7 +131,7 @@ fn row(token: &Stored, now: Timestamp) -> [String; 6] {
     let expires = token
         .expires
         .as_ref()
-        .and_then(|time| time.parse::<Timestamp>().ok());
+        .and_then(|time| keelson_machinery::time::parse(time).ok());
     let left = expires.map_or_else(
         || "<forever>".to_owned(),
         |time| short_duration(time.duration_since(now)),

@@ -16,6 +16,7 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateS
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_base::error::chain;
 use keelson_identity::user::{NODE_USER_PREFIX, NODES};
+use keelson_machinery::time::WideTime;
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
@@ -180,10 +181,10 @@ impl Life {
     fn of(cert: &CertificateDer<'_>) -> Option<Self> {
         let spread = *cert.last()?;
         let (_, cert) = X509Certificate::from_der(cert).ok()?;
-        let at = |t: x509_parser::time::ASN1Time| Timestamp::from_second(t.timestamp()).ok();
+        let at = |t: x509_parser::time::ASN1Time| WideTime::new(t.timestamp(), 0).nearest();
         Some(Self {
-            from: at(cert.validity().not_before)?,
-            until: at(cert.validity().not_after)?,
+            from: at(cert.validity().not_before),
+            until: at(cert.validity().not_after),
             spread,
         })
     }

@@ -11,6 +11,7 @@ use anyhow::Context;
 use jiff::Timestamp;
 use keelson_base::tls::{parse_key, render_key};
 use keelson_identity::certificates::renewal;
+use keelson_machinery::time::WideTime;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, RsaKeySize, SanType,
@@ -86,7 +87,8 @@ impl Validity {
         let (_, cert) = x509_parser::parse_x509_certificate(der.contents()).context("not a certificate")?;
         Ok(Self {
             start: Timestamp::from_second(cert.validity().not_before.timestamp())?,
-            end: Timestamp::from_second(cert.validity().not_after.timestamp())?,
+            // RFC 5280 writes "no expiry" as the last second of 9999.
+            end: WideTime::new(cert.validity().not_after.timestamp(), 0).nearest(),
         })
     }
 
