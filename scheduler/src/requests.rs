@@ -22,7 +22,10 @@ pub(crate) struct Objects<K> {
 type Built = Result<http::Request<Vec<u8>>, request::Error>;
 
 async fn send(client: &Client, request: Built) -> Result<String, Error> {
-    client.request_text(request.map_err(Error::BuildRequest)?).await
+    let mut request = request.map_err(Error::BuildRequest)?;
+    // Marked as `kube::Api` marks its requests, so that the connection replaces times that cannot be decoded.
+    request.extensions_mut().insert("object");
+    client.request_text(request).await
 }
 
 impl<K: Resource<DynamicType = ()> + Serialize + DeserializeOwned> Objects<K> {

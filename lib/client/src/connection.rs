@@ -25,6 +25,7 @@ use tower::{Service, ServiceBuilder};
 
 use crate::config::{certificate_files, with_current_certificate};
 pub use crate::config::{load_config, load_config_at};
+use crate::distant_times::{self, Mended};
 use crate::token_file::TokenFile;
 use crate::watch_epochs::Epochs;
 use crate::watch_spreading::{Placed, Slot, Watches};
@@ -238,9 +239,9 @@ impl Current {
 }
 
 impl Service<Request<Body>> for Transport {
-    type Response = Response<Placed>;
+    type Response = Response<Mended<Placed>>;
     type Error = HyperError;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Placed>, HyperError>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Mended<Placed>>, HyperError>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), HyperError>> {
         Poll::Ready(Ok(()))
@@ -250,7 +251,7 @@ impl Service<Request<Body>> for Transport {
         let shared = self.shared.clone();
         let watch = shared.epochs.lock().prepare(&mut request);
         let ((pool, slot), start) = (self.pool(&request), Instant::now());
-        let method = request.method().clone();
+        let (method, is_typed) = (request.method().clone(), distant_times::is_typed(&request));
         let host = request.uri().authority().map(|host| host.as_str().to_owned());
         Box::pin(async move {
             let answer = pool.request(request).await;
@@ -259,7 +260,10 @@ impl Service<Request<Body>> for Transport {
             }
             let code = answer.as_ref().ok().map(|answer| answer.status().as_u16());
             metrics::answered(&method, &host.unwrap_or_default(), code, start.elapsed());
-            Ok(answer?.map(|body| Placed::new(body, slot)))
+            Ok(Mended::response(
+                answer?.map(|body| Placed::new(body, slot)),
+                is_typed,
+            ))
         })
     }
 }

@@ -14,6 +14,7 @@ mod config;
 pub mod connection;
 pub mod correlator;
 mod decoding_thread;
+mod distant_times;
 pub mod election;
 pub mod events;
 pub mod informer;

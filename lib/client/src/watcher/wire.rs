@@ -10,6 +10,7 @@ use serde::de::{Error as _, IgnoredAny};
 use serde_json::{Error, Value, json};
 
 use super::AnyObject;
+use crate::distant_times;
 use crate::set_aside::Undecodable;
 
 /// Go's zero time, which the API writes as null.
@@ -80,10 +81,10 @@ pub(super) fn line(text: &str, decode: Decode) -> Result<Line, Error> {
 /// The next object, or an [`Undecodable`] in its place. It is an error only if the object has no name.
 fn object(text: &mut &str, decode: Decode) -> Result<Box<dyn AnyObject>, Error> {
     decode(text).or_else(|error| {
-        // The API server accepts conditions without a time in some kinds, such as Service, but k8s-openapi does not.
         let mut rest = *text;
         let mended = decode_next(&mut rest).and_then(|mut object: Value| {
             add_condition_times(&mut object);
+            distant_times::replace(&mut object);
             decode(&mut object.to_string().as_str())
         });
         if mended.is_ok() {
@@ -137,6 +138,7 @@ impl From<Identity> for ObjectMeta {
     }
 }
 
+/// The API server accepts conditions without a time in some kinds, such as Service, but k8s-openapi does not.
 fn add_condition_times(object: &mut Value) {
     let conditions = object
         .pointer_mut("/status/conditions")
@@ -289,6 +291,28 @@ mod tests {
         for decoded in items.into_iter().map(|item| json!(downcast::<Service>(item))) {
             let times = [0, 1, 2].map(|index| &decoded["status"]["conditions"][index]["lastTransitionTime"]);
             assert_eq!(times, [ZERO_TIME, ZERO_TIME, "2026-01-02T03:04:05Z"]);
+        }
+    }
+
+    #[test]
+    fn distant_times_do_not_set_an_object_aside() {
+        let service = json!({"metadata": {"name": "a", "managedFields": [{"time": "9999-12-31T23:59:59Z"}]},
+            "status": {"conditions": [{"lastTransitionTime": "-0001-12-31T10:00:00Z"}]}});
+        let listed = page(&json!({"items": [service]}).to_string(), SERVICE).unwrap();
+        let event = json!({"type": "MODIFIED", "object": service}).to_string();
+        let Ok(Line::Applied(watched)) = line(&event, SERVICE) else {
+            panic!("not a change");
+        };
+        for object in listed.items.into_iter().chain([watched]) {
+            let decoded = json!(downcast::<Service>(object));
+            assert_eq!(
+                decoded["metadata"]["managedFields"][0]["time"],
+                "9999-12-30T22:00:00Z"
+            );
+            assert_eq!(
+                decoded["status"]["conditions"][0]["lastTransitionTime"],
+                "0000-01-01T00:00:00Z"
+            );
         }
     }
 
