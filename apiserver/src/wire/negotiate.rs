@@ -70,13 +70,6 @@ impl Form {
         gzip: false,
     };
 
-    pub(crate) fn in_json(self) -> Self {
-        Self {
-            encoding: Encoding::Json,
-            ..self
-        }
-    }
-
     /// The form asked for by the headers.
     ///
     /// # Errors

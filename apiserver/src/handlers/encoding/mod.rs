@@ -12,8 +12,10 @@ pub mod table;
 pub mod watch;
 
 use jiff::Timestamp;
+use keelson_machinery::Status;
 
 pub use crate::cache::{message, row};
+use crate::wire::negotiate::{Encoding, Form};
 
 /// How much of the object a table's row carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,4 +31,17 @@ pub struct View {
     pub include: IncludeObject,
     /// Ages are counted to here.
     pub now: Timestamp,
+}
+
+/// The form for the answer to a write that has succeeded, after encoding it in `form` has failed with `error`.
+///
+/// Only protobuf refuses stored values, and JSON holds them all. A failure in another encoding stays an error.
+pub(crate) fn fallback(form: Form, error: Status) -> Result<Form, Status> {
+    match form.encoding {
+        Encoding::Protobuf => Ok(Form {
+            encoding: Encoding::Json,
+            ..form
+        }),
+        Encoding::Json | Encoding::Yaml => Err(error),
+    }
 }

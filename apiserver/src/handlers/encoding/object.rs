@@ -6,7 +6,7 @@ use keelson_machinery::{Status, Value};
 use keelson_schema::{json, types, yaml};
 
 use super::protobuf::{Frame, Raw};
-use super::{View, metadata, protobuf, table};
+use super::{View, fallback, metadata, protobuf, table};
 use crate::cache::Entry;
 use crate::registry::Served;
 use crate::wire::Rope;
@@ -91,7 +91,7 @@ pub fn respond(
     respond_json(code, json, form)
 }
 
-/// As [`respond`] after a write. That has succeeded, so an object with a value that protobuf cannot hold is sent as JSON.
+/// As [`respond`] after a write, with the [`fallback`].
 pub(crate) fn respond_written(
     code: StatusCode,
     served: &Served,
@@ -99,7 +99,8 @@ pub(crate) fn respond_written(
     form: Form,
     view: View,
 ) -> Result<Response, Status> {
-    respond(code, served, cached, form, view).or_else(|_| respond(code, served, cached, form.in_json(), view))
+    respond(code, served, cached, form, view)
+        .or_else(|error| respond(code, served, cached, fallback(form, error)?, view))
 }
 
 /// The answer that carries an object of no stored resource: reviews, discovery, `Status`.

@@ -57,8 +57,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         )
     };
     match respond(target.form).await {
-        // The objects are deleted, also if protobuf cannot hold one of their values.
-        Err(_) => Box::pin(respond(target.form.in_json())).await,
+        Err(error) => Box::pin(respond(encoding::fallback(target.form, error)?)).await,
         response => response,
     }
 }
