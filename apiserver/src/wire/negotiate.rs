@@ -4,6 +4,7 @@ use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, USER_AGENT};
 use keelson_base::headers::accept_clauses;
 use keelson_machinery::Status;
+pub use keelson_schema::decode::Encoding;
 
 use super::query::Query;
 
@@ -16,30 +17,12 @@ pub const ACCEPTED_WATCH: &str = "application/json;stream=watch, application/yam
 const ACCEPTED_TABLE_WATCH: &str =
     "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
-/// An encoding of objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
-    Json,
-    Yaml,
-    Protobuf,
-}
-
-impl Encoding {
-    pub fn content_type(self) -> &'static str {
-        match self {
-            Self::Json => "application/json",
-            Self::Yaml => "application/yaml",
-            Self::Protobuf => "application/vnd.kubernetes.protobuf",
-        }
-    }
-
-    fn of(media_type: &str) -> Option<Self> {
-        match media_type {
-            "application/json" | "*/*" | "application/*" => Some(Self::Json),
-            "application/yaml" => Some(Self::Yaml),
-            "application/vnd.kubernetes.protobuf" => Some(Self::Protobuf),
-            _ => None,
-        }
+fn encoding_of(media_type: &str) -> Option<Encoding> {
+    match media_type {
+        "application/json" | "*/*" | "application/*" => Some(Encoding::Json),
+        "application/yaml" => Some(Encoding::Yaml),
+        "application/vnd.kubernetes.protobuf" => Some(Encoding::Protobuf),
+        _ => None,
     }
 }
 
@@ -173,7 +156,7 @@ fn accept(headers: &HeaderMap) -> String {
 
 fn accepted(clause: &str, watch: bool) -> Option<(Encoding, Shape)> {
     let mut parts = clause.split(';').map(str::trim);
-    let encoding = Encoding::of(&parts.next()?.to_ascii_lowercase())?;
+    let encoding = encoding_of(&parts.next()?.to_ascii_lowercase())?;
     let (mut kind, mut version, mut group, mut stream) = ("", "", "", "");
     for parameter in parts {
         match parameter.split_once('=') {
@@ -235,7 +218,7 @@ pub fn body_encoding(headers: &HeaderMap) -> Result<Encoding, Status> {
         .next()
         .unwrap_or_default()
         .trim();
-    match Encoding::of(&media_type.to_ascii_lowercase()) {
+    match encoding_of(&media_type.to_ascii_lowercase()) {
         Some(encoding) if !media_type.contains('*') => Ok(encoding),
         _ if media_type.is_empty() => Ok(Encoding::Json),
         _ => Err(Status::unsupported_media_type(ACCEPTED)),

@@ -42,13 +42,41 @@ impl Strictness {
     }
 }
 
-/// The encoding of a request body.
+/// An encoding of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Encoding {
     Json,
     Yaml,
     Protobuf,
+}
+
+impl Encoding {
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Self::Json => "application/json",
+            Self::Yaml => "application/yaml",
+            Self::Protobuf => "application/vnd.kubernetes.protobuf",
+        }
+    }
+}
+
+/// Why a request body is refused.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// A value does not fit its field. The stored object may excuse it.
+    #[error(transparent)]
+    Misfit(Status),
+    /// The body cannot be parsed, or has unknown or duplicate fields.
+    #[error(transparent)]
+    Malformed(#[from] Status),
+}
+
+impl From<BodyError> for Status {
+    fn from(error: BodyError) -> Self {
+        let (BodyError::Misfit(status) | BodyError::Malformed(status)) = error;
+        status
+    }
 }
 
 /// Why a value does not fit its definition. The text is Go's.
@@ -82,7 +110,7 @@ pub fn body(
     def: &TypeDef,
     strictness: Strictness,
     stored: Option<&Value>,
-) -> Result<Decoded, Status> {
+) -> Result<Decoded, BodyError> {
     match encoding {
         Encoding::Json => from_json(bytes, def, strictness, stored.into()),
         Encoding::Yaml => from_yaml(bytes, def, strictness, stored.into()),
@@ -95,7 +123,7 @@ pub fn body(
 /// # Errors
 /// 400 with upstream's text: broken JSON, a value of the wrong type, or (strict) unknown and duplicate fields.
 pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    from_json(bytes, def, strictness, Allowed::None)
+    Ok(from_json(bytes, def, strictness, Allowed::None)?)
 }
 
 fn from_json(
@@ -103,7 +131,7 @@ fn from_json(
     def: &TypeDef,
     strictness: Strictness,
     allowed: Allowed<'_>,
-) -> Result<Decoded, Status> {
+) -> Result<Decoded, BodyError> {
     let syntax = |why| {
         unreadable(
             bytes,
@@ -117,18 +145,18 @@ fn from_json(
     }
     let (mut value, mut strict) = text::parse_struct(bytes, &[]).map_err(syntax)?;
     if !value.is_object() {
-        return Err(syntax(format!(
-            "json: cannot unmarshal {} into Go value of type {TYPE_META}",
-            walk::go_kind(&value)
-        )));
+        let found = walk::go_kind(&value);
+        let why = format!("json: cannot unmarshal {found} into Go value of type {TYPE_META}");
+        return Err(syntax(why).into());
     }
     let mut unknown = Vec::new();
-    walk::fit(&mut value, def, allowed, &mut unknown).map_err(|why| unhandled(&value, def, &why))?;
+    walk::fit(&mut value, def, allowed, &mut unknown)
+        .map_err(|why| BodyError::Misfit(unhandled(&value, def, &why)))?;
     if !unknown.is_empty() && strictness != Strictness::Ignore {
         // The value has lost the order of its keys.
         strict = text::parse_struct(bytes, &unknown).map_err(syntax)?.1;
     }
-    report(value, strict, def, strictness)
+    Ok(report(value, strict, def, strictness)?)
 }
 
 /// Decodes YAML text into an object of `def`, as kubectl's parser reads YAML 1.1.
@@ -136,7 +164,7 @@ fn from_json(
 /// # Errors
 /// As [`json`].
 pub fn yaml(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    from_yaml(bytes, def, strictness, Allowed::None)
+    Ok(from_yaml(bytes, def, strictness, Allowed::None)?)
 }
 
 fn from_yaml(
@@ -144,7 +172,7 @@ fn from_yaml(
     def: &TypeDef,
     strictness: Strictness,
     allowed: Allowed<'_>,
-) -> Result<Decoded, Status> {
+) -> Result<Decoded, BodyError> {
     let (parsed, mut duplicates) =
         crate::yaml::to_value_noting_duplicates(bytes).map_err(|why| unreadable(bytes, def, &why))?;
     if !duplicates.is_empty() {
@@ -157,7 +185,7 @@ fn from_yaml(
 }
 
 /// The result has the `kind` and `apiVersion` of the frame, which the caller compares with those that it expects.
-fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<Decoded, Status> {
+fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<Decoded, BodyError> {
     let (kind, raw) = protobuf::unframe(bytes).map_err(|error| Status::bad_request(error.to_string()))?;
     let def = types::of_kind(&kind)
         .filter(|named| named.has_kind)
@@ -166,7 +194,7 @@ fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<De
     let value = protobuf::decode_typed(raw, &kind, def).map_err(|error| refuse(&error.to_string()))?;
     // The messages and the JSON within them each have a limit, but only their sum says whether the result can be parsed.
     if is_deeper_than(&value, DEPTH_MAX - 1) {
-        return Err(refuse("exceeded max depth"));
+        return Err(refuse("exceeded max depth").into());
     }
     fitted(value, Vec::new(), def, Strictness::Ignore, allowed)
 }
@@ -207,7 +235,7 @@ pub fn complete(value: &mut Value, def: &TypeDef) {
 /// # Errors
 /// As [`json`].
 pub fn value(value: Value, def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    fitted(value, Vec::new(), def, strictness, Allowed::None)
+    Ok(fitted(value, Vec::new(), def, strictness, Allowed::None)?)
 }
 
 /// Fits a value that the server made to a definition, dropping what the definition does not know.
@@ -266,10 +294,11 @@ fn fitted(
     def: &TypeDef,
     strictness: Strictness,
     allowed: Allowed<'_>,
-) -> Result<Decoded, Status> {
+) -> Result<Decoded, BodyError> {
     let mut strict = duplicates;
-    walk::fit(&mut value, def, allowed, &mut strict).map_err(|why| unhandled(&value, def, &why))?;
-    report(value, strict, def, strictness)
+    walk::fit(&mut value, def, allowed, &mut strict)
+        .map_err(|why| BodyError::Misfit(unhandled(&value, def, &why)))?;
+    Ok(report(value, strict, def, strictness)?)
 }
 
 /// Turns strict errors into a rejection or warnings.

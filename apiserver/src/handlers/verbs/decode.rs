@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use keelson_machinery::{FieldErrors, GroupKind, GroupVersion, GroupVersionKind, Path, Status, Value, meta};
-use keelson_schema::decode::{self, Decoded, Strictness};
+use keelson_schema::decode::{self, BodyError, Decoded, Strictness};
 use keelson_schema::types::TypeDef;
 use keelson_schema::{protobuf, types};
 
@@ -116,9 +116,11 @@ pub(super) async fn replacement(api: &Api, context: &mut Context, target: &Targe
     let (gvk, def) = (&target.served.gvk, &*target.served.def);
     let sent = Sent::read(context, def).await?;
     let decoded = match sent.decode(def, None) {
-        Err(refusal) if def.custom.is_none() => Box::pin(sent.decode_over_stored(api, target))
-            .await?
-            .ok_or(refusal)?,
+        Err(BodyError::Misfit(refusal)) if def.custom.is_none() => {
+            Box::pin(sent.decode_over_stored(api, target))
+                .await?
+                .ok_or(refusal)?
+        }
         decoded => decoded?,
     };
     sent.accept(context, decoded, gvk, def)
@@ -127,7 +129,7 @@ pub(super) async fn replacement(api: &Api, context: &mut Context, target: &Targe
 /// A request's body, and how to decode it.
 struct Sent {
     bytes: Bytes,
-    encoding: decode::Encoding,
+    encoding: Encoding,
     strictness: Strictness,
 }
 
@@ -136,16 +138,11 @@ impl Sent {
         let encoding = body_encoding(&context.parts.headers)?;
         let strictness = strictness(context)?;
         let bytes = read_body(context).await?;
-        let encoding = match encoding {
-            Encoding::Protobuf if def.custom.is_some() => {
-                return Err(Status::unsupported_media_type(
-                    "application/json, application/yaml",
-                ));
-            }
-            Encoding::Protobuf => decode::Encoding::Protobuf,
-            Encoding::Json => decode::Encoding::Json,
-            Encoding::Yaml => decode::Encoding::Yaml,
-        };
+        if encoding == Encoding::Protobuf && def.custom.is_some() {
+            return Err(Status::unsupported_media_type(
+                "application/json, application/yaml",
+            ));
+        }
         Ok(Self {
             bytes,
             encoding,
@@ -153,7 +150,7 @@ impl Sent {
         })
     }
 
-    fn decode(&self, def: &TypeDef, stored: Option<&Value>) -> Result<Decoded, Status> {
+    fn decode(&self, def: &TypeDef, stored: Option<&Value>) -> Result<Decoded, BodyError> {
         decode::body(&self.bytes, self.encoding, def, self.strictness, stored)
     }
 

@@ -343,3 +343,27 @@ fn integers_have_gos_range() {
     );
     assert_eq!(["0.0", "1e0", "2147483648", "-2147483649"].map(lease), [None; 4]);
 }
+
+#[test]
+fn only_a_refused_value_may_be_excused_by_the_stored_object() {
+    for (text, is_misfit) in [
+        (r#"{"count": "1"}"#, true),
+        (r#"{"count": "#, false),
+        (r#"{"a": 1}"#, false),
+    ] {
+        for encoding in [Encoding::Json, Encoding::Yaml] {
+            let decoded = body(
+                text.as_bytes(),
+                encoding,
+                def_of(("v1", "Event")),
+                Strictness::Strict,
+                None,
+            );
+            assert_eq!(
+                matches!(decoded.unwrap_err(), BodyError::Misfit(_)),
+                is_misfit,
+                "{text}"
+            );
+        }
+    }
+}
