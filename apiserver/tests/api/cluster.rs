@@ -557,7 +557,11 @@ impl Client {
     }
 
     pub async fn watch(&self, path: &str) -> Lines {
-        let response = self.send(Method::GET, path, &[], "").await;
+        self.watch_as(path, "*/*").await
+    }
+
+    pub async fn watch_as(&self, path: &str, accept: &str) -> Lines {
+        let response = self.send(Method::GET, path, &[("accept", accept)], "").await;
         assert_eq!(response.status(), StatusCode::OK);
         Lines {
             body: response.into_body(),

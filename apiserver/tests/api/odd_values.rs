@@ -1,9 +1,10 @@
 //! Odd values of every scalar type, in every encoding: whatever is accepted can be served in every form.
 
+pub mod served;
+
 use http::Method;
 use http_body_util::BodyExt;
-use keelson_schema::decode::{self, Strictness};
-use keelson_schema::{protobuf, types, yaml};
+use keelson_schema::{protobuf, types};
 use prost::encoding::{decode_varint, encode_varint};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -87,6 +88,9 @@ enum Scalar {
     Quantity,
     Time,
     MicroTime,
+    Int32,
+    Int64,
+    Bool,
     IntOrString,
     Bytes,
     String,
@@ -108,6 +112,9 @@ impl Scalar {
                 json!(7777),
                 [integer(1, 0), integer(2, 7777), within(&[3], b"")].concat(),
             ),
+            Self::Int32 | Self::Int64 => (json!(7777), varint(7777)),
+            // With the tag of the field `immutable`.
+            Self::Bool => (json!(true), integer(5, 1)),
             Self::Bytes => (json!("bWFya2Vy"), b"marker".into()),
             Self::String => (json!("marker"), b"marker".into()),
             Self::Float => (json!(FLOAT), FLOAT.to_le_bytes().into()),
@@ -122,8 +129,14 @@ impl Scalar {
             Self::Time | Self::MicroTime => {
                 b"0000-01-01T00:00:00+14:00|0000-01-01T00:00:00.000000+00:01|0000-01-01T00:00:00Z|\
                   0001-01-01T00:00:00.000000Z|9999-12-30T22:00:00.999999Z|\
+                  9999-12-31T23:59:59.999999Z|9999-12-31T23:59:59.000000-00:01|10000-01-01T00:00:00Z|\
                   9999-12-31T23:59:59-23:00|1969-12-31T23:59:59,5Z|"
             }
+            Self::Int32 | Self::Int64 => {
+                b"0|-0|1.0|1e3|2147483647|2147483648|-2147483648|9223372036854775807|9223372036854775808|\
+                  -9223372036854775808|0x10|1_0"
+            }
+            Self::Bool => b"true|false|null|0|yes|True",
             Self::IntOrString => b"|0|-1|1.5|2147483648|50%|http|\xff",
             Self::Bytes => b"|QQ==|QR==|QQ|=|\\n|\xff",
             Self::String => b"|\\u0000|\\ud800|\xff|\xe2\x82|\xed\xa0\x80|\xe2\x80\xa8|\xc2\x85|null|: | #",
@@ -150,6 +163,10 @@ impl Scalar {
             -62_167_219_201,
             -62_135_596_800,
             253_402_207_200,
+            253_402_300_799,
+            253_402_300_800,
+            i32::MAX.into(),
+            1 << 31,
             i64::MIN,
             i64::MAX,
         ];
@@ -160,6 +177,8 @@ impl Scalar {
             Self::Time | Self::MicroTime => numbers
                 .map(|seconds| [integer(1, seconds), integer(2, rng.random())].concat())
                 .collect(),
+            Self::Int32 | Self::Int64 => numbers.map(|number| varint(number as u64)).collect(),
+            Self::Bool => numbers.map(|number| integer(5, number)).collect(),
             Self::IntOrString => numbers
                 .zip(texts)
                 .map(|(number, text)| {
@@ -208,7 +227,22 @@ fn fields() -> Vec<(Scalar, &'static str, &'static str, Value)> {
         (Quantity, "autoscaling/v2", "HorizontalPodAutoscaler", autoscaler),
         (Time, "v1", "Event", event("lastTimestamp")),
         (MicroTime, "v1", "Event", event("eventTime")),
+        (
+            MicroTime,
+            "coordination.k8s.io/v1",
+            "Lease",
+            json!({"spec": {"renewTime": "?"}}),
+        ),
         (String, "v1", "Event", event("message")),
+        (String, "v1", "ConfigMap", json!({"data": {"k": "?"}})),
+        (Int32, "v1", "Event", event("count")),
+        (
+            Int64,
+            "apps/v1",
+            "ControllerRevision",
+            json!({"data": {}, "revision": "?"}),
+        ),
+        (Bool, "v1", "Secret", json!({"immutable": "?"})),
         (
             IntOrString,
             "policy/v1",
@@ -255,7 +289,7 @@ fn requests(scalar: Scalar, template: &Value, rng: &mut StdRng) -> Vec<(&'static
     let mut requests = Vec::new();
     for text in &texts {
         let is_quoted = match scalar {
-            Scalar::Float | Scalar::EmbeddedJson => false,
+            Scalar::Int32 | Scalar::Int64 | Scalar::Bool | Scalar::Float | Scalar::EmbeddedJson => false,
             Scalar::Quantity | Scalar::IntOrString => {
                 text.first().is_none_or(|first| !first.is_ascii_digit()) || rng.random()
             }
@@ -279,6 +313,11 @@ fn requests(scalar: Scalar, template: &Value, rng: &mut StdRng) -> Vec<(&'static
         let framed = protobuf::encode(&object).unwrap();
         let body = match scalar {
             Scalar::Float => replace(&framed, &marked, &payload),
+            // These are fields of the object itself, so no inner length changes.
+            Scalar::Int32 | Scalar::Int64 | Scalar::Bool => {
+                let (kind, raw) = protobuf::unframe(&framed).unwrap();
+                protobuf::frame(&kind.api_version(), &kind.kind, &replace(raw, &marked, &payload))
+            }
             _ => [&protobuf::MAGIC[..], &splice(&framed[4..], &marked, &payload)].concat(),
         };
         requests.push((PROTOBUF, body));
@@ -286,44 +325,12 @@ fn requests(scalar: Scalar, template: &Value, rng: &mut StdRng) -> Vec<(&'static
     requests
 }
 
-/// Each form of the list holds `count` objects, and the decoder takes each of them back as it is.
-async fn assert_served(client: &Client, path: &str, count: usize, def: &types::TypeDef) {
-    let list = async |accept: &str| {
-        let (code, bytes) = send(client, Method::GET, path, [JSON, accept], Vec::new()).await;
-        assert_eq!(
-            code,
-            200,
-            "{path} as {accept}: {}",
-            String::from_utf8_lossy(&bytes)
-        );
-        bytes
-    };
-    let parse = |bytes: Vec<u8>| serde_json::from_slice::<Value>(&bytes).unwrap();
-    let (json, table) = (
-        parse(list(JSON).await),
-        parse(list("application/json;as=Table;g=meta.k8s.io;v=v1").await),
-    );
-    let (yaml, messages) = (
-        yaml::document(&list("application/yaml").await).unwrap(),
-        protobuf::decode(&list(PROTOBUF).await).unwrap(),
-    );
-    let lists = [&json["items"], &yaml["items"], &messages["items"], &table["rows"]];
-    assert_eq!(
-        lists.map(|items| items.as_array().unwrap().len()),
-        [count; 4],
-        "{path}"
-    );
-    for item in json["items"].as_array().unwrap() {
-        let again = decode::value(item.clone(), def, Strictness::Strict);
-        assert_eq!(again.map(|decoded| decoded.value).as_ref(), Ok(item));
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_values_are_served_in_every_form() {
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;
+    let kubectl = served::Kubectl::of(&server);
     let seed = std::env::var("KEELSON_SEED").map_or(SEED, |seed| seed.parse().unwrap());
     let mut rng = StdRng::seed_from_u64(seed);
     for (scalar, api_version, kind, mut template) in fields() {
@@ -350,11 +357,13 @@ async fn accepted_values_are_served_in_every_form() {
             );
         }
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        let (list, def) = (
-            format!("{path}?labelSelector=scalar%3D{scalar:?}"),
-            types::of(group, version, kind).unwrap(),
-        );
-        assert_served(&client, &list, accepted.len(), def).await;
+        let (selector, count) = (format!("scalar={scalar:?}"), accepted.len());
+        let list = format!("{path}?labelSelector={selector}");
+        served::assert_listed(&client, &list, count, types::of(group, version, kind).unwrap()).await;
+        served::assert_watched(&client, &list, count).await;
+        kubectl
+            .assert_reads(&format!("{kind}.{version}.{group}"), &selector, count)
+            .await;
     }
 }
 
