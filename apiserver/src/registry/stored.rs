@@ -12,7 +12,7 @@ use keelson_machinery::Value;
 use keelson_schema::structural::Structural;
 use keelson_schema::{decode, json, protobuf, types};
 
-use crate::limits::STORED_JSON_BYTES_MAX;
+use crate::limits::{OBJECT_DEPTH_MAX, STORED_JSON_BYTES_MAX};
 use crate::registry::Hub;
 use crate::registry::convert;
 use crate::storage::codec::{self, CodecError};
@@ -135,7 +135,32 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     if stored_schema.is_none() {
         hub.kind.set_defaults(&mut value);
     }
-    Ok(json::to_vec(&value, &hub.def).into())
+    let mut text = json::to_vec(&value, &hub.def);
+    if protobuf::is_framed(stored) && codec::depth(&text) > OBJECT_DEPTH_MAX {
+        empty_deep_field_sets(&mut value, OBJECT_DEPTH_MAX);
+        text = json::to_vec(&value, &hub.def);
+    }
+    Ok(text.into())
+}
+
+/// Upstream stores any `fieldsV1` that a client sends. One that takes `value` beyond `levels` is read as empty.
+fn empty_deep_field_sets(value: &mut Value, levels: usize) {
+    let below = levels.saturating_sub(1);
+    match value {
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| empty_deep_field_sets(item, below)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                if name != "fieldsV1" {
+                    empty_deep_field_sets(field, below);
+                } else if codec::depth(&json::to_vec_untyped(field)) > below {
+                    *field = serde_json::json!({});
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Metadata was stored unchecked by old servers, and before a schema declared its field an embedded resource. Upstream
@@ -176,8 +201,11 @@ fn without_deep_owners(stored: &[u8]) -> Option<Value> {
 fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     let shape = |why: String| CodecError::Shape(why);
     if !protobuf::is_framed(stored) {
-        let parsed = serde_json::from_slice(stored).or_else(|error| without_deep_owners(stored).ok_or(error));
-        return parsed.map_err(|error| shape(error.to_string()));
+        // The reader of requests is slower, but takes all that Go takes. Upstream stores embedded JSON as it was sent.
+        let parsed = serde_json::from_slice(stored).or_else(|_| decode::untyped(stored));
+        return parsed
+            .or_else(|why| without_deep_owners(stored).ok_or(why))
+            .map_err(shape);
     }
     match protobuf::decode(stored) {
         Err(protobuf::Error::UnknownKind { .. }) => {

@@ -217,6 +217,11 @@ fn answer(path: &str, request: &Value) -> Value {
         {
             denied("not that port".to_owned())
         }
+        // The patch is the text of an annotation.
+        "as-annotated" => match object["metadata"]["annotations"]["patch"].as_str() {
+            Some(text) => json!({"allowed": true, "patch": STANDARD.encode(text), "patchType": "JSONPatch"}),
+            None => json!({"allowed": true}),
+        },
         "broken" => patch(json!([{"op": "remove", "path": "/nope"}])),
         _ => json!({"allowed": true}),
     }

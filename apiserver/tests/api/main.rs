@@ -67,6 +67,7 @@ mod upstream;
 mod wait;
 mod walk;
 mod watch_compression;
+mod ways_in;
 mod webhook_endpoints;
 mod webhook_transport;
 mod webhooks;

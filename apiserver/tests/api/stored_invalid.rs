@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Client, Server, Store};
 use crate::hook::Hook;
-use crate::odd_values::{PROTOBUF, send};
+use crate::odd_values::{PROTOBUF, send, served, within};
 use crate::protobuf_client::Typed;
 use crate::webhooks::{configuration, register};
 
@@ -241,4 +241,67 @@ async fn validation_refuses_an_invalid_amount_that_admission_copied() {
         code == 422 && refusal["message"].as_str().unwrap().contains("junk"),
         "{refusal}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_that_upstream_stores_are_served_and_block_no_write() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let metadata = [within(&[1], b"a"), within(&[3], b"default"), within(&[5], b"u")].concat();
+    let framed = |api_version, kind, rest: Vec<u8>| {
+        protobuf::frame(api_version, kind, &[within(&[1], &metadata), rest].concat())
+    };
+    let lease = |seconds: i64| {
+        let mut time = vec![1 << 3];
+        prost::encoding::encode_varint(seconds as u64, &mut time);
+        framed("coordination.k8s.io/v1", "Lease", within(&[2, 4], &time))
+    };
+    let map = framed(
+        "v1",
+        "ConfigMap",
+        within(&[2], &[within(&[1], b"k"), within(&[2], b"caf\xe9")].concat()),
+    );
+    let revision =
+        b"{\"kind\":\"ControllerRevision\",\"apiVersion\":\"apps/v1\",\"metadata\":{\"name\":\"a\",\
+        \"namespace\":\"default\",\"uid\":\"u\"},\"data\":{\"k\":\"\\ud800\xff\"},\"revision\":1}\n";
+    let leases = ("apis/coordination.k8s.io/v1", "leases", "/spec/renewTime");
+    for ((root, resource, field), stored, shown) in [
+        (("api/v1", "configmaps", "/data/k"), map, "caf\u{fffd}"),
+        (
+            ("apis/apps/v1", "controllerrevisions", "/data/k"),
+            revision.into(),
+            "\u{fffd}\u{fffd}",
+        ),
+        (leases, lease(253_402_300_799), "9999-12-31T23:59:59.000000Z"),
+        (leases, lease(253_402_300_800), "10000-01-01T00:00:00.000000Z"),
+        (leases, lease(i64::MAX), "292277026596-12-04T15:30:07.000000Z"),
+        (leases, lease(-400_000_000_000), "-10706-07-03T08:53:20.000000Z"),
+    ] {
+        store
+            .put(&format!("/registry/{resource}/default/a"), stored.into())
+            .await
+            .unwrap();
+        let list = format!("/{root}/namespaces/default/{resource}");
+        let (path, typed) = (format!("{list}/a"), Typed(client.clone()));
+        for (code, list) in [client.get(&list).await, typed.get(&list).await] {
+            assert_eq!(
+                (code.as_u16(), list["items"][0].pointer(field)),
+                (200, Some(&shown.into()))
+            );
+        }
+        served::assert_watched(&client, &format!("{list}?"), 1).await;
+        let label = json!({"metadata": {"labels": {"a": "b"}}});
+        for (code, answer) in [
+            typed.update(&path, &typed.get(&path).await.1).await,
+            client.patch(&path, "merge-patch", &label).await,
+        ] {
+            assert_eq!(
+                (code.as_u16(), answer.pointer(field)),
+                (200, Some(&shown.into())),
+                "{answer}"
+            );
+        }
+        assert_eq!(client.delete(&path, &Value::Null).await.0, 200);
+    }
 }

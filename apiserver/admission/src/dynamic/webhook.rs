@@ -143,7 +143,7 @@ impl Webhook {
     /// # Errors
     /// The response is not a valid review.
     pub fn answer(&self, body: &[u8], uid: &str, mutating: bool) -> Result<Answer, String> {
-        let review: Value = serde_json::from_slice(body)
+        let review = keelson_schema::decode::untyped(body)
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
         let response = &review["response"];
         if !response.is_object() {
@@ -160,7 +160,7 @@ impl Webhook {
                 let bytes = STANDARD
                     .decode(encoded)
                     .map_err(|error| format!("illegal base64 data: {error}"))?;
-                serde_json::from_slice(&bytes)
+                keelson_schema::decode::untyped(&bytes)
                     .map_err(|error| format!("response.patch is not valid JSON: {error}"))?
             }
         };

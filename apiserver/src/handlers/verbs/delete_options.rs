@@ -45,7 +45,7 @@ impl DeleteOptions {
             match encoding? {
                 Encoding::Protobuf => from_protobuf(&body)?,
                 Encoding::Yaml => yaml::to_value(&body).map_err(|e| refuse(e.to_string()))?,
-                Encoding::Json => serde_json::from_slice(&body)
+                Encoding::Json => decode::untyped(&body)
                     .map_err(|e| refuse(format!("couldn't get version/kind; json parse error: {e}")))?,
             }
         };

@@ -377,7 +377,7 @@ pub fn plain(
     let form = Form::of(context.header("content-type"), target.served.def.custom.is_some())?;
     let body = match form {
         Form::Apply => yaml::to_value(body),
-        _ => serde_json::from_slice(body).map_err(|error| error.to_string()),
+        _ => schema_decode::untyped(body),
     };
     let body = body.map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
     match form {

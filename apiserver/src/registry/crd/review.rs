@@ -95,7 +95,7 @@ impl Webhook {
         asked: &[Value],
         desired: &str,
     ) -> Result<Vec<Value>, Failure> {
-        let mut review: Value = serde_json::from_slice(body).map_err(|error| {
+        let mut review = keelson_schema::decode::untyped(body).map_err(|error| {
             Failure::call(&format!("couldn't get version/kind; json parse error: {error}"))
         })?;
         self.check(&review, uid).map_err(|why| Failure::malformed(&why))?;

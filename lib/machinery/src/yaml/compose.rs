@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::events::{Event, EventKind, Parser};
 use super::{DuplicateKey, Error, scalar};
 
-/// Maximum nesting, as for JSON.
-const DEPTH_MAX: usize = 128;
+/// Maximum nesting, as for JSON: serde_json refuses the 128th level.
+const DEPTH_MAX: usize = 127;
 /// Maximum nodes in one document.
 const NODES_MAX: usize = 1_000_000;
 /// Maximum memory that the anchors and aliases of one stream may copy.

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::time::WideTime;
 use keelson_machinery::{Quantity, time};
-use serde::de::IgnoredAny;
 use serde_json::{Map, Number, Value};
 
 use super::Error;
@@ -219,8 +218,8 @@ fn read_raw(message: &[u8], field: &str) -> Result<Value, Error> {
             Err(Error::value(field, format_args!("invalid JSON: {why}")))
         }
         Err(_) if raw.is_empty() => Ok(Value::Null),
-        // Upstream accepts any bytes, and then ignores the managedFields as malformed. A string has that effect too.
-        Err(_) if field == "fieldsV1" && serde_json::from_slice::<IgnoredAny>(raw).is_err() => Ok("".into()),
+        // Upstream accepts any bytes at any depth, and ignores managedFields that are malformed. A string is malformed too.
+        Err(_) if field == "fieldsV1" => Ok("".into()),
         Err(why) => Err(Error::EmbeddedJson(why)),
     }
 }
