@@ -1,7 +1,7 @@
 //! Immutable object versions and change events. Table rows and protobuf encodings are cached on first use, within a budget.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -34,6 +34,8 @@ pub struct Entry {
     message: OnceLock<Box<Charged<Message>>>,
     /// The length of the message, also if it is not kept; 0 until it was made.
     message_length: AtomicU32,
+    /// Set once [`Self::problem`] has found none.
+    is_valid: AtomicBool,
     unreadable: Option<Box<Unreadable>>,
 }
 
@@ -81,6 +83,7 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            is_valid: AtomicBool::new(false),
             unreadable: None,
         }
     }
@@ -130,6 +133,19 @@ impl Entry {
             .map_or(Ok(()), |why| Err(Status::internal(&why.message)))
     }
 
+    /// Why the object is unreadable, or what `check` finds in its JSON. A version that has passed is not checked again.
+    pub(crate) fn problem(&self, check: impl FnOnce(&Self) -> Option<String>) -> Option<String> {
+        if self.is_valid.load(Ordering::Relaxed) {
+            return None;
+        }
+        let problem = self
+            .unreadable()
+            .map(|why| why.message.clone())
+            .or_else(|| check(self));
+        self.is_valid.store(problem.is_none(), Ordering::Relaxed);
+        problem
+    }
+
     /// The same object at the revision of its deletion; of an object without metadata, which has no revision, a copy.
     fn at(&self, revision: i64) -> Self {
         let json = self.json();
@@ -148,6 +164,7 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            is_valid: AtomicBool::new(false),
             unreadable: None,
         }
     }
@@ -167,6 +184,7 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            is_valid: AtomicBool::new(false),
             unreadable: None,
         })
     }

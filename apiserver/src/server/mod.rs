@@ -3,6 +3,7 @@
 pub mod coalescing;
 pub mod connection;
 pub mod health;
+mod invalid_objects;
 pub mod routing;
 pub mod sending;
 mod stale_series;

@@ -24,8 +24,8 @@ use crate::request::audit;
 use crate::request::context::{Context, Peer};
 use crate::server::Server;
 use crate::server::connection::Asked;
-use crate::server::health;
 use crate::server::sending::{self, Sending};
+use crate::server::{health, invalid_objects};
 use crate::wire::negotiate::Form;
 use crate::wire::{Body, Query, RequestInfo, Response, body};
 
@@ -204,6 +204,9 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
     }
     if let Some(outcome) = server.zpages.serve(context) {
         return outcome;
+    }
+    if context.info.path == invalid_objects::PATH && context.parts.method == Method::GET {
+        return Ok(Box::pin(invalid_objects::serve(&server.api.registry)).await);
     }
     if discovery::tells_resources(&context.info.path) {
         server.api.followed.wait_started(START_WAIT).await?;

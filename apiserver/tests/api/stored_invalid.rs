@@ -244,6 +244,35 @@ async fn validation_refuses_an_invalid_amount_that_admission_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn invalid_and_unreadable_objects_are_reported_until_they_are_gone() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    client.post(PODS, &pod("good", "1Mi")).await;
+    let path = plant_pod(&store, &client, "bad").await;
+    store
+        .put("/registry/configmaps/default/torn", "{".into())
+        .await
+        .unwrap();
+    let reported = async || {
+        // A list waits for the cache.
+        client.get(PODS).await;
+        let report = client.get("/debug/invalid_objects").await.1;
+        let objects = report["objects"].as_array().unwrap().iter();
+        let mut names = Vec::from_iter(objects.map(|one| json!([one["resource"], one["key"]]).to_string()));
+        assert_eq!(report["count"], names.len());
+        names.sort();
+        names
+    };
+    let (torn, bad) = (r#"["configmaps","default/torn"]"#, r#"["pods","default/bad"]"#);
+    for _ in 0..2 {
+        assert_eq!(reported().await, [torn, bad]);
+    }
+    assert_eq!(client.delete(&path, &Value::Null).await.0, 200);
+    assert_eq!(reported().await, [torn]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn values_that_upstream_stores_are_served_and_block_no_write() {
     let store = Store::start().await;
     let server = Server::start(&store).await;

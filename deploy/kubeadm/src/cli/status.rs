@@ -12,8 +12,8 @@ use crate::io::yaml;
 use crate::operations::api;
 use crate::operations::fitness::status_trials::{self, Extent};
 use crate::operations::status::awaited::Awaited;
-use crate::operations::status::observe;
 use crate::operations::status::verdict::{Observations, Verdict};
+use crate::operations::status::{invalid_objects, observe};
 
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a healthy cluster gets to report its add-ons. A node may have a reason not to run one.
@@ -48,6 +48,15 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         Output::Text => print!("{}", verdict.summarize(seen.now)),
         Output::Json => println!("{:#}", verdict.to_json()),
         Output::Yaml => print!("{}", yaml::render(&verdict.to_json())),
+    }
+    if !verdict.partial
+        && let Ok(client) = client(&args).await
+    {
+        let lines = invalid_objects::lines(&client).await;
+        match args.output {
+            Output::Text => print!("{lines}"),
+            Output::Json | Output::Yaml => eprint!("{lines}"),
+        }
     }
     ensure!(
         !verdict.partial,
@@ -103,13 +112,17 @@ async fn try_pods(
 }
 
 async fn awaited(args: &StatusArgs) -> anyhow::Result<Awaited> {
+    let own = args.kubeconfig.is_none().then(|| args.paths.node()).transpose()?;
+    Ok(Awaited::observe(&client(args).await?, own.as_ref()).await)
+}
+
+async fn client(args: &StatusArgs) -> anyhow::Result<kube::Client> {
     if let Some(path) = &args.kubeconfig {
-        return Ok(Awaited::observe(&api::connect(path, None).await?, None).await);
+        return api::connect(path, None).await;
     }
     let own = args.paths.node()?;
-    let client = match own.node.control_plane {
-        true => api::any_admin(&own).await?,
-        false => api::kubelet(&own).await?,
-    };
-    Ok(Awaited::observe(&client, Some(&own)).await)
+    match own.node.control_plane {
+        true => api::any_admin(&own).await,
+        false => api::kubelet(&own).await,
+    }
 }

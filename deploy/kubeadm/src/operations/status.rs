@@ -8,6 +8,7 @@ pub(crate) mod conditions;
 pub(crate) mod expiring;
 pub(crate) mod heartbeat;
 mod holds;
+pub(crate) mod invalid_objects;
 pub(crate) mod local;
 pub(crate) mod observe;
 pub(crate) mod pod_range;
