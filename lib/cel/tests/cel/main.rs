@@ -4,4 +4,5 @@
 
 mod expressions;
 mod hostile;
+mod nests;
 mod versions;
