@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::{FIRST_POD_LIMIT, MESSAGE_BYTES_MAX, RECHECK, ROUND_LIMIT, trial_pod};
 use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
+use crate::operations::status::conditions::Unreached;
 
 /// The label that asks, and the annotation that answers.
 const KEY: &str = "keelson.io/trial";
@@ -154,11 +155,24 @@ async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<
     patch(client, &name, take).await?;
     let image = trial_pod::image_for(node, own).await;
     let outcome = Box::pin(trial_pod::try_once(client, &name, &image, FIRST_POD_LIMIT)).await;
-    let failure = outcome
-        .err()
-        .map(|error| printable(&describe(&error), 2 * MESSAGE_BYTES_MAX));
+    let failure = outcome.err().map(|error| {
+        tracing::warn!(
+            node = name,
+            error = describe(&error),
+            "a worker's trial pod has failed"
+        );
+        failure_for_the_worker(error)
+    });
     let text = serde_json::to_string(&Answer { id, failure })?;
     patch(client, &name, json!({"annotations": {KEY: text}})).await
+}
+
+fn failure_for_the_worker(mut error: anyhow::Error) -> String {
+    // The worker chooses its address, so the answer from there may be that of any host that a control node reaches.
+    if let Some(answer) = error.downcast_mut::<Unreached>() {
+        answer.withhold_text();
+    }
+    printable(&describe(&error), 2 * MESSAGE_BYTES_MAX)
 }
 
 pub(super) async fn patch(client: &Client, name: &str, metadata: Value) -> anyhow::Result<()> {
@@ -173,7 +187,10 @@ pub(super) async fn patch(client: &Client, name: &str, metadata: Value) -> anyho
 
 #[cfg(test)]
 mod tests {
+    use kube::client::Body;
+
     use super::*;
+    use crate::operations::status::conditions::reach_kubelet;
 
     fn node(metadata: &Value) -> Node {
         serde_json::from_value(json!({"metadata": metadata})).unwrap()
@@ -190,6 +207,17 @@ mod tests {
             answered(r#"{"id": "b", "failure": "full"}"#),
             Progress::Failed("full".to_owned())
         );
+    }
+
+    #[tokio::test]
+    async fn worker_does_not_learn_what_its_address_answered() {
+        let service = tower::service_fn(async |_: http::Request<Body>| {
+            let body = Body::from(b"an internal server's page".to_vec());
+            http::Response::builder().status(500).body(body)
+        });
+        let reached = reach_kubelet(&Client::new(service, "default"), "/").await;
+        let failure = failure_for_the_worker(reached.unwrap_err().context("trial"));
+        assert!(failure.contains("500") && !failure.contains("page"), "{failure}");
     }
 
     #[test]

@@ -38,6 +38,10 @@ pub(crate) struct Unreached {
 }
 
 impl Unreached {
+    pub(crate) fn withhold_text(&mut self) {
+        "the log of keelson-agent on a control node has the answer".clone_into(&mut self.text);
+    }
+
     /// Whether the operator has switched the kubelet's debugging handlers off.
     pub(crate) fn is_by_choice(&self) -> bool {
         self.status == http::StatusCode::METHOD_NOT_ALLOWED
