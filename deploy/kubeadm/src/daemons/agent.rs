@@ -117,7 +117,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         network_tasks(client, settings, failures, findings).boxed_local(),
         check_tasks(client, settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
-        orders::run(settings, inbox, failures, findings).boxed_local(),
+        orders::run(client, settings, inbox, failures, findings).boxed_local(),
     ];
     if !keelson.certificate_renewal.disabled {
         let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));

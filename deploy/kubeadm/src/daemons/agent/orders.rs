@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kube::Client;
 use tokio::sync::watch;
 
 use super::findings::Findings;
@@ -21,7 +22,13 @@ const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) type Inbox = watch::Sender<Option<String>>;
 
 /// An interrupted job is resumed without the API.
-pub(super) async fn run(settings: &Settings, inbox: &Inbox, failures: &Failures, findings: &Findings) {
+pub(super) async fn run(
+    client: &Client,
+    settings: &Settings,
+    inbox: &Inbox,
+    failures: &Failures,
+    findings: &Findings,
+) {
     if !orders::are_supported(settings) {
         return;
     }
@@ -47,7 +54,7 @@ pub(super) async fn run(settings: &Settings, inbox: &Inbox, failures: &Failures,
     let serve = async {
         if settings.node.control_plane {
             repeat("serve packages", RETRY_DELAY * 3, async || {
-                packages::serve(settings, findings).await
+                packages::serve(client, settings, findings).await
             })
             .await;
         }

@@ -9,6 +9,7 @@ use anyhow::Context;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use keelson_base::listener::{self, Connection, Policy};
+use kube::Client;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
@@ -18,20 +19,21 @@ use crate::io::stream::{self, Body};
 use crate::io::watch::Listing;
 use crate::model::orders::{CATCH_UP_LIFETIME, PORT};
 use crate::model::settings::Settings;
-use crate::operations::transfer;
+use crate::operations::{expulsion, transfer};
 
 const TASK: &str = "packages";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const EXPULSION_CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(super) async fn serve(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+pub(super) async fn serve(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
     loop {
-        serve_until_change(settings, findings)
+        serve_until_change(client, settings, findings)
             .await
             .inspect_err(|error| findings.fail(TASK, error))?;
     }
 }
 
-async fn serve_until_change(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+async fn serve_until_change(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
     let listing = Listing::of(&settings.layout.packages())?;
     if listing.files.is_empty() {
         findings.replace(TASK, Vec::new());
@@ -50,7 +52,15 @@ async fn serve_until_change(settings: &Settings, findings: &Findings) -> anyhow:
         .with_context(|| format!("listen on {address}"))?;
     let acceptor = transfer::acceptor(&settings.layout)?;
     findings.replace(TASK, Vec::new());
-    let serve = |stream, connection| serve_node(acceptor.clone(), listing.files.clone(), stream, connection);
+    let serve = |stream, connection| {
+        serve_node(
+            client.clone(),
+            acceptor.clone(),
+            listing.files.clone(),
+            stream,
+            connection,
+        )
+    };
     tokio::select! {
         () = listener::accept(listener, Policy::new(transfer::CONNECTIONS_MAX), Default::default(), serve) => {}
         changed = listing.changes_within(EXPIRY_INTERVAL) => changed.map(drop)?,
@@ -63,14 +73,18 @@ fn age(path: &Path) -> Option<Duration> {
 }
 
 async fn serve_node(
+    client: Client,
     acceptor: TlsAcceptor,
     packages: Vec<PathBuf>,
     stream: TcpStream,
     connection: Connection,
 ) {
-    let Some((_, stream)) = transfer::accept(&acceptor, stream, &connection).await else {
+    let Some((node, stream)) = transfer::accept(&acceptor, stream, &connection).await else {
         return;
     };
+    if is_refused(&client, &node).await {
+        return;
+    }
     connection.set_authenticated();
     let respond = move |request: Request<Incoming>| {
         let mut response = Response::default();
@@ -83,9 +97,35 @@ async fn serve_node(
     connection.serve_http(stream, respond).await;
 }
 
+/// An expelled worker's certificate is still valid. A package holds no secret, so an API outage does not stop a rollout.
+async fn is_refused(client: &Client, node: &str) -> bool {
+    let answer = tokio::time::timeout(EXPULSION_CHECK_LIMIT, expulsion::is_expelled(client, node)).await;
+    matches!(answer, Ok(Ok(true)))
+}
+
 fn content(packages: &[PathBuf], path: &str) -> Option<Body> {
     let name = path.strip_prefix("/packages/")?;
     let file = std::fs::File::open(packages.iter().find(|package| files::name(package) == name)?).ok()?;
     let bytes = file.metadata().ok()?.len();
     Some(stream::body_of(Arc::new(file), bytes, Default::default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn refuses_only_a_node_whose_revocation_exists() {
+        for (code, expected) in [(200_u16, true), (404, false), (503, false)] {
+            let service = tower::service_fn(move |request: Request<kube::client::Body>| async move {
+                assert!(request.uri().path().ends_with("spare"));
+                let body = serde_json::json!({"metadata": {}, "code": code});
+                Response::builder()
+                    .status(code)
+                    .body(kube::client::Body::from(body.to_string().into_bytes()))
+            });
+            let client = Client::new(service, "default");
+            assert_eq!(is_refused(&client, "spare").await, expected, "{code}");
+        }
+    }
 }
