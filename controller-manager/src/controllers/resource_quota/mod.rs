@@ -4,6 +4,7 @@
 //! periodically. Pods come from the cache and other resources from live lists. A concurrent charge makes the status update
 //! conflict, and the count is repeated. A resource that cannot be listed keeps its usage and does not hold back the others.
 
+mod page;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use tokio::sync::Notify;
 use crate::context::Context;
 use crate::pod_cache::CachedPod;
 use crate::{discovery, pods, requests, triggers};
+use page::{Item, Page};
 use watches::Recount;
 
 const NAME: &str = "resourcequota-controller";
@@ -177,7 +179,7 @@ struct Counter {
     discovery: discovery::Cached,
 }
 
-/// Pods become JSON one at a time, because a namespace can have too many to hold in that form.
+/// Objects become JSON values one at a time, because a namespace can have too many to hold in that form.
 type Objects = Box<dyn Iterator<Item = (GroupResource, Value)> + Send>;
 
 /// What was found in a quota's namespace.
@@ -206,7 +208,9 @@ impl Counter {
             }
             match self.list(&resource, namespace).await {
                 Ok(items) => count.objects.push(Box::new(
-                    items.into_iter().map(move |item| (resource.clone(), item)),
+                    items
+                        .into_iter()
+                        .map(move |item| (resource.clone(), item.decode())),
                 )),
                 Err(error) => {
                     count.unknown.extend(
@@ -236,7 +240,8 @@ impl Counter {
         if !limits_extended_resources(quota) {
             return Ok(total);
         }
-        let mut claims = self.list(&RESOURCE_CLAIMS, &namespace).await?;
+        let listed = self.list(&RESOURCE_CLAIMS, &namespace).await?;
+        let mut claims: Vec<Value> = listed.iter().map(Item::decode).collect();
         let scopes = serde_json::json!(quota);
         claims.retain(|claim| quota::in_scopes(&RESOURCE_CLAIMS, &scopes, claim));
         if claims.is_empty() {
@@ -263,7 +268,7 @@ impl Counter {
     }
 
     /// A resource that is not served in namespaces has no objects.
-    async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Value>, WorkError> {
+    async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Item>, WorkError> {
         let served = self
             .discovery
             .find(&self.client, &resource.group, |r| r.plural == *resource.resource)
@@ -282,20 +287,12 @@ impl Counter {
                 served.path(Some(namespace))
             );
             let page = tokio::time::timeout(PAGE_TIMEOUT, requests::get(&self.client, &url, accept)).await;
-            let mut page: Value = page.map_err(|_| WorkError {
+            let page: Page = page.map_err(|_| WorkError {
                 error: format!("listing {resource} timed out"),
                 expected: false,
             })??;
-            if let Some(Value::Array(more)) = page.get_mut("items").map(Value::take) {
-                items.extend(more);
-            }
-            token = form_urlencoded::byte_serialize(
-                page["metadata"]["continue"]
-                    .as_str()
-                    .unwrap_or_default()
-                    .as_bytes(),
-            )
-            .collect();
+            token = form_urlencoded::byte_serialize(page.token().as_bytes()).collect();
+            items.extend(page.items.into_iter().flatten());
             if token.is_empty() {
                 return Ok(items);
             }
