@@ -19,9 +19,14 @@ pub fn deployment(script: &mut Script) {
     object["spec"]["revisionHistoryLimit"] = random.one_of(json!([null, 0, 1]));
     object["spec"]["progressDeadlineSeconds"] = random.pick(&[86_400, 86_400, i32::MAX]).into();
     // Upstream notices the progress of a Recreate rollout only if its cache shows the old pods' deletions one by one.
-    if object["spec"]["strategy"]["type"] == "Recreate" {
+    let is_recreate = object["spec"]["strategy"]["type"] == "Recreate";
+    if is_recreate {
         object["spec"]["progressDeadlineSeconds"] = i32::MAX.into();
     }
+    // If such a rollout is paused, upstream scales the old ReplicaSet up, and can then delete it as unused history.
+    let has_limit = !object["spec"]["revisionHistoryLimit"].is_null();
+    let may_pause = !(is_recreate && has_limit);
+    let later_limit = (!is_recreate || has_limit).then_some(0);
     object["spec"]["paused"] = random.chance(5).into();
     let recreate = random.chance(30).then(|| Operation::create(KIND, object.clone()));
     script.step(vec![Operation::create(KIND, object)]);
@@ -44,7 +49,7 @@ pub fn deployment(script: &mut Script) {
             set_image(KIND, image)
         }
         6..=8 => patch_spec(KIND, json!({"replicas": random.between(0, 8)})),
-        9 => patch_spec(KIND, json!({"paused": random.chance(60)})),
+        9 => patch_spec(KIND, json!({"paused": random.chance(60) && may_pause})),
         10 => {
             let annotations = json!({"kubernetes.io/change-cause": random.pick(&["second", "third"])});
             vec![Operation::patch(
@@ -55,7 +60,7 @@ pub fn deployment(script: &mut Script) {
         }
         11 => patch_spec(
             KIND,
-            random.one_of(json!([{"minReadySeconds": 0}, {"revisionHistoryLimit": 0}])),
+            random.one_of(json!([{"minReadySeconds": 0}, {"revisionHistoryLimit": later_limit}])),
         ),
         _ => pod_incident(random),
     });
