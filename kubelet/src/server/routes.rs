@@ -77,7 +77,8 @@ async fn route_stream(
 ) -> Answer {
     let share = match server.streams.take(Owner::namespace(namespace), 1) {
         Ok(share) => Arc::new(share),
-        Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+        // API servers pass on the text of a 500 to the reader of a log, but not that of a 429.
+        Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     request.extensions_mut().insert(share.clone());
     let hold = move |error: std::io::Error| {
