@@ -125,19 +125,14 @@ impl Claims {
         endpoint: PathBuf,
         versions: &[String],
     ) -> Result<(), Error> {
-        let connection = Connection::new(
-            registration,
-            name,
-            endpoint.clone(),
-            versions,
-            self.reachable.clone(),
-        )?;
+        let connection = Connection::new(registration, name, endpoint, versions, self.reachable.clone())?;
         let follower = Follower {
             registration,
             name: name.into(),
             drivers: self.health.clone(),
         };
-        let follow = follower.run(endpoint, versions.iter().any(|version| version == health::V1));
+        let has_v1 = versions.iter().any(|version| version == health::V1);
+        let follow = follower.run(connection.channel.clone(), has_v1);
         let _health = AbortOnDropHandle::new(tokio::spawn(follow));
         self.drivers
             .lock()

@@ -2,16 +2,19 @@
 
 use super::Error;
 use crate::system::socket;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use http::uri::PathAndQuery;
+use hyper_util::rt::TokioIo;
 use keelson_proto::dra::dra_plugin_client::DraPluginClient;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
+use tokio_util::io::InspectReader;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
 use tower::util::MapRequest;
 
 const V1: &str = "v1.DRAPlugin";
@@ -23,9 +26,14 @@ pub(super) type Client = DraPluginClient<MapRequest<Channel, Translate>>;
 /// The names of the drivers that accept connections, by registration.
 pub(super) type Reachable = watch::Sender<BTreeMap<u64, String>>;
 
+/// Has one receiver for each open connection.
+type Open = watch::Sender<()>;
+
 pub(super) struct Connection {
     pub name: String,
     pub client: Client,
+    /// Carries all calls to the driver over one connection.
+    pub channel: Channel,
     _monitor: AbortOnDropHandle<()>,
 }
 
@@ -48,10 +56,13 @@ impl Connection {
             name: name.into(),
             reachable,
         };
+        let open = Open::default();
+        let channel = counted_channel(endpoint, open.clone());
         Ok(Self {
             name: name.into(),
-            client: DraPluginClient::new(MapRequest::new(socket::channel(endpoint.clone()), translate)),
-            _monitor: AbortOnDropHandle::new(tokio::spawn(monitor(endpoint, entry))),
+            client: DraPluginClient::new(MapRequest::new(channel.clone(), translate)),
+            _monitor: AbortOnDropHandle::new(tokio::spawn(monitor(channel.clone(), open, entry))),
+            channel,
         })
     }
 }
@@ -88,19 +99,39 @@ impl Drop for Entry {
     }
 }
 
-/// Keeps an idle connection open, because a driver that is killed leaves its socket file behind.
-async fn monitor(endpoint: PathBuf, entry: Entry) {
+/// As `socket::channel`, and counts its connections in `open`.
+fn counted_channel(endpoint: PathBuf, open: Open) -> Channel {
+    let connect = move |_| {
+        let (endpoint, open) = (endpoint.clone(), open.clone());
+        async move {
+            let stream = UnixStream::connect(endpoint).await?;
+            let receiver = open.subscribe();
+            // The reader only ties the receiver's life to the stream's.
+            let stream = InspectReader::new(stream, move |_| _ = receiver.has_changed());
+            std::io::Result::Ok(TokioIo::new(stream))
+        }
+    };
+    Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
+}
+
+/// Only a call makes a channel connect. Its answer does not matter.
+async fn connect(channel: Channel) {
+    let mut client = tonic::client::Grpc::new(channel);
+    if client.ready().await.is_ok() {
+        let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+        let request = socket::request((), RECONNECT_INTERVAL);
+        _ = client.unary(request, path, ProstCodec::<(), ()>::default()).await;
+    }
+}
+
+/// Keeps the connection open while it is idle, because a driver that is killed leaves its socket file behind.
+async fn monitor(channel: Channel, open: Open, entry: Entry) {
     entry.insert();
     loop {
-        if let Ok(stream) = UnixStream::connect(&endpoint).await
-            && let Ok((_sender, connection)) = hyper::client::conn::http2::handshake::<_, _, Body>(
-                TokioExecutor::new(),
-                TokioIo::new(stream),
-            )
-            .await
-        {
+        connect(channel.clone()).await;
+        if !open.is_closed() {
             entry.insert();
-            _ = connection.await;
+            open.closed().await;
             entry.remove();
         }
         tokio::time::sleep(RECONNECT_INTERVAL).await;
@@ -111,7 +142,38 @@ async fn monitor(endpoint: PathBuf, entry: Entry) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper_util::rt::TokioExecutor;
     use keelson_proto::dra::NodePrepareResourcesRequest;
+
+    #[tokio::test]
+    async fn calls_share_the_monitored_connection_and_reopen_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let endpoint = directory.path().join("dra.sock");
+        let listener = tokio::net::UnixListener::bind(&endpoint).unwrap();
+        let reachable = Reachable::default();
+        let mut drivers = reachable.subscribe();
+        let mut driver = Connection::new(1, "d", endpoint, &[V1.into()], reachable).unwrap();
+        for number in ["first", "second"] {
+            // The monitor connects without a call. No other connection is served.
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            let answer = hyper::service::service_fn(move |_| {
+                std::future::ready(http::Result::Ok(
+                    tonic::Status::internal(number).into_http::<Body>(),
+                ))
+            });
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let server = tokio::spawn(server.serve_connection(stream, answer));
+            drivers.wait_for(|all| all.contains_key(&1)).await.unwrap();
+            tokio::select! {
+                answer = driver.client.node_prepare_resources(NodePrepareResourcesRequest::default()) => {
+                    assert_eq!(answer.unwrap_err().message(), number);
+                }
+                _ = listener.accept() => panic!("the call opened another connection"),
+            }
+            server.abort();
+            drivers.wait_for(BTreeMap::is_empty).await.unwrap();
+        }
+    }
 
     #[tokio::test]
     async fn calls_the_newest_version_that_the_driver_supports() {

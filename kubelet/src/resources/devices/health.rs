@@ -1,15 +1,14 @@
 //! Follows the health that a DRA driver reports for its devices.
 
 use crate::settings::limits;
-use crate::system::socket;
 use k8s_openapi::api::core::v1::ResourceHealth;
 use keelson_proto::drahealth::dra_resource_health_client::DraResourceHealthClient;
 use keelson_proto::drahealth::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::util::MapRequest;
 
@@ -83,10 +82,10 @@ pub(super) struct Follower {
 
 impl Follower {
     /// Ends if the driver has no health service. Early drivers have v1alpha1 without announcing it.
-    pub(super) async fn run(self, endpoint: PathBuf, has_v1: bool) {
+    pub(super) async fn run(self, channel: Channel, has_v1: bool) {
         let service = if has_v1 { V1 } else { V1ALPHA1 };
         loop {
-            let result = self.watch(endpoint.clone(), service).await;
+            let result = self.watch(channel.clone(), service).await;
             self.clear();
             match result {
                 Err(status) if status.code() == Code::Unimplemented => return,
@@ -101,9 +100,9 @@ impl Follower {
         }
     }
 
-    async fn watch(&self, endpoint: PathBuf, service: &'static str) -> Result<(), Status> {
+    async fn watch(&self, channel: Channel, service: &'static str) -> Result<(), Status> {
         let rename = move |request| super::connection::rename_service(request, V1, service);
-        let mut client = DraResourceHealthClient::new(MapRequest::new(socket::channel(endpoint), rename));
+        let mut client = DraResourceHealthClient::new(MapRequest::new(channel, rename));
         let mut lists = client
             .node_watch_resources(NodeWatchResourcesRequest {})
             .await?
@@ -219,7 +218,9 @@ mod tests {
                 name: "d".into(),
                 drivers: Default::default(),
             };
-            follower.run(endpoint, has_v1).await;
+            follower
+                .run(crate::system::socket::channel(endpoint), has_v1)
+                .await;
             assert_eq!(
                 Vec::from_iter(paths.try_iter()),
                 [format!("/{service}/NodeWatchResources")]
