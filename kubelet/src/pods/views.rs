@@ -5,6 +5,11 @@ use crate::worker::{Eviction, Mailbox};
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a client waits for the first list of pods. Clients of the pod resources API commonly allow ten seconds.
+const SOURCES_WAIT: Duration = Duration::from_secs(5);
+const SOURCES_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Read access to the node's pods.
 pub(crate) trait ListPods: Send + Sync {
@@ -21,6 +26,19 @@ pub(crate) trait ListPods: Send + Sync {
     /// Uids of the pods that have a worker, cannot be decoded, or are being stopped as orphans. What belongs to any
     /// other pod is garbage. `None` until every source of pods has been read.
     fn uids(&self) -> Option<HashSet<String>>;
+}
+
+impl dyn ListPods {
+    /// Waits until every source of pods has been read, since a client takes a missing pod for one that has ended.
+    /// The wait is bounded, so that static pods are served while the API server is down.
+    pub(crate) async fn wait_for_sources(&self) {
+        let read = async {
+            while self.uids().is_none() {
+                tokio::time::sleep(SOURCES_POLL_INTERVAL).await;
+            }
+        };
+        _ = tokio::time::timeout(SOURCES_WAIT, read).await;
+    }
 }
 
 /// May also evict pods.
@@ -86,5 +104,53 @@ impl EvictPods for Pods {
 impl RefreshVolumes for Pods {
     fn volumes_changed(&self, uids: &HashSet<String>) {
         Pods::volumes_changed(self, uids);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    /// A table without pods, which knows whether its sources have been read.
+    #[derive(Default)]
+    struct Table(AtomicBool);
+
+    impl ListPods for Table {
+        fn list(&self) -> Vec<Arc<Pod>> {
+            Vec::new()
+        }
+
+        fn staying(&self) -> Vec<Arc<Pod>> {
+            Vec::new()
+        }
+
+        fn running(&self) -> Vec<Arc<Pod>> {
+            Vec::new()
+        }
+
+        fn removed(&self) -> HashSet<String> {
+            HashSet::new()
+        }
+
+        fn runtime_only(&self) -> usize {
+            0
+        }
+
+        fn uids(&self) -> Option<HashSet<String>> {
+            self.0.load(Ordering::Relaxed).then(HashSet::new)
+        }
+    }
+
+    #[tokio::test]
+    async fn clients_wait_for_the_sources_of_pods_up_to_a_limit() {
+        let table = Arc::new(Table::default());
+        let pods: Arc<dyn ListPods> = table.clone();
+        assert_eq!(pods.wait_for_sources().now_or_never(), None);
+        // This ends although no source has been read.
+        pods.wait_for_sources().await;
+        table.0.store(true, Ordering::Relaxed);
+        assert_eq!(pods.wait_for_sources().now_or_never(), Some(()));
     }
 }

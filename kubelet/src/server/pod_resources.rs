@@ -127,7 +127,8 @@ impl Lister {
         result.map(Response::new)
     }
 
-    fn list_as(&self, version: &str) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
+    async fn list_as(&self, version: &str) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
+        self.pods.wait_for_sources().await;
         let all: io::Result<_> = self.active().map(|pod| self.describe(&pod)).collect();
         let response = all.map(|pod_resources| pb::ListPodResourcesResponse { pod_resources });
         self.respond(version, &self.list, response.map_err(Status::from))
@@ -236,7 +237,7 @@ impl alpha::PodResourcesLister for Lister {
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        self.list_as("v1alpha1")
+        self.list_as("v1alpha1").await
     }
 }
 
@@ -246,7 +247,7 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        self.list_as("v1")
+        self.list_as("v1").await
     }
 
     async fn get(
@@ -257,6 +258,7 @@ impl PodResourcesLister for Lister {
             pod_name,
             pod_namespace,
         } = request.into_inner();
+        self.pods.wait_for_sources().await;
         let found = self
             .active()
             .find(|pod| pod::name(pod) == pod_name && pod::namespace(pod) == pod_namespace);

@@ -91,6 +91,7 @@ impl Pods for Api {
         &self,
         _: Request<pb::ListPodsRequest>,
     ) -> Result<Response<pb::ListPodsResponse>, Status> {
+        self.pods.wait_for_sources().await;
         let pods = self.snapshot().values().map(encode).collect::<Result<_, _>>()?;
         Ok(Response::new(pb::ListPodsResponse { pods }))
     }
@@ -99,6 +100,7 @@ impl Pods for Api {
         &self,
         request: Request<pb::GetPodRequest>,
     ) -> Result<Response<pb::GetPodResponse>, Status> {
+        self.pods.wait_for_sources().await;
         let uid = request.into_inner().pod_uid;
         let found = self.pods.list().into_iter().find(|pod| pod::uid(pod) == uid);
         let found = found.ok_or_else(|| Status::not_found(format!("pod with UID {uid} not found")))?;
@@ -112,6 +114,7 @@ impl Pods for Api {
     ) -> Result<Response<Self::WatchPodsStream>, Status> {
         let permit = self.watches.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many watches"))?;
+        self.pods.wait_for_sources().await;
         let (signal, first) = (self.sender.changes(), self.snapshot());
         let mut initial = changes(&Snapshot::new(), &first);
         initial.push(Ok(event(EventType::InitialSyncComplete, Bytes::new())));
