@@ -275,6 +275,7 @@ async fn update(
         *last = Some(Posted::new(status, &answer));
         record_events(inputs, facts, &old, &answer, &events);
     }
+    restore_labels(inputs, api, facts).await;
     Ok(health.not_ready)
 }
 
@@ -300,6 +301,19 @@ fn record_events(inputs: &Inputs, facts: &object::Facts, old: &NodeStatus, node:
             reason,
             format!("Node {name} status is now: {reason}"),
         );
+    }
+}
+
+/// Admission and the scheduler rely on these labels. They have their own write, so that a refusal does not stop the status.
+async fn restore_labels(inputs: &Inputs, api: &Api<Node>, facts: &object::Facts) {
+    let node = inputs.node.get("", &facts.name);
+    let labels = node.map(|node| object::missing_platform_labels(&node, facts));
+    let Some(labels) = labels.filter(|labels| !labels.is_empty()) else {
+        return;
+    };
+    let patch = Patch::Strategic(json!({"metadata": {"labels": labels}}));
+    if let Err(error) = with_deadline(api.patch(&facts.name, &PatchParams::default(), &patch)).await {
+        tracing::warn!(error = %chain(&error), "cannot restore the node's platform labels");
     }
 }
 

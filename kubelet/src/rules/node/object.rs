@@ -65,6 +65,17 @@ pub fn default_labels(facts: &Facts) -> BTreeMap<String, String> {
     labels
 }
 
+/// The labels of the operating system and the architecture that `node` has lost, or has with another value.
+pub(crate) fn missing_platform_labels(node: &Node, facts: &Facts) -> BTreeMap<String, String> {
+    let stored = node.metadata.labels.as_ref();
+    let mut labels = default_labels(facts);
+    labels.retain(|key, value| {
+        matches!(key.as_str(), "kubernetes.io/os" | "kubernetes.io/arch")
+            && stored.and_then(|stored| stored.get(key)) != Some(&*value)
+    });
+    labels
+}
+
 /// The object to create.
 pub fn initial(facts: &Facts) -> Node {
     let mut taints = facts.taints.clone();
@@ -309,6 +320,19 @@ mod tests {
         };
         facts.fs.bytes = 1 << 30;
         assert_eq!(capacity(&facts)["ephemeral-storage"].0, "1073741824");
+    }
+
+    #[test]
+    fn only_changed_platform_labels_are_restored() {
+        let mut facts = Facts::default();
+        facts.machine.architecture = "arm64";
+        let mut node = initial(&facts);
+        assert!(missing_platform_labels(&node, &facts).is_empty());
+        node.metadata.labels = Some([("kubernetes.io/os".into(), "other".into())].into());
+        assert_eq!(
+            serde_json::json!(missing_platform_labels(&node, &facts)),
+            serde_json::json!({"kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"})
+        );
     }
 
     #[test]
