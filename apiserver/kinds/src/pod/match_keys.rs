@@ -8,7 +8,8 @@ use super::affinity::{PREFERRED, REQUIRED};
 use crate::cells::list;
 use crate::set;
 
-const LABEL_VALUE_BYTES_MAX: usize = 63;
+/// The copies of label values together. With [`KEYS_MAX`] keys, each still has room for a valid value.
+const COPIED_BYTES_MAX: usize = 1024 * 1024;
 /// Each key becomes an expression that takes hundreds of times its size in memory.
 const KEYS_MAX: usize = 10_000;
 
@@ -34,10 +35,18 @@ fn count(spec: &Value) -> usize {
 
 /// Merges the keys of every term of the pod.
 pub fn merge(pod: &mut Value) {
-    if count(&pod["spec"]) > KEYS_MAX {
+    let keys = count(&pod["spec"]);
+    if !(1..=KEYS_MAX).contains(&keys) {
         return;
     }
-    let labels = pod["metadata"]["labels"].clone();
+    let mut labels = pod["metadata"]["labels"].clone();
+    if let Some(labels) = labels.as_object_mut() {
+        labels.retain(|_, value| {
+            value
+                .as_str()
+                .is_some_and(|text| text.len() <= COPIED_BYTES_MAX / keys)
+        });
+    }
     let spec = set::object(pod, "spec");
     for constraint in set::items(spec, "topologySpreadConstraints") {
         selector(constraint, &labels, "matchLabelKeys", "In");
@@ -73,13 +82,7 @@ fn selector(term: &mut Value, labels: &Value, list: &str, operator: &str) {
     };
     for key in keys {
         let name = key.as_str().unwrap_or("");
-        // A longer value is refused as a label, and need not be copied.
-        let Some(value) = labels[name]
-            .as_str()
-            .filter(|value| value.len() <= LABEL_VALUE_BYTES_MAX)
-        else {
-            continue;
-        };
+        let Some(value) = labels.get(name) else { continue };
         set::absent(selector, "matchExpressions", json!([]));
         if let Some(expressions) = selector["matchExpressions"].as_array_mut() {
             expressions.push(json!({"key": name, "operator": operator, "values": [value]}));
