@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::functions::Function;
+use crate::functions::Candidate;
 use crate::types::Type;
 use crate::value::Value;
 
@@ -16,6 +16,8 @@ pub struct Expr {
     pub node: Node,
     /// Set by the type checker.
     pub checked: Type,
+    /// The value of a node whose parts are constant, set by the type checker.
+    pub folded: Option<Box<Value>>,
 }
 
 impl Expr {
@@ -26,6 +28,15 @@ impl Expr {
             height: below.unwrap_or(0) + 1,
             node,
             checked: Type::Dyn,
+            folded: None,
+        }
+    }
+
+    /// The value, if it is known without an evaluation.
+    pub fn constant(&self) -> Option<&Value> {
+        match &self.node {
+            Node::Literal(value) => Some(value),
+            _ => self.folded.as_deref(),
         }
     }
 
@@ -73,7 +84,7 @@ pub enum Node {
         args: Vec<Expr>,
         member: bool,
         /// The candidate overloads, set by the checker.
-        candidates: Vec<&'static Function>,
+        candidates: Vec<Candidate>,
     },
     All(Vec<Expr>),
     Any(Vec<Expr>),

@@ -5,12 +5,19 @@ use std::sync::Arc;
 use keelson_machinery::time;
 
 use crate::ast::{Expr, Item, Loop, LoopKind, Node};
+use crate::budget::Budget;
 use crate::environment::Environment;
-use crate::functions;
+use crate::functions::{self, Candidate, Function};
 use crate::issue::Issue;
 use crate::parser::RESERVED;
+use crate::price::Price;
+use crate::timestamp::Time;
 use crate::types::{Bindings, Type};
 use crate::value::Value;
+use crate::{fold, pattern};
+
+/// The parts of one type. Each step of an expression can double them, and comparing or printing a type visits them all.
+const TYPE_SIZE_MAX: usize = 512;
 
 /// Checks the tree and completes it; the type of the whole.
 pub(crate) fn check(root: &mut Expr, environment: &Environment) -> Result<Type, Vec<Issue>> {
@@ -19,8 +26,13 @@ pub(crate) fn check(root: &mut Expr, environment: &Environment) -> Result<Type, 
         locals: Vec::new(),
         issues: Vec::new(),
         in_format: false,
+        is_more_precise: false,
+        budget: Budget::new(0),
     };
     let output = checker.type_of(root);
+    if let Err(error) = checker.budget.settle() {
+        return Err(vec![Issue::new(0, error.to_string())]);
+    }
     match checker.issues.is_empty() {
         true => Ok(output),
         false => Err(checker.issues),
@@ -34,6 +46,10 @@ struct Checker<'a> {
     issues: Vec<Issue>,
     /// Inside a call of `format`, where list and map literals may mix types.
     in_format: bool,
+    /// A type was inferred where upstream has `dyn`, so upstream may not have resolved the overloads of later calls.
+    is_more_precise: bool,
+    /// Checking has no price, so only its work is charged.
+    budget: Budget,
 }
 
 /// Names of types, for comparisons with `type(x)`.
@@ -61,7 +77,10 @@ const TYPE_NAMES: &[&str] = &[
 impl Checker<'_> {
     /// Notes a mistake; what is wrong already shall cause no further ones.
     fn refuse(&mut self, at: usize, message: impl Into<String>) -> Type {
-        self.issues.push(Issue::new(at, message));
+        let issue = Issue::new(at, message);
+        if self.budget.hold(issue.message.len()).is_ok() {
+            self.issues.push(issue);
+        }
         Type::Dyn
     }
 
@@ -70,7 +89,20 @@ impl Checker<'_> {
     }
 
     fn type_of(&mut self, expr: &mut Expr) -> Type {
-        expr.checked = self.infer(expr);
+        if self.budget.steps(1).is_err() {
+            return Type::Dyn;
+        }
+        let inferred = self.infer(expr);
+        let size = inferred.size();
+        expr.checked = match self.budget.steps(8 * size) {
+            Ok(()) if size <= TYPE_SIZE_MAX => inferred,
+            Ok(()) => self.refuse(
+                expr.at,
+                format!("type exceeds the limit of {TYPE_SIZE_MAX} parts"),
+            ),
+            Err(_) => Type::Dyn,
+        };
+        expr.folded = fold::constant(&expr.node, &mut self.budget).map(Box::new);
         expr.checked.clone()
     }
 
@@ -102,7 +134,11 @@ impl Checker<'_> {
                 let (of, index) = (self.type_of(of), self.type_of(index));
                 self.index(at, &of, &index, *optional)
             }
-            Node::Call { .. } => self.call(expr),
+            Node::Call { .. } => {
+                let result = self.call(expr);
+                fold::cancel_signs(expr);
+                result
+            }
             Node::All(parts) | Node::Any(parts) => self.logic(parts),
             Node::Conditional(parts) => {
                 let [condition, yes, no] = &mut **parts;
@@ -148,6 +184,7 @@ impl Checker<'_> {
             return Some(Type::Bool);
         }
         let name = qualified(expr)?;
+        self.budget.traverse(name.len()).ok()?;
         if let Some((_, local)) = self.locals.iter().rev().find(|(own, _)| **own == *name) {
             return Some(local.clone());
         }
@@ -286,7 +323,7 @@ impl Checker<'_> {
             let name = name.clone();
             return self.undeclared(at, &name);
         }
-        let mut results: Vec<Type> = Vec::new();
+        let (mut overloads, mut results) = (Vec::new(), Vec::new());
         for function in functions::named(name, *member, args.len()) {
             let mut bindings = Bindings::default();
             let wanted = function.signature.args.iter();
@@ -294,11 +331,20 @@ impl Checker<'_> {
                 .zip(&types)
                 .all(|(wanted, given)| bindings.unify(wanted, given))
             {
-                candidates.push(function);
+                overloads.push(function);
                 results.push(bindings.resolve(&function.signature.result));
             }
         }
-        if let Some(message) = wrong_literal(name, args) {
+        *candidates = priced(&overloads, args, self.is_more_precise);
+        self.is_more_precise |= match (&**name, &types[..]) {
+            ("or" | "orValue", [first, second]) => !is_dynamic(first) && is_dynamic(second),
+            ("_+_", [first @ Type::List(_), second @ Type::List(_)]) => {
+                !is_dynamic(first) && is_dynamic(second)
+            }
+            ("sort", [list]) => is_dynamic(list),
+            _ => false,
+        };
+        if let Some(message) = wrong_literal(name, args, &mut self.budget) {
             return self.refuse(args.last().map_or(at, |arg| arg.at), message);
         }
         let name = name.clone();
@@ -383,6 +429,7 @@ impl Checker<'_> {
             }
         }
         let made = self.within(names, &mut of.body);
+        self.is_more_precise |= of.kind == LoopKind::SortBy && made == Type::Dyn;
         match of.kind {
             LoopKind::All | LoopKind::Exists => {
                 self.expect_bool(&of.body);
@@ -406,6 +453,28 @@ impl Checker<'_> {
     }
 }
 
+/// Gives each overload the price that upstream charges for this call.
+fn priced(overloads: &[&'static Function], args: &[Expr], is_more_precise: bool) -> Vec<Candidate> {
+    let candidate = |function: &&'static Function| {
+        let price = match (function.signature.name, args) {
+            ("@in", [_, list]) if overloads.len() == 1 && fold::is_set(list) => Price::Fixed(0),
+            // Upstream has an overload for each type of item.
+            ("sort", [list]) if is_dynamic(&list.checked) => Price::of(&function.signature, false),
+            _ => Price::of(&function.signature, overloads.len() == 1 && !is_more_precise),
+        };
+        Candidate { function, price }
+    };
+    overloads.iter().map(candidate).collect()
+}
+
+/// Whether a type, or that of the members of a list or optional, is known only at run time.
+fn is_dynamic(of: &Type) -> bool {
+    match of {
+        Type::List(inner) | Type::Optional(inner) => inner.taken() == Type::Dyn,
+        _ => *of == Type::Dyn,
+    }
+}
+
 fn is_bool(of: &Type) -> bool {
     matches!(of, Type::Bool | Type::Dyn)
 }
@@ -418,7 +487,7 @@ fn qualified(expr: &Expr) -> Option<String> {
             of,
             field,
             optional: false,
-        } => Some(format!("{}.{field}", qualified(of)?)),
+        } => Some(qualified(of)? + "." + field),
         _ => None,
     }
 }
@@ -462,21 +531,19 @@ fn unescaped(field: &str) -> String {
     }
 }
 
-/// Checks literal durations, timestamps and patterns. A pattern is compiled and appended to the arguments.
-fn wrong_literal(name: &str, args: &mut Vec<Expr>) -> Option<&'static str> {
+/// Checks literal durations, timestamps and patterns. A pattern is compiled only when it is first used.
+fn wrong_literal(name: &str, args: &[Expr], budget: &mut Budget) -> Option<&'static str> {
     let Node::Literal(Value::String(text)) = &args.get(1).or(args.first())?.node else {
         return None;
     };
     match name {
         "duration" if time::parse_duration(text).is_err() => Some("invalid duration argument"),
-        "timestamp" if time::parse(text).is_err() => Some("invalid timestamp argument"),
-        "matches" | "find" | "findAll" => match crate::pattern::go_regex(text) {
-            Ok(pattern) => {
-                args.push(Expr::new(0, Node::Literal(Value::Pattern(Arc::new(pattern)))));
-                None
-            }
-            Err(_) => Some("invalid matches argument"),
-        },
+        "timestamp" if Time::parse(text).is_none_or(|at| at.checked().is_err()) => {
+            Some("invalid timestamp argument")
+        }
+        "matches" | "find" | "findAll" if pattern::check(text, budget).is_err() => {
+            Some("invalid matches argument")
+        }
         _ => None,
     }
 }

@@ -37,6 +37,10 @@ impl Environment {
         self
     }
 
+    pub(crate) fn is_for_new_expressions(&self) -> bool {
+        self.is_for_new_expressions
+    }
+
     pub(crate) fn hides(&self, function: &str) -> bool {
         self.is_for_new_expressions && NEWEST_FUNCTIONS.contains(&function)
     }

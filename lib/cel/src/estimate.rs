@@ -9,16 +9,16 @@ use std::num::Saturating;
 
 use crate::ast::{Expr, Loop, LoopKind, Node};
 use crate::schema::Declaration;
-use crate::{Type, Value};
+use crate::{Type, Value, price};
 
 type Count = Saturating<u64>;
 
 const ZERO: Count = Saturating(0);
 const ONE: Count = Saturating(1);
 const UNBOUNDED: Count = Saturating(u64::MAX);
-const NEW_LIST: Count = Saturating(10);
-const NEW_MAP: Count = Saturating(30);
-const NEW_STRUCT: Count = Saturating(40);
+const NEW_LIST: Count = Saturating(price::NEW_LIST);
+const NEW_MAP: Count = Saturating(price::NEW_MAP);
+const NEW_STRUCT: Count = Saturating(price::NEW_STRUCT);
 
 pub(crate) fn max_cost(root: &Expr, schema: &Declaration) -> u64 {
     Estimator {
@@ -37,7 +37,8 @@ enum Origin<'a> {
     #[default]
     Computed,
     Schema(&'a Declaration),
-    MapKey,
+    /// The key of a map, with its size.
+    MapKey(u64),
     Undeclared,
 }
 
@@ -45,7 +46,7 @@ impl Origin<'_> {
     fn size(self) -> Option<Count> {
         match self {
             Self::Schema(declared) => Some(Saturating(declared.max_size)),
-            Self::MapKey => Some(ZERO),
+            Self::MapKey(size) => Some(Saturating(size)),
             Self::Computed | Self::Undeclared => None,
         }
     }
@@ -178,7 +179,7 @@ impl<'a> Estimator<'a> {
         match from {
             Origin::Computed => Origin::Schema(self.schema),
             Origin::Schema(declared) => step(declared).unwrap_or(Origin::Undeclared),
-            Origin::MapKey | Origin::Undeclared => Origin::Undeclared,
+            Origin::MapKey(_) | Origin::Undeclared => Origin::Undeclared,
         }
     }
 
@@ -192,7 +193,8 @@ impl<'a> Estimator<'a> {
     fn key(&self, of: &Estimate<'a>) -> Estimate<'a> {
         Estimate {
             origin: self.descend(of.origin, |declared| {
-                matches!(declared.cel_type(), Type::Map(..)).then_some(Origin::MapKey)
+                matches!(declared.cel_type(), Type::Map(..))
+                    .then_some(Origin::MapKey(declared.max_key_size.unwrap_or(0)))
             }),
             ..Estimate::new(ZERO, of.entries.map(|entries| entries.key))
         }
@@ -203,7 +205,8 @@ impl<'a> Estimator<'a> {
         let lookup = matches!(of.checked, Type::Map(..) | Type::Object(_));
         Estimate {
             origin: self.descend(operand.origin, |declared| {
-                Some(Origin::Schema(declared.fields.get(field)?))
+                let entry = declared.element().filter(|_| declared.max_key_size.is_some());
+                Some(Origin::Schema(declared.fields.get(field).or(entry)?))
             }),
             ..Estimate::new(operand.cost + Saturating(u64::from(lookup)), None)
         }

@@ -1,12 +1,16 @@
-//! The evaluator. Every step is charged to the budget before it runs.
+//! The evaluator. It pays upstream's price for each node, and charges the real work and memory separately.
+
+mod loops;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ast::{Expr, Item, Loop, LoopKind, Node};
+use crate::ast::{Expr, Item, Node};
 use crate::budget::{Budget, EvaluateError};
-use crate::functions::{self, Function, lists};
-use crate::value::{Key, Struct, Value};
+use crate::functions::{self, Candidate};
+use crate::price::{NEW_LIST, NEW_MAP, NEW_STRUCT};
+use crate::types::Type;
+use crate::value::{ENTRY_BYTES, Key, Struct, Value};
 
 type Outcome = Result<Value, EvaluateError>;
 
@@ -32,7 +36,7 @@ pub(crate) fn run(root: &Expr, variables: &dyn Variables, budget: &mut Budget) -
         locals: Vec::new(),
     };
     let outcome = evaluation.value(root);
-    budget.end_call(outer, root.height);
+    budget.end_call(outer)?;
     outcome
 }
 
@@ -44,30 +48,41 @@ struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    /// Recursion happens here: the arms are functions of their own, so that a step takes little of the stack.
     fn value(&mut self, expr: &Expr) -> Outcome {
+        self.budget.steps(1)?;
+        if let Some(value) = expr.constant() {
+            return Ok(value.clone());
+        }
+        let held = self.budget.held();
+        let outcome = self.node(expr);
+        match &outcome {
+            Ok(value) if value.has_members() => {}
+            Ok(value) => self.budget.release_to(held + value.text_bytes()),
+            // An error may quote an input, and may be ignored any number of times.
+            Err(EvaluateError::Failed(message)) => {
+                self.budget.release_to(held);
+                self.budget.skim(message.len())?;
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
+
+    /// Recursion happens here: the arms are functions of their own, so that a step takes little of the stack.
+    fn node(&mut self, expr: &Expr) -> Outcome {
         match &expr.node {
             Node::Literal(value) => Ok(value.clone()),
-            Node::Ident(name) => self.variable(name),
-            Node::Select { of, field, optional } => {
-                let of = self.value(of)?;
-                self.select(of, field, *optional)
+            Node::Ident(_) | Node::Select { .. } | Node::Index { .. } => {
+                self.budget.pay(path_price(expr))?;
+                self.path(expr)
             }
-            Node::Has { of, field } => {
-                let of = self.value(of)?;
-                Ok(Value::Bool(has(&of, field)))
-            }
-            Node::Index { of, index, optional } => {
-                let of = self.value(of)?;
-                let index = self.value(index)?;
-                self.index(of, &index, *optional)
-            }
-            Node::Call { args, candidates, .. } => self.call(candidates, args),
+            Node::Has { of, field } => self.has(of, field),
+            Node::Call { args, candidates, .. } => self.call(candidates, args, &expr.checked),
             Node::All(parts) => self.decide(parts, false),
             Node::Any(parts) => self.decide(parts, true),
             Node::Conditional(parts) => match self.value(&parts[0])? {
-                Value::Bool(true) => self.value(&parts[1]),
-                Value::Bool(false) => self.value(&parts[2]),
+                Value::Bool(true) => self.path(&parts[1]),
+                Value::Bool(false) => self.path(&parts[2]),
                 _ => Err(no_overload()),
             },
             Node::List(items) => self.list(items),
@@ -82,8 +97,26 @@ impl Evaluation<'_> {
         }
     }
 
+    /// A variable or value with the fields and indexes that follow it, without [`path_price`]. Upstream does not charge that
+    /// for an index or for a branch of a conditional.
+    fn path(&mut self, expr: &Expr) -> Outcome {
+        match &expr.node {
+            Node::Ident(name) => self.variable(name)?.readable(),
+            Node::Select { of, field, optional } => {
+                let of = self.path(of)?;
+                self.member(&of, &Value::String(field.clone()), *optional, false)
+            }
+            Node::Index { of, index, optional } => {
+                let of = self.path(of)?;
+                let index = self.path(index)?;
+                self.member(&of, &index, *optional, true)
+            }
+            _ => self.value(expr),
+        }
+    }
+
     fn variable(&mut self, name: &Arc<str>) -> Outcome {
-        self.budget.spend(1)?;
+        self.budget.skim(name.len() * (1 + self.locals.len()))?;
         if let Some((_, value)) = self.locals.iter().rev().find(|(own, _)| own == name) {
             return Ok(value.clone());
         }
@@ -99,59 +132,71 @@ impl Evaluation<'_> {
         outcome
     }
 
-    fn select(&mut self, of: Value, field: &Arc<str>, optional: bool) -> Outcome {
-        self.budget.spend(1)?;
-        let key = Key::String(field.clone());
-        found(&of, optional, |of| match of {
-            Value::Map(entries) => Ok(entries.get(&key).cloned()),
-            Value::Struct(object) => Ok(object.fields.get(field).cloned()),
-            _ => Ok(None),
-        })?
-        .ok_or_else(|| EvaluateError::new(format!("no such key: {field}")))
+    /// A field, entry or item. It is optional if the operator or the operand is, and then its absence is free.
+    fn member(&mut self, of: &Value, key: &Value, optional: bool, is_index: bool) -> Outcome {
+        self.budget.steps(1)?;
+        self.budget.traverse(key.text_bytes())?;
+        let (of, optional) = match of {
+            Value::Optional(None) => return Ok(Value::Optional(None)),
+            Value::Optional(Some(inner)) => (&**inner, true),
+            _ => (of, optional),
+        };
+        let found = lookup(of, key, is_index)?.cloned();
+        self.budget.pay(u64::from(found.is_some() || !optional))?;
+        match (found.map(Value::readable).transpose()?, optional) {
+            (Some(value @ Value::Optional(_)), _) | (Some(value), false) => Ok(value),
+            (found, true) => Ok(Value::Optional(found.map(Arc::new))),
+            (None, false) => {
+                let shown = functions::convert::text(key).unwrap_or_default();
+                Err(EvaluateError::new(match of {
+                    Value::List(_) | Value::Unordered(..) => format!("index out of bounds: {shown}"),
+                    _ => format!("no such key: {shown}"),
+                }))
+            }
+        }
     }
 
-    fn index(&mut self, of: Value, index: &Value, optional: bool) -> Outcome {
-        self.budget.spend(1)?;
-        let shown = || functions::convert::text(index).unwrap_or_default();
-        let is_list = matches!(of, Value::List(_) | Value::Unordered(..));
-        found(&of, optional, |of| match of {
-            Value::List(items) | Value::Unordered(items, _) => match Key::of(index) {
-                Some(Key::Int(at)) => Ok(usize::try_from(at).ok().and_then(|at| items.get(at).cloned())),
-                _ => Err(EvaluateError::new(format!(
-                    "unsupported index type '{}' in list",
-                    index.type_name()
-                ))),
-            },
-            Value::Map(entries) => match Key::of(index) {
-                Some(key) => Ok(entries.get(&key).cloned()),
-                None => Err(no_overload()),
-            },
-            _ => Ok(None),
-        })?
-        .ok_or_else(|| match is_list {
-            true => EvaluateError::new(format!("index out of bounds: {}", shown())),
-            false => EvaluateError::new(format!("no such key: {}", shown())),
-        })
+    fn has(&mut self, path: &Expr, field: &Arc<str>) -> Outcome {
+        let of = self.path(path)?;
+        let of = match &of {
+            Value::Optional(None) => return Ok(Value::Bool(false)),
+            Value::Optional(Some(inner)) => inner,
+            _ => &of,
+        };
+        self.budget.traverse(field.len())?;
+        let found = lookup(of, &Value::String(field.clone()), false)?;
+        self.budget.pay(path_price(path))?;
+        Ok(Value::Bool(found.is_some()))
     }
 
-    fn call(&mut self, candidates: &[&'static Function], args: &[Expr]) -> Outcome {
+    fn call(&mut self, candidates: &[Candidate], args: &[Expr], result: &Type) -> Outcome {
         let mut values: Vec<Value> = Vec::with_capacity(args.len());
         for arg in args {
             values.push(self.value(arg)?);
             // The alternative of an optional is evaluated only when it is needed.
-            if let ([present @ Value::Optional(Some(value))], [function]) = (&values[..], candidates) {
-                match function.signature.name {
+            if let ([present @ Value::Optional(Some(value))], [only]) = (&values[..], candidates) {
+                match only.function.signature.name {
                     "or" => return Ok(present.clone()),
                     "orValue" => return Ok(Value::clone(value)),
                     _ => {}
                 }
             }
         }
-        let function = candidates.iter().find(|function| {
-            let wanted = function.signature.args.iter();
-            wanted.zip(&values).all(|(wanted, given)| wanted.accepts(given))
-        });
-        functions::call(function.ok_or_else(no_overload)?, &values, self.budget)
+        self.apply(candidates, &values, result)
+    }
+
+    fn apply(&mut self, candidates: &[Candidate], args: &[Value], result: &Type) -> Outcome {
+        let Candidate { function, price } = functions::choose(candidates, args).ok_or_else(no_overload)?;
+        price.pay(args, self.budget)?;
+        let value = functions::call(function, args, self.budget)?;
+        // An empty list does not know the type of its items.
+        let is_empty_sum = function.signature.name == "sum" && args[0].is_zero();
+        Ok(match result {
+            Type::Uint if is_empty_sum => Value::Uint(0),
+            Type::Double if is_empty_sum => Value::Double(0.0),
+            Type::Duration if is_empty_sum => Value::Duration(0),
+            _ => value,
+        })
     }
 
     /// `||` (`decisive` is true) and `&&`: one decisive part decides, whatever the others do.
@@ -174,7 +219,6 @@ impl Evaluation<'_> {
 
     /// The value of a part; `None` where an optional one has none.
     fn part<K>(&mut self, item: &Item<K>) -> Result<Option<Value>, EvaluateError> {
-        self.budget.spend(1)?;
         match (item.optional, self.value(&item.value)?) {
             (true, Value::Optional(value)) => Ok(value.map(|value| Value::clone(&value))),
             (true, _) => Err(no_overload()),
@@ -183,6 +227,8 @@ impl Evaluation<'_> {
     }
 
     fn list(&mut self, items: &[Item<()>]) -> Outcome {
+        self.budget.pay(NEW_LIST)?;
+        self.budget.hold(items.len() * size_of::<Value>())?;
         let mut values = Vec::with_capacity(items.len());
         for item in items {
             values.extend(self.part(item)?);
@@ -191,17 +237,23 @@ impl Evaluation<'_> {
     }
 
     fn map(&mut self, entries: &[Item<Expr>]) -> Outcome {
+        self.budget.pay(NEW_MAP)?;
+        self.budget.hold(entries.len() * ENTRY_BYTES)?;
         let mut map = BTreeMap::new();
         for entry in entries {
             let key = key_of(&self.value(&entry.key)?)?;
-            if let Some(value) = self.part(entry)? {
-                insert(&mut map, key, value)?;
-            }
+            self.budget.traverse(key.bytes())?;
+            match self.part(entry)? {
+                Some(value) => map.insert(key, value),
+                None => map.remove(&key),
+            };
         }
         Ok(Value::Map(Arc::new(map)))
     }
 
     fn structure(&mut self, name: &Arc<str>, fields: &[Item<Arc<str>>]) -> Outcome {
+        self.budget.pay(NEW_STRUCT)?;
+        self.budget.hold(fields.len() * ENTRY_BYTES)?;
         let mut made = BTreeMap::new();
         for field in fields {
             if let Some(value) = self.part(field)? {
@@ -215,6 +267,7 @@ impl Evaluation<'_> {
     }
 
     fn optional_map(&mut self, of: &Expr, name: &Arc<str>, body: &Expr, flat: bool) -> Outcome {
+        self.budget.pay(2)?;
         match self.value(of)? {
             Value::Optional(None) => Ok(Value::Optional(None)),
             Value::Optional(Some(value)) => {
@@ -222,128 +275,6 @@ impl Evaluation<'_> {
                 Ok(if flat { made } else { Value::some(made) })
             }
             _ => Err(no_overload()),
-        }
-    }
-
-    fn repeat(&mut self, of: &Loop) -> Outcome {
-        let range = self.value(&of.range)?;
-        let mut gathered = Gathered::new(of.kind);
-        match &range {
-            Value::List(items) | Value::Unordered(items, _) => {
-                for (index, item) in items.iter().enumerate() {
-                    let key = Value::Int(index as i64);
-                    if self.step(of, key, item.clone(), item, &mut gathered)? {
-                        break;
-                    }
-                }
-            }
-            Value::Map(entries) => {
-                for (key, value) in entries.iter() {
-                    let key = key.to_value();
-                    if self.step(of, key.clone(), value.clone(), &key, &mut gathered)? {
-                        break;
-                    }
-                }
-            }
-            _ => return Err(no_overload()),
-        }
-        match of.kind {
-            LoopKind::SortBy => lists::sort_by_keys(lists::items(&range)?, &gathered.items, self.budget),
-            _ => gathered.end(),
-        }
-    }
-
-    /// One iteration. `single` binds a one-variable loop. Returns `true` to stop early.
-    fn step(
-        &mut self,
-        of: &Loop,
-        key: Value,
-        value: Value,
-        single: &Value,
-        gathered: &mut Gathered,
-    ) -> Result<bool, EvaluateError> {
-        self.budget.spend(1)?;
-        let outer = self.locals.len();
-        match &of.second {
-            Some(second) => {
-                self.locals.push((of.first.clone(), key.clone()));
-                self.locals.push((second.clone(), value));
-            }
-            None => self.locals.push((of.first.clone(), single.clone())),
-        }
-        let chosen = match &of.filter {
-            Some(filter) => self.value(filter),
-            None => Ok(Value::Bool(true)),
-        };
-        let made = match chosen {
-            Ok(Value::Bool(true)) => Some(self.value(&of.body)),
-            Ok(Value::Bool(false)) => None,
-            Ok(_) => Some(Err(no_overload())),
-            Err(error) => Some(Err(error)),
-        };
-        self.locals.truncate(outer);
-        match made {
-            Some(made) => gathered.take(made, &key, single),
-            None => Ok(false),
-        }
-    }
-}
-
-/// A comprehension's accumulator.
-struct Gathered {
-    kind: LoopKind,
-    items: Vec<Value>,
-    entries: BTreeMap<Key, Value>,
-    count: usize,
-    decided: bool,
-    error: Option<EvaluateError>,
-}
-
-impl Gathered {
-    fn new(kind: LoopKind) -> Self {
-        Self {
-            kind,
-            items: Vec::new(),
-            entries: BTreeMap::new(),
-            count: 0,
-            decided: false,
-            error: None,
-        }
-    }
-
-    /// Takes what a round made; `true`: it decides the loop.
-    fn take(&mut self, made: Outcome, key: &Value, single: &Value) -> Result<bool, EvaluateError> {
-        match (self.kind, made) {
-            (LoopKind::All | LoopKind::Exists, Err(error)) if error.can_be_absorbed() => {
-                self.error.get_or_insert(error);
-            }
-            (_, Err(error)) => return Err(error),
-            (LoopKind::All, Ok(Value::Bool(value))) => self.decided = !value,
-            (LoopKind::Exists, Ok(Value::Bool(value))) => self.decided = value,
-            (LoopKind::ExistsOne, Ok(Value::Bool(value))) => self.count += usize::from(value),
-            (LoopKind::Filter, Ok(Value::Bool(true))) => self.items.push(single.clone()),
-            (LoopKind::Filter, Ok(Value::Bool(false))) => {}
-            (LoopKind::List | LoopKind::SortBy, Ok(value)) => self.items.push(value),
-            (LoopKind::Map, Ok(value)) => insert(&mut self.entries, key_of(key)?, value)?,
-            (LoopKind::Entries, Ok(Value::Map(made))) => {
-                for (key, value) in made.iter() {
-                    insert(&mut self.entries, key.clone(), value.clone())?;
-                }
-            }
-            _ => return Err(no_overload()),
-        }
-        Ok(self.decided)
-    }
-
-    fn end(self) -> Outcome {
-        let all = self.kind == LoopKind::All;
-        match (self.kind, self.error) {
-            (LoopKind::All | LoopKind::Exists, _) if self.decided => Ok(Value::Bool(!all)),
-            (LoopKind::All | LoopKind::Exists, Some(error)) => Err(error),
-            (LoopKind::All | LoopKind::Exists, None) => Ok(Value::Bool(all)),
-            (LoopKind::ExistsOne, _) => Ok(Value::Bool(self.count == 1)),
-            (LoopKind::Filter | LoopKind::List | LoopKind::SortBy, _) => Ok(Value::list(self.items)),
-            (LoopKind::Map | LoopKind::Entries, _) => Ok(Value::Map(Arc::new(self.entries))),
         }
     }
 }
@@ -356,39 +287,25 @@ fn key_of(value: &Value) -> Result<Key, EvaluateError> {
     Key::of(value).ok_or_else(|| EvaluateError::new(format!("unsupported key type: {}", value.type_name())))
 }
 
-fn insert(map: &mut BTreeMap<Key, Value>, key: Key, value: Value) -> Result<(), EvaluateError> {
-    let shown = functions::convert::text(&key.to_value()).unwrap_or_default();
-    match map.insert(key, value) {
-        None => Ok(()),
-        Some(_) => Err(EvaluateError::new(format!(
-            "insert failed: key {shown} already exists"
+/// The price of a path apart from its steps: one unit, unless it starts at a conditional.
+fn path_price(mut path: &Expr) -> u64 {
+    while let Node::Select { of, .. } | Node::Index { of, .. } = &path.node {
+        path = of;
+    }
+    u64::from(!matches!(path.node, Node::Conditional(_)))
+}
+
+fn lookup<'a>(of: &'a Value, key: &Value, is_index: bool) -> Result<Option<&'a Value>, EvaluateError> {
+    match (of, Key::of(key)) {
+        (Value::List(items) | Value::Unordered(items, _), Some(Key::Int(at))) => {
+            Ok(usize::try_from(at).ok().and_then(|at| items.get(at)))
+        }
+        (Value::List(_) | Value::Unordered(..), _) => Err(EvaluateError::new(format!(
+            "unsupported index type '{}' in list",
+            key.type_name()
         ))),
-    }
-}
-
-/// Looks into a value, or into what an optional holds; `None`: it is not there, and nobody said that it may not be.
-fn found(
-    of: &Value,
-    optional: bool,
-    look: impl Fn(&Value) -> Result<Option<Value>, EvaluateError>,
-) -> Result<Option<Value>, EvaluateError> {
-    let as_optional = |value: Option<Value>| match value {
-        Some(value @ Value::Optional(_)) => value,
-        value => Value::Optional(value.map(Arc::new)),
-    };
-    match of {
-        Value::Optional(None) => Ok(Some(Value::Optional(None))),
-        Value::Optional(Some(inner)) => Ok(Some(as_optional(look(inner)?))),
-        of if optional => Ok(Some(as_optional(look(of)?))),
-        of => look(of),
-    }
-}
-
-fn has(of: &Value, field: &Arc<str>) -> bool {
-    match of {
-        Value::Map(entries) => entries.contains_key(&Key::String(field.clone())),
-        Value::Struct(object) => object.fields.contains_key(field),
-        Value::Optional(Some(inner)) => has(inner, field),
-        _ => false,
+        (Value::Map(entries), key) => Ok(entries.get(&key.ok_or_else(no_overload)?)),
+        (Value::Struct(object), Some(Key::String(field))) if !is_index => Ok(object.fields.get(&field)),
+        _ => Ok(None),
     }
 }

@@ -3,11 +3,11 @@
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-use jiff::Timestamp;
 use keelson_machinery::{names, time};
 use regex::Regex;
 
 pub use crate::functions::url::is_url;
+use crate::timestamp::Time;
 
 /// A regular expression compiled on first use.
 macro_rules! pattern {
@@ -86,14 +86,11 @@ fn is_credit_card(text: &str) -> bool {
 }
 
 /// Midnight UTC of a `YYYY-MM-DD` date.
-pub(crate) fn parse_date(text: &str) -> Option<Timestamp> {
-    let well_formed = pattern!("^[0-9]{4}-[0-9]{2}-[0-9]{2}$").is_match(text);
-    let date: jiff::civil::Date = text.parse().ok().filter(|_| well_formed)?;
-    // The last day of 9999 is a valid date beyond the range of `Timestamp`.
-    Some(
-        date.to_zoned(jiff::tz::TimeZone::UTC)
-            .map_or(Timestamp::MAX, |at| at.timestamp()),
-    )
+pub(crate) fn parse_date(text: &str) -> Option<Time> {
+    let is_date = text.len() == "2006-01-02".len();
+    is_date
+        .then(|| Time::parse(&format!("{text}T00:00:00Z")))
+        .flatten()
 }
 
 pub(crate) fn is_date_time(text: &str) -> bool {

@@ -2,6 +2,11 @@
 
 use std::fmt;
 
+/// Further mistakes are only counted, as upstream.
+const SHOWN_MAX: usize = 100;
+/// A longer line is not repeated below its mistakes, as upstream.
+const LINE_BYTES_MAX: usize = 16 * 1024;
+
 /// One mistake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issue {
@@ -40,7 +45,7 @@ impl CompileError {
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, issue) in self.issues.iter().enumerate() {
+        for (index, issue) in self.issues.iter().take(SHOWN_MAX).enumerate() {
             if index > 0 {
                 f.write_str("\n")?;
             }
@@ -49,15 +54,15 @@ impl fmt::Display for CompileError {
                 continue;
             }
             let (line, column, text) = place(&self.source_text, issue.at);
-            let (shown, dots) = (text.replace('\t', " "), ".".repeat(column));
-            write!(
-                f,
-                "ERROR: <input>:{line}:{}: {}\n | {shown}\n | {dots}^",
-                column + 1,
-                issue.message
-            )?;
+            write!(f, "ERROR: <input>:{line}:{}: {}", column + 1, issue.message)?;
+            if text.len() <= LINE_BYTES_MAX {
+                write!(f, "\n | {}\n | {}^", text.replace('\t', " "), ".".repeat(column))?;
+            }
         }
-        Ok(())
+        match self.issues.len().saturating_sub(SHOWN_MAX) {
+            0 => Ok(()),
+            more => write!(f, "\n{more} more errors were truncated"),
+        }
     }
 }
 

@@ -4,16 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use keelson_machinery::time;
 use serde_json::{Map, Value as Json};
 
+use crate::timestamp::Time;
 use crate::types::Type;
 use crate::value::{Key, Value};
 
 /// Parts and bytes of text that a value has as JSON at most, which is more than any request may bring: a small value may
 /// hold another any number of times.
 const JSON_SIZE_MAX: usize = 3 * 1024 * 1024;
+
+/// Go ignores the unused bits of the last character.
+const LENIENT: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
+/// Every whole number below it is exact as a double.
+const WHOLE_DOUBLE_MAX: f64 = (1_u64 << 53) as f64;
 
 /// Takes from what is left.
 fn spend(left: &mut usize, size: usize) -> Option<()> {
@@ -29,8 +38,8 @@ impl From<&Json> for Value {
 }
 
 impl Value {
-    /// JSON read as a type: texts become times, durations and bytes where the type says so. What does not fit stays as
-    /// it is, for the expression to meet.
+    /// JSON read as a type: texts become times, durations and bytes where the type says so. A text that cannot be
+    /// read fails the expressions that use it. A value of another type stays as it is.
     pub fn typed(json: &Json, shape: &Type) -> Self {
         match json {
             Json::Null => Self::Null,
@@ -70,18 +79,24 @@ impl Value {
 
     fn json_within(&self, left: &mut usize) -> Option<Json> {
         spend(left, 1 + self.as_str().map_or(0, str::len))?;
+        if let Some(at) = Time::of(self) {
+            return Some(at.in_utc().to_string().into());
+        }
         Some(match self {
             Self::Null => Json::Null,
             Self::Bool(value) => (*value).into(),
             Self::Int(value) => (*value).into(),
             Self::Uint(value) => (*value).into(),
+            // Go prints a whole number without a fraction, so it fits an integer field.
+            Self::Double(value) if value.fract() == 0.0 && value.abs() < WHOLE_DOUBLE_MAX => {
+                (*value as i64).into()
+            }
             Self::Double(value) => serde_json::Number::from_f64(*value)?.into(),
             Self::Bytes(bytes) => {
                 spend(left, bytes.len())?;
                 STANDARD.encode(bytes).into()
             }
             Self::Duration(nanos) => time::format_duration(*nanos).into(),
-            Self::Timestamp(at) => time::format_rfc3339(*at).into(),
             Self::List(items) | Self::Unordered(items, _) => {
                 let items = items.iter().map(|item| item.json_within(left));
                 Json::Array(items.collect::<Option<_>>()?)
@@ -113,11 +128,14 @@ fn field(name: &str, value: &Value, left: &mut usize) -> Option<(String, Json)> 
 }
 
 fn text_of(text: &str, shape: &Type) -> Value {
-    let read = match shape {
-        Type::Timestamp => time::parse(text).ok().map(Value::Timestamp),
-        Type::Duration => time::parse_duration(text).ok().map(Value::Duration),
-        Type::Bytes => STANDARD.decode(text).ok().map(|bytes| Value::Bytes(bytes.into())),
-        _ => None,
+    let (format, read) = match shape {
+        Type::Timestamp => ("date-time", Time::parse(text).map(Time::into_value)),
+        Type::Duration => ("duration", time::parse_duration(text).ok().map(Value::Duration)),
+        Type::Bytes => (
+            "byte",
+            LENIENT.decode(text).ok().map(|bytes| Value::Bytes(bytes.into())),
+        ),
+        _ => return Value::string(text),
     };
-    read.unwrap_or_else(|| Value::string(text))
+    read.unwrap_or_else(|| Value::unreadable(format!("Invalid {format} formatted string {text}")))
 }

@@ -1,7 +1,8 @@
 //! The Common Expression Language (CEL) with the Kubernetes libraries, for webhooks, policies and CRDs.
 //!
 //! [`compile`] parses and type-checks an expression once for an [`Environment`]; [`Program::evaluate`] runs it within
-//! a [`Budget`], which bounds its time and memory. The crate does no I/O. Protobuf messages are not supported.
+//! a [`Budget`] of upstream's cost units. [`Work`] bounds the real time and memory of both. The crate does no I/O.
+//! Protobuf messages are not supported.
 
 pub mod admission;
 mod ast;
@@ -10,6 +11,7 @@ mod check;
 mod environment;
 mod estimate;
 mod evaluate;
+mod fold;
 pub mod formats;
 mod functions;
 mod issue;
@@ -19,11 +21,14 @@ mod literal;
 mod macros;
 mod parser;
 mod pattern;
+mod price;
 pub mod schema;
 mod signature;
+mod timestamp;
 mod types;
 mod unordered;
 mod value;
+mod work;
 
 pub use budget::{Budget, EvaluateError, PER_CALL_UNITS};
 pub use environment::Environment;
@@ -34,6 +39,7 @@ pub use parser::RESERVED;
 pub use pattern::{Pattern, PatternError, go_regex};
 pub use types::{ObjectType, Type};
 pub use value::{Key, Struct, Value};
+pub use work::{Work, WorkError};
 
 /// Code points an expression may have, as upstream.
 pub const EXPRESSION_LENGTH_MAX: usize = 100_000;
@@ -47,15 +53,50 @@ pub struct Program {
     output: Type,
 }
 
+/// The work of compiling one byte of an expression, which also accounts for the memory of its tree.
+const SOURCE_BYTE_WORK: usize = 200;
+/// The work of one byte of a compile error, which callers copy into their answers.
+const ERROR_BYTE_WORK: usize = 250;
+
 /// Parses and checks an expression.
+///
+/// A new expression is charged to the current [`Work`]. A stored one has an allowance of its own, because its program is kept for
+/// later requests.
 ///
 /// # Errors
 /// Every mistake found, worded and placed as upstream does.
 pub fn compile(expression: &str, environment: &Environment) -> Result<Program, CompileError> {
-    let issues = |list: Vec<Issue>| CompileError::new(expression, list);
-    let mut root = parser::parse(expression).map_err(|issue| issues(vec![issue]))?;
-    let output = check::check(&mut root, environment).map_err(issues)?;
-    Ok(Program { root, output })
+    match environment.is_for_new_expressions() {
+        true => compile_within(expression, environment, &Work::current()),
+        false => compile_within(expression, environment, &Work::for_request()),
+    }
+}
+
+/// As [`compile`], charged to `work`.
+///
+/// # Errors
+/// The mistakes in the expression, or the reason why `work` has stopped.
+pub fn compile_within(
+    expression: &str,
+    environment: &Environment,
+    work: &Work,
+) -> Result<Program, CompileError> {
+    let stopped = |error: WorkError| CompileError::new("", vec![Issue::new(0, error.to_string())]);
+    work.spend((expression.len() * SOURCE_BYTE_WORK) as u64)
+        .map_err(stopped)?;
+    let compiled = parser::parse(expression)
+        .map_err(|issue| vec![issue])
+        .and_then(|mut root| {
+            let output = work.run(|| check::check(&mut root, environment))?;
+            Ok(Program { root, output })
+        });
+    let compiled = compiled.map_err(|issues| CompileError::new(expression, issues));
+    let error_bytes = compiled
+        .as_ref()
+        .map_or_else(|error| error.to_string().len(), |_| 0);
+    work.spend((error_bytes * ERROR_BYTE_WORK) as u64)
+        .map_err(stopped)?;
+    compiled
 }
 
 impl Program {

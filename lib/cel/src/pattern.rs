@@ -1,11 +1,15 @@
 //! Regular expressions with Go's syntax and meaning, run by the `regex` crate.
 
+mod cache;
+mod parse_work;
+mod search;
 mod translate;
 
 use std::sync::OnceLock;
 
 use regex::{Regex, RegexBuilder};
 
+pub(crate) use search::{Search, check};
 use translate::translate;
 
 /// The size limit of a compiled pattern. It fits a Unicode class repeated as often as Go allows.
@@ -36,7 +40,7 @@ pub fn go_regex(pattern: &str) -> Result<Regex, regex::Error> {
     build(pattern, false, COMPILED_BYTES_MAX)
 }
 
-pub(crate) fn build(pattern: &str, ascii_only: bool, bytes_max: usize) -> Result<Regex, regex::Error> {
+fn build(pattern: &str, ascii_only: bool, bytes_max: usize) -> Result<Regex, regex::Error> {
     let compile = |source: &str| RegexBuilder::new(source).size_limit(bytes_max).build();
     match translate(pattern, ascii_only) {
         Ok(translated) => compile(&translated),

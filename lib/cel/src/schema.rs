@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 
+use crate::timestamp::Time;
 use crate::{Key, ObjectType, RESERVED, Type, Value, formats};
 
 /// The request size limit, which bounds every value that the schema leaves unbounded.
@@ -30,6 +31,8 @@ pub struct Declaration {
     of: Type,
     /// The most bytes, items or entries a value can have; 0 for numbers, booleans and objects.
     pub(crate) max_size: u64,
+    /// The longest key of a device's map, whose entries can also be selected as fields. A CRD's maps have none.
+    pub(crate) max_key_size: Option<u64>,
     min_json_bytes: u64,
     /// By escaped name.
     pub(crate) fields: BTreeMap<String, Arc<Self>>,
@@ -90,10 +93,43 @@ impl Declaration {
         }))
     }
 
+    /// The variable `device` of a device selector, with the API's limits on names, values and their number.
+    pub fn device() -> Self {
+        const DOMAIN_BYTES: u64 = 63;
+        const NAME_BYTES: u64 = 32;
+        const VALUE_BYTES: u64 = 64;
+        const ENTRIES: u64 = 32;
+        let map = |key_bytes, value: Self| Self {
+            max_key_size: Some(key_bytes),
+            of: Type::map(Type::String, value.of.clone()),
+            element: Some(Arc::new(value)),
+            ..Self::leaf(Type::Dyn, 2, ENTRIES)
+        };
+        let by_domain = |of, size| map(DOMAIN_BYTES, map(NAME_BYTES, Self::leaf(of, 1, size)));
+        let fields = [
+            ("driver", Self::leaf(Type::String, 2, DOMAIN_BYTES)),
+            ("attributes", by_domain(Type::Dyn, VALUE_BYTES)),
+            (
+                "capacity",
+                by_domain(Type::Named("kubernetes.Quantity".into()), 0),
+            ),
+            ("allowMultipleAllocations", Self::leaf(Type::Bool, 4, 1)),
+        ];
+        let types = fields.iter().map(|(name, field)| (*name, field.of.clone()));
+        let of = Type::object("kubernetes.DRADevice", types);
+        Self {
+            fields: fields
+                .map(|(name, field)| (name.to_owned(), Arc::new(field)))
+                .into(),
+            ..Self::leaf(of, 2, 0)
+        }
+    }
+
     fn leaf(of: Type, min_json_bytes: u64, max_size: u64) -> Self {
         Self {
             of,
             max_size,
+            max_key_size: None,
             min_json_bytes,
             fields: BTreeMap::new(),
             element: None,
@@ -176,7 +212,7 @@ impl Declaration {
                 .filter(|float| float.fract() == 0.0)
                 .map(|float| Value::Int(float as i64)),
             (Json::String(text), Type::Duration, _) => formats::parse_duration(text).map(Value::Duration),
-            (Json::String(text), Type::Timestamp, _) => formats::parse_date(text).map(Value::Timestamp),
+            (Json::String(text), Type::Timestamp, _) => formats::parse_date(text).map(Time::into_value),
             _ => None,
         };
         converted.unwrap_or_else(|| Value::typed(json, &self.of))

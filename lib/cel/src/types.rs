@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::timestamp::Time;
 use crate::value::Value;
 
 /// A CEL type.
@@ -101,6 +102,15 @@ impl Type {
         })
     }
 
+    /// The number of parts when it is written out. An object counts as one, since it is compared and shown by its name.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::List(of) | Self::Optional(of) => 1 + of.size(),
+            Self::Map(key, value) => 1 + key.size() + value.size(),
+            _ => 1,
+        }
+    }
+
     /// What is taken out of a list or map of these.
     pub(crate) fn taken(&self) -> Self {
         match self {
@@ -122,7 +132,7 @@ impl Type {
             Self::String => value.as_str().is_some(),
             Self::Bytes => matches!(value, Value::Bytes(_)),
             Self::Duration => matches!(value, Value::Duration(_)),
-            Self::Timestamp => matches!(value, Value::Timestamp(_)),
+            Self::Timestamp => Time::of(value).is_some(),
             Self::Type => matches!(value, Value::Type(_)),
             Self::List(_) => matches!(value, Value::List(_) | Value::Unordered(..)),
             Self::Map(..) => matches!(value, Value::Map(_)),

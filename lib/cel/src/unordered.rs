@@ -5,6 +5,9 @@ use std::collections::HashMap;
 use crate::budget::{Budget, EvaluateError};
 use crate::value::{self, Key, Value};
 
+/// The work of one byte of an identity, which is converted to JSON, printed and hashed.
+const IDENTITY_BYTE_WORK: usize = 32;
+
 /// What identifies an item: its key fields, or the whole item in a set.
 fn identity(item: &Value, keys: &[String], budget: &mut Budget) -> Result<String, EvaluateError> {
     let json = match item {
@@ -15,7 +18,8 @@ fn identity(item: &Value, keys: &[String], budget: &mut Budget) -> Result<String
         _ => item.to_json(),
     };
     let text = json.ok_or(EvaluateError::CostLimit)?.to_string();
-    budget.traverse(text.len())?;
+    budget.work(text.len() * IDENTITY_BYTE_WORK)?;
+    budget.hold_strings(1, text.len())?;
     Ok(text)
 }
 

@@ -14,6 +14,12 @@ use crate::budget::{Budget, EvaluateError};
 use crate::functions::authorizer::Request;
 use crate::functions::format::Format;
 use crate::functions::url::Url;
+use crate::timestamp::Time;
+
+/// The memory of one entry of a map or struct, in a tree whose nodes may be half empty.
+pub(crate) const ENTRY_BYTES: usize = 2 * size_of::<(Key, Value)>();
+/// The name of the struct that stands for an input which could not be read. No expression can write it.
+const UNREADABLE: &str = "@unreadable";
 
 /// A value.
 #[derive(Clone, Debug)]
@@ -27,6 +33,7 @@ pub enum Value {
     Bytes(Arc<[u8]>),
     /// Nanoseconds.
     Duration(i64),
+    /// A time in UTC. One with an offset, or after 30 December 9999, is a `Struct` named `google.protobuf.Timestamp`.
     Timestamp(Timestamp),
     List(Arc<Vec<Value>>),
     Map(Arc<BTreeMap<Key, Value>>),
@@ -43,7 +50,7 @@ pub enum Value {
     Format(&'static Format),
     /// The authorizer, or a question to it that is being put together.
     Authorizer(Arc<Request>),
-    /// A literal that is used as a pattern; a string otherwise.
+    /// Acts as the string of its source. Evaluation does not produce it.
     Pattern(Arc<Regex>),
     /// A list of type `map` with its key fields, or of type `set` with none. Equality ignores its order.
     Unordered(Arc<Vec<Value>>, Arc<[String]>),
@@ -76,8 +83,18 @@ impl Key {
             Value::Int(value) => Self::Int(*value),
             Value::Uint(value) => i64::try_from(*value).map_or(Self::Uint(*value), Self::Int),
             Value::Double(value) if value.fract() == 0.0 && value.abs() < 9.0e15 => Self::Int(*value as i64),
+            Value::String(text) => Self::String(text.clone()),
             _ => Self::String(value.as_str()?.into()),
         })
+    }
+
+    /// The bytes that a comparison may read.
+    pub(crate) fn bytes(&self) -> usize {
+        if let Self::String(text) = self {
+            text.len()
+        } else {
+            0
+        }
     }
 
     pub fn to_value(&self) -> Value {
@@ -101,6 +118,60 @@ impl Value {
 
     pub(crate) fn some(value: Value) -> Self {
         Self::Optional(Some(Arc::new(value)))
+    }
+
+    /// An input that does not have its declared format. It fails only the expressions that use it.
+    pub(crate) fn unreadable(message: String) -> Self {
+        Self::Struct(Arc::new(Struct {
+            name: UNREADABLE.into(),
+            fields: [("message".into(), Self::string(message))].into(),
+        }))
+    }
+
+    /// The value, or the error that it stands for.
+    pub(crate) fn readable(self) -> Result<Self, EvaluateError> {
+        match &self {
+            Self::Struct(object) if &*object.name == UNREADABLE => Err(EvaluateError::new(
+                object
+                    .fields
+                    .values()
+                    .filter_map(Self::as_str)
+                    .collect::<String>(),
+            )),
+            _ => Ok(self),
+        }
+    }
+
+    /// The bytes of text in a value that is not a collection.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Url(url) => url.bytes(),
+            Self::Semver(version) => version.pre.len() + version.build.len(),
+            Self::Authorizer(request) => request.bytes(),
+            other => other.as_str().map_or(0, str::len),
+        }
+    }
+
+    /// The memory that dropping this value would free, without that of its members.
+    pub(crate) fn own_bytes(&self) -> usize {
+        match self {
+            Self::String(text) if Arc::strong_count(text) > 1 => 0,
+            Self::Bytes(bytes) if Arc::strong_count(bytes) > 1 => 0,
+            Self::List(items) | Self::Unordered(items, _) if Arc::strong_count(items) == 1 => {
+                items.len() * size_of::<Self>()
+            }
+            Self::Map(entries) if Arc::strong_count(entries) == 1 => entries.len() * ENTRY_BYTES,
+            other => other.text_bytes(),
+        }
+    }
+
+    /// Whether the value can keep other values alive.
+    pub(crate) fn has_members(&self) -> bool {
+        matches!(
+            self,
+            Self::List(_) | Self::Unordered(..) | Self::Map(_) | Self::Struct(_) | Self::Optional(Some(_))
+        )
     }
 
     pub fn as_str(&self) -> Option<&str> {
@@ -162,9 +233,13 @@ impl Value {
     }
 }
 
-/// Whether two values are the same; what it looks at is paid for.
+/// Whether two values are equal. Every part that is compared is charged.
 pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, EvaluateError> {
-    budget.traverse(1)?;
+    budget.visit()?;
+    budget.skim(a.text_bytes().min(b.text_bytes()))?;
+    if let (Some(a), Some(b)) = (Time::of(a), Time::of(b)) {
+        return Ok(a.nanos == b.nanos);
+    }
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
         (Value::Bool(a), Value::Bool(b)) => a == b,
@@ -172,12 +247,8 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
             Value::Int(_) | Value::Uint(_) | Value::Double(_),
             Value::Int(_) | Value::Uint(_) | Value::Double(_),
         ) => compare(a, b) == Some(Ordering::Equal),
-        (Value::Bytes(a), Value::Bytes(b)) => {
-            budget.traverse(a.len().min(b.len()))?;
-            a == b
-        }
+        (Value::Bytes(a), Value::Bytes(b)) => a == b,
         (Value::Duration(a), Value::Duration(b)) => a == b,
-        (Value::Timestamp(a), Value::Timestamp(b)) => a == b,
         (Value::List(a), Value::List(b) | Value::Unordered(b, _)) => equal_in_order(a, b, budget)?,
         (Value::Unordered(a, keys), Value::List(b) | Value::Unordered(b, _)) => {
             equal_in_order(a, b, budget)? || crate::unordered::equal(a, b, keys, budget)?
@@ -187,6 +258,7 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
                 return Ok(false);
             }
             for ((a_key, a), (b_key, b)) in a.iter().zip(b.iter()) {
+                budget.skim(a_key.bytes())?;
                 if a_key != b_key || !equal(a, b, budget)? {
                     return Ok(false);
                 }
@@ -215,13 +287,7 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
         (Value::Url(a), Value::Url(b)) => a == b,
         (Value::Semver(a), Value::Semver(b)) => a.cmp_precedence(b).is_eq(),
         (Value::Format(a), Value::Format(b)) => std::ptr::eq(*a, *b),
-        _ => match (a.as_str(), b.as_str()) {
-            (Some(a), Some(b)) => {
-                budget.traverse(a.len().min(b.len()))?;
-                a == b
-            }
-            _ => false,
-        },
+        _ => a.as_str().is_some_and(|a| Some(a) == b.as_str()),
     })
 }
 
@@ -251,7 +317,7 @@ pub(crate) fn compare(a: &Value, b: &Value) -> Option<Ordering> {
         (Value::Int(a), Value::Double(b)) => (*a as f64).partial_cmp(b)?,
         (Value::Uint(a), Value::Double(b)) => (*a as f64).partial_cmp(b)?,
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
-        (Value::Timestamp(a), Value::Timestamp(b)) => a.cmp(b),
+        (Value::Timestamp(_) | Value::Struct(_), _) => Time::of(a)?.nanos.cmp(&Time::of(b)?.nanos),
         _ => a.as_str()?.cmp(b.as_str()?),
     })
 }

@@ -4,7 +4,7 @@ use std::num::Saturating;
 
 use super::{Count, Estimate, Estimator, NEW_LIST, ONE, UNBOUNDED, ZERO, literal_size};
 use crate::ast::{Expr, Node};
-use crate::functions::Function;
+use crate::functions::Candidate;
 use crate::signature::Signature;
 use crate::{Type, Value};
 
@@ -30,7 +30,7 @@ pub(super) fn pairwise(size: Count) -> Count {
 
 impl<'a> Estimator<'a> {
     /// Takes the maximum over the overloads that the call may resolve to.
-    pub(super) fn call(&mut self, candidates: &[&'static Function], args: &'a [Expr]) -> Estimate<'a> {
+    pub(super) fn call(&mut self, candidates: &[Candidate], args: &'a [Expr]) -> Estimate<'a> {
         let mut estimates = Vec::with_capacity(args.len());
         for arg in args {
             estimates.push(self.estimate(arg));
@@ -47,7 +47,7 @@ impl<'a> Estimator<'a> {
             item_size: item_size.unwrap_or(UNBOUNDED),
         };
         let mut result = Estimate::default();
-        for Function { signature, .. } in candidates {
+        for signature in candidates.iter().map(|candidate| &candidate.function.signature) {
             let price = call
                 .operator(signature)
                 .or_else(|| call.string(signature))

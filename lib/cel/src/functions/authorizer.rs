@@ -67,6 +67,25 @@ impl fmt::Debug for Request {
 }
 
 impl Request {
+    /// The bytes of the texts that an expression can set.
+    pub(crate) fn bytes(&self) -> usize {
+        let q = &self.question;
+        let texts = [
+            &q.path,
+            &q.group,
+            &q.resource,
+            &q.subresource,
+            &q.namespace,
+            &q.name,
+            &q.verb,
+        ];
+        texts
+            .into_iter()
+            .chain([&q.field_selector, &q.label_selector])
+            .map(String::len)
+            .sum()
+    }
+
     pub(crate) fn type_name(&self) -> &'static str {
         match self.stage {
             Stage::Authorizer => "kubernetes.authorization.Authorizer",
@@ -103,22 +122,22 @@ impl Value {
 pub(crate) const FUNCTIONS: &[Row] = &[
     (
         ".path(kubernetes.authorization.Authorizer, string) kubernetes.authorization.PathCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| named(args, "path", Stage::Path, |question, path| question.path = path),
     ),
     (
         ".group(kubernetes.authorization.Authorizer, string) kubernetes.authorization.GroupCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| next(args, Stage::Group, |question, group| question.group = group),
     ),
     (
         ".serviceAccount(kubernetes.authorization.Authorizer, string, string) kubernetes.authorization.Authorizer",
-        Cost::Step,
+        Cost::Text,
         |args, _| service_account(args),
     ),
     (
         ".resource(kubernetes.authorization.GroupCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| {
             named(args, "resource", Stage::Resource, |question, resource| {
                 question.resource = resource
@@ -127,12 +146,12 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
     (
         ".subresource(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| next(args, Stage::Resource, |question, of| question.subresource = of),
     ),
     (
         ".namespace(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| {
             next(args, Stage::Resource, |question, namespace| {
                 question.namespace = namespace
@@ -141,12 +160,12 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
     (
         ".name(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| next(args, Stage::Resource, |question, name| question.name = name),
     ),
     (
         ".fieldSelector(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| {
             next(args, Stage::Resource, |question, selector| {
                 question.field_selector = selector
@@ -155,7 +174,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
     (
         ".labelSelector(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.ResourceCheck",
-        Cost::Step,
+        Cost::Text,
         |args, _| {
             next(args, Stage::Resource, |question, selector| {
                 question.label_selector = selector
@@ -164,33 +183,33 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
     (
         ".check(kubernetes.authorization.PathCheck, string) kubernetes.authorization.Decision",
-        Cost::Check,
+        Cost::Text,
         |args, _| check(args),
     ),
     (
         ".check(kubernetes.authorization.ResourceCheck, string) kubernetes.authorization.Decision",
-        Cost::Check,
+        Cost::Text,
         |args, _| check(args),
     ),
     (
         ".allowed(kubernetes.authorization.Decision) bool",
-        Cost::Step,
+        Cost::Text,
         |args, _| Ok(Value::Bool(request(&args[0])?.allowed)),
     ),
     (
         ".reason(kubernetes.authorization.Decision) string",
-        Cost::Step,
+        Cost::Text,
         |args, _| Ok(Value::string(request(&args[0])?.reason.as_str())),
     ),
     // The server's authorizers answer from memory: none fails.
     (
         ".errored(kubernetes.authorization.Decision) bool",
-        Cost::Step,
+        Cost::Text,
         |_, _| Ok(Value::Bool(false)),
     ),
     (
         ".error(kubernetes.authorization.Decision) string",
-        Cost::Step,
+        Cost::Text,
         |_, _| Ok(Value::string("")),
     ),
 ];

@@ -1,11 +1,11 @@
 //! Type conversions and `size`.
 
-use jiff::Timestamp;
 use keelson_machinery::time;
 
 use super::{Cost, Row, arguments};
 use crate::budget::{Budget, EvaluateError};
 use crate::evaluate::no_overload;
+use crate::timestamp::Time;
 use crate::value::Value;
 
 type Outcome = Result<Value, EvaluateError>;
@@ -24,15 +24,15 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     }),
     ("dyn(A) dyn", Cost::Step, |args, _| Ok(args[0].clone())),
     ("bool(bool) bool", Cost::Step, to_bool),
-    ("bool(string) bool", Cost::Step, to_bool),
+    ("bool(string) bool", Cost::Parse, to_bool),
     ("int(number) int", Cost::Step, to_int),
-    ("int(string) int", Cost::Step, to_int),
+    ("int(string) int", Cost::Parse, to_int),
     ("int(timestamp) int", Cost::Step, to_int),
     ("int(duration) int", Cost::Step, to_int),
     ("uint(number) uint", Cost::Step, to_uint),
-    ("uint(string) uint", Cost::Step, to_uint),
+    ("uint(string) uint", Cost::Parse, to_uint),
     ("double(number) double", Cost::Step, to_double),
-    ("double(string) double", Cost::Step, to_double),
+    ("double(string) double", Cost::Parse, to_double),
     ("string(number) string", Cost::Step, to_string),
     ("string(bool) string", Cost::Step, to_string),
     ("string(string) string", Cost::Step, to_string),
@@ -43,10 +43,10 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ("string(net.CIDR) string", Cost::Step, to_string),
     ("bytes(string) bytes", Cost::Text, to_bytes),
     ("bytes(bytes) bytes", Cost::Step, to_bytes),
-    ("timestamp(string) timestamp", Cost::Step, to_timestamp),
+    ("timestamp(string) timestamp", Cost::Parse, to_timestamp),
     ("timestamp(int) timestamp", Cost::Step, to_timestamp),
     ("timestamp(timestamp) timestamp", Cost::Step, to_timestamp),
-    ("duration(string) duration", Cost::Step, to_duration),
+    ("duration(string) duration", Cost::Parse, to_duration),
     ("duration(int) duration", Cost::Step, to_duration),
     ("duration(duration) duration", Cost::Step, to_duration),
 ];
@@ -58,7 +58,7 @@ fn size(args: &[Value], budget: &mut Budget) -> Outcome {
         Value::Map(entries) => entries.len(),
         value => {
             let text = value.as_str().ok_or_else(no_overload)?;
-            budget.traverse(text.len())?;
+            budget.skim(text.len())?;
             text.chars().count()
         }
     };
@@ -89,7 +89,7 @@ fn to_int(args: &[Value], _: &mut Budget) -> Outcome {
         Value::Uint(value) => i64::try_from(*value).map_err(|_| range())?,
         Value::Double(value) if value.abs() < 9_223_372_036_854_775_807.0 => *value as i64,
         Value::Double(_) => return Err(range()),
-        Value::Timestamp(at) => at.as_second(),
+        Value::Timestamp(_) | Value::Struct(_) => Time::of(&args[0]).ok_or_else(no_overload)?.seconds(),
         Value::Duration(nanos) => *nanos,
         other => {
             let parsed = other.as_str().and_then(|text| text.parse().ok());
@@ -135,7 +135,7 @@ pub(crate) fn text(value: &Value) -> Option<String> {
         Value::Uint(value) => value.to_string(),
         Value::Double(value) => number(*value),
         Value::Bytes(bytes) => String::from_utf8(bytes.to_vec()).ok()?,
-        Value::Timestamp(at) => at.to_string(),
+        Value::Timestamp(_) | Value::Struct(_) => Time::of(value)?.to_string(),
         Value::Duration(nanos) => format!("{}s", *nanos as f64 / 1e9),
         Value::Ip(address) => address.to_string(),
         Value::Cidr(network) => network.to_string(),
@@ -182,12 +182,12 @@ fn to_bytes(args: &[Value], _: &mut Budget) -> Outcome {
 
 fn to_timestamp(args: &[Value], _: &mut Budget) -> Outcome {
     let read = match &args[0] {
-        Value::Timestamp(at) => Some(*at),
-        Value::Int(seconds) => Timestamp::from_second(*seconds).ok(),
-        other => other.as_str().and_then(|text| time::parse(text).ok()),
+        Value::Timestamp(_) | Value::Struct(_) => return Ok(args[0].clone()),
+        Value::Int(seconds) => Some(Time::from_seconds(*seconds)),
+        other => other.as_str().and_then(Time::parse),
     };
-    read.map(Value::Timestamp)
-        .ok_or_else(|| conversion(&args[0], "google.protobuf.Timestamp"))
+    read.ok_or_else(|| conversion(&args[0], "google.protobuf.Timestamp"))?
+        .checked()
 }
 
 fn to_duration(args: &[Value], _: &mut Budget) -> Outcome {

@@ -110,7 +110,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
     (
         ".validate(kubernetes.NamedFormat, string) optional(list(string))",
-        Cost::Text,
+        Cost::Parse,
         |args, _| {
             let Value::Format(format) = &args[0] else {
                 return Err(no_overload());

@@ -25,7 +25,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
         index_of(args, budget, true)
     }),
     (".includes(dyn, dyn) bool", Cost::Items, includes),
-    (".slice(list(A), int, int) list(A)", Cost::Items, slice),
+    (".slice(list(A), int, int) list(A)", Cost::Step, slice),
     (".reverse(list(A)) list(A)", Cost::Items, |args, _| {
         Ok(Value::list(items(&args[0])?.iter().rev().cloned().collect()))
     }),
@@ -52,11 +52,11 @@ fn order(a: &Value, b: &Value) -> Result<Ordering, EvaluateError> {
 
 /// The bytes read when each item is compared once.
 fn text_bytes(list: &[Value]) -> usize {
-    list.iter().filter_map(Value::as_str).map(str::len).sum()
+    list.iter().map(Value::text_bytes).sum()
 }
 
 fn is_sorted(args: &[Value], budget: &mut Budget) -> Outcome {
-    budget.traverse(text_bytes(items(&args[0])?))?;
+    budget.skim(text_bytes(items(&args[0])?))?;
     for pair in items(&args[0])?.windows(2) {
         if order(&pair[0], &pair[1])?.is_gt() {
             return Ok(Value::Bool(false));
@@ -65,6 +65,7 @@ fn is_sorted(args: &[Value], budget: &mut Budget) -> Outcome {
     Ok(Value::Bool(true))
 }
 
+/// The sum of an empty list is 0 here; the evaluator gives it the checked type.
 fn sum(args: &[Value], _: &mut Budget) -> Outcome {
     let overflow = || EvaluateError::new("integer overflow");
     let mut all = items(&args[0])?.iter();
@@ -83,7 +84,7 @@ fn sum(args: &[Value], _: &mut Budget) -> Outcome {
 }
 
 fn extreme(args: &[Value], budget: &mut Budget, name: &str, wanted: Ordering) -> Outcome {
-    budget.traverse(text_bytes(items(&args[0])?))?;
+    budget.skim(text_bytes(items(&args[0])?))?;
     let mut all = items(&args[0])?.iter();
     let first = all
         .next()
@@ -139,7 +140,10 @@ fn distinct(args: &[Value], budget: &mut Budget) -> Outcome {
     for item in items(&args[0])? {
         let mut known = false;
         for other in &kept {
-            known = known || equal(item, other, budget)?;
+            if equal(item, other, budget)? {
+                known = true;
+                break;
+            }
         }
         if !known {
             kept.push(item.clone());
@@ -151,8 +155,8 @@ fn distinct(args: &[Value], budget: &mut Budget) -> Outcome {
 /// Orders `list` by the key at the same index.
 pub(crate) fn sort_by_keys(list: &[Value], keys: &[Value], budget: &mut Budget) -> Outcome {
     let rounds = keys.len().checked_ilog2().unwrap_or(0) as usize;
-    budget.spend(keys.len() * rounds)?;
-    budget.traverse(text_bytes(keys).saturating_mul(rounds + 1))?;
+    budget.steps(keys.len() * rounds)?;
+    budget.skim(text_bytes(keys).saturating_mul(rounds + 1))?;
     for key in keys {
         order(&keys[0], key)?;
     }
@@ -176,7 +180,8 @@ fn flatten(args: &[Value], budget: &mut Budget) -> Outcome {
         }
         for item in std::mem::take(&mut flat) {
             let inner = items(&item).unwrap_or(std::slice::from_ref(&item));
-            budget.spend(inner.len())?;
+            budget.steps(1 + inner.len())?;
+            budget.reserve((flat.len() + inner.len()) * size_of::<Value>())?;
             flat.extend_from_slice(inner);
         }
     }
@@ -187,6 +192,10 @@ fn range(args: &[Value], budget: &mut Budget) -> Outcome {
     let [Value::Int(end)] = args else {
         return Err(no_overload());
     };
-    budget.spend(usize::try_from(*end).unwrap_or(0))?;
+    budget.reserve(
+        usize::try_from(*end)
+            .unwrap_or(0)
+            .saturating_mul(size_of::<Value>()),
+    )?;
     Ok(Value::list((0..*end).map(Value::Int).collect()))
 }

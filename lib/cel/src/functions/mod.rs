@@ -20,25 +20,26 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use crate::budget::{Budget, EvaluateError};
+use crate::price::Price;
 use crate::signature::Signature;
 use crate::value::Value;
 
-/// What a call costs before it runs; functions that make something larger than what they were given pay for that
-/// themselves.
+/// The real work of a call, which is charged before it runs. A function charges any further work itself. Its price in upstream's
+/// units is in [`crate::price`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cost {
     /// One step.
     Step,
-    /// Reading all texts it is given, twice: once to look, once to write.
+    /// Reading or copying the texts that it is given.
     Text,
-    /// A step for each item of the lists it is given.
+    /// Parsing or escaping those texts.
+    Parse,
+    /// A step for each item of the lists that it is given.
     Items,
-    /// A question to the authorizer: an evaluation has room for two.
-    Check,
 }
 
-/// Upstream's cost of an authorization check.
-const CHECK_UNITS: usize = 350_000;
+/// The work of parsing or escaping one byte.
+const PARSE_BYTE_WORK: usize = 20;
 
 type Call = fn(&[Value], &mut Budget) -> Result<Value, EvaluateError>;
 
@@ -51,6 +52,13 @@ pub(crate) struct Function {
     pub signature: Signature,
     cost: Cost,
     call: Call,
+}
+
+/// An overload that a call may resolve to, with its price in that call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub function: &'static Function,
+    pub price: Price,
 }
 
 const LIBRARIES: &[&[Row]] = &[
@@ -99,22 +107,27 @@ pub(crate) fn named(name: &str, member: bool, args: usize) -> impl Iterator<Item
         .filter(move |one| one.signature.member == member && one.signature.args.len() == args)
 }
 
-/// Pays and calls.
+/// The first overload that accepts these values.
+pub(crate) fn choose(candidates: &[Candidate], args: &[Value]) -> Option<Candidate> {
+    candidates.iter().copied().find(|candidate| {
+        let wanted = candidate.function.signature.args.iter();
+        wanted.zip(args).all(|(wanted, given)| wanted.accepts(given))
+    })
+}
+
+/// Calls a function, and charges its work and the memory of its result.
 pub(crate) fn call(function: &Function, args: &[Value], budget: &mut Budget) -> Result<Value, EvaluateError> {
-    budget.spend(1)?;
+    let bytes = || args.iter().map(Value::text_bytes).sum::<usize>();
+    budget.steps(1)?;
     match function.cost {
         Cost::Step => {}
-        Cost::Text => budget.traverse(2 * args.iter().map(byte_length).sum::<usize>())?,
-        Cost::Items => {
-            for arg in args {
-                if let Value::List(items) | Value::Unordered(items, _) = arg {
-                    budget.spend(items.len())?;
-                }
-            }
-        }
-        Cost::Check => budget.spend(CHECK_UNITS)?,
+        Cost::Text => budget.traverse(bytes())?,
+        Cost::Parse => budget.work(bytes() * PARSE_BYTE_WORK)?,
+        Cost::Items => budget.steps(args.iter().flat_map(lists::items).map(<[_]>::len).sum())?,
     }
-    (function.call)(args, budget)
+    let result = (function.call)(args, budget)?;
+    budget.hold(result.own_bytes())?;
+    Ok(result)
 }
 
 /// The arguments of a call are what its signature says; where not, the table is wrong, and the call fails as one without an
@@ -127,14 +140,6 @@ macro_rules! arguments {
     };
 }
 pub(crate) use arguments;
-
-/// The length of a string or bytes value; 0 for any other.
-fn byte_length(value: &Value) -> usize {
-    match value {
-        Value::Bytes(bytes) => bytes.len(),
-        other => other.as_str().map_or(0, str::len),
-    }
-}
 
 /// The value of a string argument.
 pub(crate) fn text(value: &Value) -> Result<&str, EvaluateError> {

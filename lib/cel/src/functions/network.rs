@@ -12,13 +12,13 @@ use crate::value::Value;
 type Outcome = Result<Value, EvaluateError>;
 
 pub(crate) const FUNCTIONS: &[Row] = &[
-    ("ip(string) net.IP", Cost::Text, |args, _| {
+    ("ip(string) net.IP", Cost::Parse, |args, _| {
         parse_ip(text(&args[0])?).map(Value::Ip)
     }),
-    ("isIP(string) bool", Cost::Text, |args, _| {
+    ("isIP(string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(parse_ip(text(&args[0])?).is_ok()))
     }),
-    ("ip.isCanonical(string) bool", Cost::Text, |args, _| {
+    ("ip.isCanonical(string) bool", Cost::Parse, |args, _| {
         let given = text(&args[0])?;
         Ok(Value::Bool(parse_ip(given)?.to_string() == given))
     }),
@@ -47,19 +47,19 @@ pub(crate) const FUNCTIONS: &[Row] = &[
                 || is_link_local_unicast(ip))
         })
     }),
-    ("cidr(string) net.CIDR", Cost::Text, |args, _| {
+    ("cidr(string) net.CIDR", Cost::Parse, |args, _| {
         parse_cidr(text(&args[0])?).map(Value::Cidr)
     }),
-    ("isCIDR(string) bool", Cost::Text, |args, _| {
+    ("isCIDR(string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(parse_cidr(text(&args[0])?).is_ok()))
     }),
-    (".containsIP(net.CIDR, string) bool", Cost::Text, |args, _| {
+    (".containsIP(net.CIDR, string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(cidr(&args[0])?.contains(&parse_ip(text(&args[1])?)?)))
     }),
     (".containsIP(net.CIDR, net.IP) bool", Cost::Step, |args, _| {
         Ok(Value::Bool(cidr(&args[0])?.contains(&ip(&args[1])?)))
     }),
-    (".containsCIDR(net.CIDR, string) bool", Cost::Text, |args, _| {
+    (".containsCIDR(net.CIDR, string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(
             cidr(&args[0])?.contains(&parse_cidr(text(&args[1])?)?),
         ))

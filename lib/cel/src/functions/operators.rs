@@ -3,11 +3,10 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use jiff::SignedDuration;
-
 use super::{Cost, Row, arguments, text};
 use crate::budget::{Budget, EvaluateError};
 use crate::evaluate::no_overload;
+use crate::timestamp::Time;
 use crate::value::{Key, Value, compare, equal};
 
 type Outcome = Result<Value, EvaluateError>;
@@ -94,9 +93,9 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ("_+_(int, int) int", Cost::Step, add),
     ("_+_(uint, uint) uint", Cost::Step, add),
     ("_+_(double, double) double", Cost::Step, add),
-    ("_+_(string, string) string", Cost::Text, concatenate),
+    ("_+_(string, string) string", Cost::Step, concatenate),
     ("_+_(bytes, bytes) bytes", Cost::Step, concatenate),
-    ("_+_(list(A), list(A)) list(A)", Cost::Items, concatenate),
+    ("_+_(list(A), list(A)) list(A)", Cost::Step, concatenate),
     ("_+_(duration, duration) duration", Cost::Step, add),
     ("_+_(timestamp, duration) timestamp", Cost::Step, shift),
     ("_+_(duration, timestamp) timestamp", Cost::Step, shift),
@@ -137,6 +136,10 @@ fn duration(value: Option<i64>) -> Outcome {
     value.map(Value::Duration).ok_or_else(|| overflow("duration"))
 }
 
+fn time(value: &Value) -> Result<Time, EvaluateError> {
+    Time::of(value).ok_or_else(no_overload)
+}
+
 fn is_equal(args: &[Value], budget: &mut Budget, wanted: bool) -> Outcome {
     arguments!(args, a, b);
     Ok(Value::Bool(equal(a, b, budget)? == wanted))
@@ -160,15 +163,14 @@ fn add(args: &[Value], _: &mut Budget) -> Outcome {
 
 fn shift(args: &[Value], _: &mut Budget) -> Outcome {
     match args {
-        [Value::Timestamp(at), Value::Duration(by)] | [Value::Duration(by), Value::Timestamp(at)] => at
-            .checked_add(SignedDuration::from_nanos(*by))
-            .map(Value::Timestamp)
-            .map_err(|_| overflow("timestamp")),
+        [at, Value::Duration(by)] | [Value::Duration(by), at] => time(at)?.shifted((*by).into()).checked(),
         _ => Err(no_overload()),
     }
 }
 
 fn concatenate(args: &[Value], budget: &mut Budget) -> Outcome {
+    let bytes = |arg: &Value| super::lists::items(arg).map_or(arg.text_bytes(), size_of_val);
+    budget.reserve(args.iter().map(bytes).sum())?;
     match args {
         [Value::Unordered(a, keys), Value::List(b) | Value::Unordered(b, _)] => {
             let merged = crate::unordered::merge(a, b, keys, budget)?;
@@ -177,10 +179,7 @@ fn concatenate(args: &[Value], budget: &mut Budget) -> Outcome {
         [Value::List(a), Value::List(b) | Value::Unordered(b, _)] => {
             Ok(Value::List(Arc::new(a.iter().chain(b.iter()).cloned().collect())))
         }
-        [Value::Bytes(a), Value::Bytes(b)] => {
-            budget.traverse(a.len() + b.len())?;
-            Ok(Value::Bytes([&a[..], &b[..]].concat().into()))
-        }
+        [Value::Bytes(a), Value::Bytes(b)] => Ok(Value::Bytes([&a[..], &b[..]].concat().into())),
         _ => {
             arguments!(args, a, b);
             Ok(Value::string([text(a)?, text(b)?].concat()))
@@ -194,13 +193,8 @@ fn subtract(args: &[Value], _: &mut Budget) -> Outcome {
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_sub(*b)),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a - b)),
         [Value::Duration(a), Value::Duration(b)] => duration(a.checked_sub(*b)),
-        [Value::Timestamp(a), Value::Timestamp(b)] => {
-            duration(i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok())
-        }
-        [Value::Timestamp(at), Value::Duration(by)] => at
-            .checked_sub(SignedDuration::from_nanos(*by))
-            .map(Value::Timestamp)
-            .map_err(|_| overflow("timestamp")),
+        [at, Value::Duration(by)] => time(at)?.shifted(-i128::from(*by)).checked(),
+        [a, b] => duration(i64::try_from(time(a)?.nanos - time(b)?.nanos).ok()),
         _ => Err(no_overload()),
     }
 }
@@ -257,15 +251,17 @@ fn contains(args: &[Value], budget: &mut Budget) -> Outcome {
         [value, Value::List(items) | Value::Unordered(items, _)] => {
             let mut found = false;
             for item in items.iter() {
-                budget.spend(1)?;
-                found = found || equal(value, item, budget)?;
+                found = equal(value, item, budget)?;
                 if found {
                     break;
                 }
             }
             found
         }
-        [key, Value::Map(entries)] => Key::of(key).is_some_and(|key| entries.contains_key(&key)),
+        [key, Value::Map(entries)] => {
+            budget.traverse(key.text_bytes())?;
+            Key::of(key).is_some_and(|key| entries.contains_key(&key))
+        }
         _ => return Err(no_overload()),
     };
     Ok(Value::Bool(found))

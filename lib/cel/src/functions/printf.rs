@@ -1,7 +1,8 @@
 //! The `format` function on strings, with the output of version 2 of CEL's string extension.
 
-use super::{byte_length, convert, lists, text};
+use super::{PARSE_BYTE_WORK, convert, lists, text};
 use crate::budget::{Budget, EvaluateError};
+use crate::timestamp::Time;
 use crate::value::Value;
 
 /// `%s`, `%d`, `%f`, `%e`, `%x`, `%X`, `%o`, `%b`, with `.2` for places; `%%`.
@@ -27,7 +28,8 @@ pub(super) fn format(args: &[Value], budget: &mut Budget) -> Result<Value, Evalu
             .next()
             .ok_or_else(|| EvaluateError::new("index out of range for format arguments"))?;
         out.push_str(&formatted(verb, places.min(PLACES_MAX), value, budget)?);
-        budget.traverse(out.len() - count)?;
+        budget.work((out.len() - count) * PARSE_BYTE_WORK)?;
+        budget.reserve(out.len())?;
         rest = &after[digits + verb.len_utf8()..];
     }
     out.push_str(rest);
@@ -45,6 +47,7 @@ fn not_formatted(value: &Value, verb: char) -> EvaluateError {
 }
 
 fn formatted(verb: char, places: usize, value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
+    budget.reserve(2 * value.text_bytes())?;
     let refused = || not_formatted(value, verb);
     Ok(match (verb, value) {
         ('s', value) => shown(value, budget)?,
@@ -84,8 +87,8 @@ fn fixed_point(number: f64, places: usize) -> String {
 
 /// The output of `%s`. Each part is charged before it is written, because a small value can share another many times.
 fn shown(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
-    budget.spend(1)?;
-    budget.traverse(byte_length(value))?;
+    budget.steps(1)?;
+    budget.hold_strings(2, value.text_bytes())?;
     Ok(match value {
         Value::Null => "null".to_owned(),
         Value::Type(name) => name.to_string(),
@@ -112,11 +115,14 @@ fn shown(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
 /// A member of a list or map, written as a CEL literal.
 fn literal(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
     let text = shown(value, budget)?;
+    budget.traverse(text.len())?;
+    // An escape has up to six bytes.
+    budget.reserve(6 * value.text_bytes())?;
     Ok(match value {
         Value::String(_) => format!("{text:?}"),
         Value::Bytes(_) => format!("b{text:?}"),
         Value::Duration(_) => format!("duration({text:?})"),
-        Value::Timestamp(_) => format!("timestamp({text:?})"),
+        _ if Time::of(value).is_some() => format!("timestamp({text:?})"),
         Value::Double(number) => format!("{number:.6}"),
         _ => text,
     })

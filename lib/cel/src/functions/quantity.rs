@@ -12,12 +12,12 @@ use crate::value::Value;
 type Outcome = Result<Value, EvaluateError>;
 
 pub(crate) const FUNCTIONS: &[Row] = &[
-    ("quantity(string) kubernetes.Quantity", Cost::Text, |args, _| {
+    ("quantity(string) kubernetes.Quantity", Cost::Parse, |args, _| {
         Quantity::parse(text(&args[0])?)
             .map(Value::Quantity)
             .map_err(EvaluateError::new)
     }),
-    ("isQuantity(string) bool", Cost::Text, |args, _| {
+    ("isQuantity(string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(Quantity::parse(text(&args[0])?).is_ok()))
     }),
     ("sign(kubernetes.Quantity) int", Cost::Step, |args, _| {

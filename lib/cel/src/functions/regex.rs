@@ -1,20 +1,11 @@
-//! Patterns: `matches`, `find`, `findAll`. Patterns that are literals are compiled with the expression.
-
-use std::borrow::Cow;
-
-use regex::Regex;
+//! Patterns: `matches`, `find`, `findAll`.
 
 use super::{Cost, Row, text};
 use crate::budget::{Budget, EvaluateError};
-use crate::pattern::build;
+use crate::pattern::Search;
 use crate::value::Value;
 
 type Outcome = Result<Value, EvaluateError>;
-
-/// Bytes a compiled pattern may take.
-const PATTERN_BYTES_MAX: usize = 1024 * 1024;
-/// The base cost of compiling a pattern at run time. Each byte adds one unit.
-const COMPILE_UNITS: usize = 500;
 
 pub(crate) const FUNCTIONS: &[Row] = &[
     (".matches(string, string) bool", Cost::Step, matches),
@@ -24,30 +15,21 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     (".findAll(string, string, int) list(string)", Cost::Step, find_all),
 ];
 
-/// Charges for one search and returns the pattern, which the checker has appended if it is a literal.
-fn pattern<'a>(args: &'a [Value], text: &str, budget: &mut Budget) -> Result<Cow<'a, Regex>, EvaluateError> {
-    let source = super::text(&args[1])?;
-    budget.traverse((text.len() + 1).saturating_mul(source.len().div_ceil(4)))?;
-    if let Some(Value::Pattern(ready)) = args.last() {
-        return Ok(Cow::Borrowed(ready));
-    }
-    budget.spend(COMPILE_UNITS + source.len())?;
-    let made = build(source, text.is_ascii(), PATTERN_BYTES_MAX)
-        .map_err(|error| EvaluateError::new(format!("Illegal regex: {error}")))?;
-    Ok(Cow::Owned(made))
+fn search<'a>(args: &'a [Value], locates: bool, budget: &mut Budget) -> Result<Search<'a>, EvaluateError> {
+    let source = match &args[1] {
+        Value::String(source) => source.clone(),
+        other => text(other)?.into(),
+    };
+    Search::new(source, text(&args[0])?, locates, budget)
 }
 
 fn matches(args: &[Value], budget: &mut Budget) -> Outcome {
-    let whole = text(&args[0])?;
-    Ok(Value::Bool(pattern(args, whole, budget)?.is_match(whole)))
+    search(args, false, budget)?.is_match(budget).map(Value::Bool)
 }
 
 fn find(args: &[Value], budget: &mut Budget) -> Outcome {
-    let whole = text(&args[0])?;
-    let found = pattern(args, whole, budget)?
-        .find(whole)
-        .map_or("", |found| found.as_str());
-    Ok(Value::string(found))
+    let found = search(args, true, budget)?.find(0, budget)?;
+    Ok(Value::string(&text(&args[0])?[found.unwrap_or_default()]))
 }
 
 fn find_all(args: &[Value], budget: &mut Budget) -> Outcome {
@@ -56,11 +38,22 @@ fn find_all(args: &[Value], budget: &mut Budget) -> Outcome {
         Some(Value::Int(limit)) => usize::try_from(*limit).unwrap_or(usize::MAX),
         _ => usize::MAX,
     };
-    let pattern = pattern(args, whole, budget)?;
-    let mut all = Vec::new();
-    for found in pattern.find_iter(whole).take(limit) {
-        budget.spend(1)?;
-        all.push(Value::string(found.as_str()));
+    let mut search = search(args, true, budget)?;
+    let (mut all, mut from, mut last_end) = (Vec::new(), 0, None);
+    while all.len() < limit
+        && from <= whole.len()
+        && let Some(found) = search.find(from, budget)?
+    {
+        budget.steps(3)?;
+        from = match found.is_empty() {
+            true => found.end + whole[found.end..].chars().next().map_or(1, char::len_utf8),
+            false => found.end,
+        };
+        // An empty match does not count directly after another match.
+        if last_end.replace(found.end) != Some(found.end) {
+            budget.hold_strings(1, found.len())?;
+            all.push(Value::string(&whole[found]));
+        }
     }
     Ok(Value::list(all))
 }

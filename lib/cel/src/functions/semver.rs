@@ -13,40 +13,42 @@ use crate::value::Value;
 type Outcome = Result<Value, EvaluateError>;
 
 pub(crate) const FUNCTIONS: &[Row] = &[
-    ("semver(string) kubernetes.Semver", Cost::Text, |args, _| {
+    ("semver(string) kubernetes.Semver", Cost::Parse, |args, _| {
         made(args)
     }),
-    ("semver(string, bool) kubernetes.Semver", Cost::Text, |args, _| {
-        made(args)
-    }),
-    ("isSemver(string) bool", Cost::Text, |args, _| {
+    (
+        "semver(string, bool) kubernetes.Semver",
+        Cost::Parse,
+        |args, _| made(args),
+    ),
+    ("isSemver(string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(parse(args)?.is_ok()))
     }),
-    ("isSemver(string, bool) bool", Cost::Text, |args, _| {
+    ("isSemver(string, bool) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(parse(args)?.is_ok()))
     }),
-    (".major(kubernetes.Semver) int", Cost::Step, |args, _| {
+    (".major(kubernetes.Semver) int", Cost::Text, |args, _| {
         number(args, |version| version.major)
     }),
-    (".minor(kubernetes.Semver) int", Cost::Step, |args, _| {
+    (".minor(kubernetes.Semver) int", Cost::Text, |args, _| {
         number(args, |version| version.minor)
     }),
-    (".patch(kubernetes.Semver) int", Cost::Step, |args, _| {
+    (".patch(kubernetes.Semver) int", Cost::Text, |args, _| {
         number(args, |version| version.patch)
     }),
     (
         ".isLessThan(kubernetes.Semver, kubernetes.Semver) bool",
-        Cost::Step,
+        Cost::Text,
         |args, _| Ok(Value::Bool(order(args)?.is_lt())),
     ),
     (
         ".isGreaterThan(kubernetes.Semver, kubernetes.Semver) bool",
-        Cost::Step,
+        Cost::Text,
         |args, _| Ok(Value::Bool(order(args)?.is_gt())),
     ),
     (
         ".compareTo(kubernetes.Semver, kubernetes.Semver) int",
-        Cost::Step,
+        Cost::Text,
         |args, _| Ok(Value::Int(order(args)? as i64)),
     ),
 ];

@@ -59,9 +59,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
         Cost::Text,
         super::printf::format,
     ),
-    ("strings.quote(string) string", Cost::Text, |args, _| {
-        Ok(Value::string(format!("{:?}", text(&args[0])?)))
-    }),
+    ("strings.quote(string) string", Cost::Parse, quote),
     ("jsonpatch.escapeKey(string) string", Cost::Text, |args, _| {
         Ok(Value::string(
             text(&args[0])?.replace('~', "~0").replace('/', "~1"),
@@ -98,23 +96,38 @@ fn char_at(args: &[Value], _: &mut Budget) -> Outcome {
 
 fn index_of(args: &[Value], last: bool) -> Outcome {
     let (whole, part) = (text(&args[0])?, text(&args[1])?);
-    let found = match (args.get(2), last) {
+    let from = match args.get(2) {
+        Some(Value::Int(from)) if part.is_empty() => return Ok(Value::Int(*from)),
+        Some(Value::Int(from)) => {
+            let from = usize::try_from(*from).map_err(|_| out_of_range(*from))?;
+            let Some((at, _)) = whole.char_indices().nth(from) else {
+                return Ok(Value::Int(-1));
+            };
+            Some(at)
+        }
+        _ => None,
+    };
+    let found = match (from, last) {
         (None, false) => whole.find(part),
         (None, true) => whole.rfind(part),
-        (Some(from), false) => {
-            let from = offset(whole, from)?;
-            whole[from..].find(part).map(|at| from + at)
-        }
-        (Some(from), true) => {
-            // The place to start at is where a match may begin, not where it ends.
-            let from = offset(whole, from)?;
-            let end = (from + part.len()).min(whole.len());
-            let end = (end..=whole.len()).find(|end| whole.is_char_boundary(*end));
-            whole[..end.unwrap_or(whole.len())].rfind(part)
-        }
+        (Some(from), false) => whole[from..].find(part).map(|at| from + at),
+        // A match may start at `from` at the latest.
+        (Some(from), true) => whole[..whole.floor_char_boundary(from + part.len())].rfind(part),
     };
     let position = found.map_or(-1, |at| whole[..at].chars().count() as i64);
     Ok(Value::Int(position))
+}
+
+fn quote(args: &[Value], _: &mut Budget) -> Outcome {
+    let mut quoted = String::from('"');
+    for letter in text(&args[0])?.chars() {
+        match letter {
+            '\x07'..='\r' => quoted.extend(['\\', char::from(b"abtnvfr"[letter as usize - 7])]),
+            '\\' | '"' => quoted.extend(['\\', letter]),
+            _ => quoted.push(letter),
+        }
+    }
+    Ok(Value::string(quoted + "\""))
 }
 
 fn limit(value: Option<&Value>) -> Option<usize> {
@@ -128,14 +141,21 @@ fn replace(args: &[Value], budget: &mut Budget) -> Outcome {
     let (whole, from, to) = (text(&args[0])?, text(&args[1])?, text(&args[2])?);
     let limit = limit(args.get(3)).unwrap_or(usize::MAX);
     let count = whole.matches(from).take(limit).count();
-    budget.traverse(count.saturating_mul(to.len()))?;
+    budget.steps(count)?;
+    budget.reserve(
+        count
+            .saturating_mul(to.len())
+            .saturating_add(whole.len() - count * from.len()),
+    )?;
     Ok(Value::string(whole.replacen(from, to, limit)))
 }
 
 fn split(args: &[Value], budget: &mut Budget) -> Outcome {
     let (whole, separator) = (text(&args[0])?, text(&args[1])?);
     let limit = limit(args.get(2)).unwrap_or(usize::MAX);
-    budget.spend(whole.matches(separator).take(limit).count())?;
+    let count = whole.matches(separator).take(limit).count() + 1;
+    budget.hold_strings(count, whole.len())?;
+    budget.reserve(count * size_of::<Value>())?;
     let parts: Vec<Value> = match (separator.is_empty(), limit) {
         (_, 0) => Vec::new(),
         (false, limit) => whole.splitn(limit, separator).map(Value::string).collect(),
@@ -180,6 +200,6 @@ fn join(args: &[Value], budget: &mut Budget) -> Outcome {
         .map(text)
         .collect::<Result<Vec<&str>, EvaluateError>>()?;
     let size: usize = parts.iter().map(|part| part.len() + separator.len()).sum();
-    budget.traverse(2 * size)?;
+    budget.reserve(size)?;
     Ok(Value::string(parts.join(separator)))
 }

@@ -1,77 +1,77 @@
 //! Parts of times and durations. Times are read in UTC unless a zone is named.
 
-use jiff::Zoned;
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::TimeZone;
 
 use super::{Cost, Row, text};
 use crate::budget::EvaluateError;
 use crate::evaluate::no_overload;
+use crate::timestamp::{Civil, Time, parse_offset};
 use crate::value::Value;
 
 type Outcome = Result<Value, EvaluateError>;
 
 pub(crate) const FUNCTIONS: &[Row] = &[
     (".getFullYear(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.year().into())
+        part(args, |civil| civil.year)
     }),
-    (".getFullYear(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| at.year().into())
+    (".getFullYear(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| civil.year)
     }),
     (".getMonth(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.month()) - 1)
+        part(args, |civil| i64::from(civil.at.month()) - 1)
     }),
-    (".getMonth(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.month()) - 1)
+    (".getMonth(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| i64::from(civil.at.month()) - 1)
     }),
     (".getDate(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.day().into())
+        part(args, |civil| civil.at.day().into())
     }),
-    (".getDate(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| at.day().into())
+    (".getDate(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| civil.at.day().into())
     }),
     (".getDayOfMonth(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.day()) - 1)
+        part(args, |civil| i64::from(civil.at.day()) - 1)
     }),
-    (".getDayOfMonth(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.day()) - 1)
+    (".getDayOfMonth(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| i64::from(civil.at.day()) - 1)
     }),
     (".getDayOfWeek(timestamp) int", Cost::Step, |args, _| {
         part(args, day_of_week)
     }),
-    (".getDayOfWeek(timestamp, string) int", Cost::Step, |args, _| {
+    (".getDayOfWeek(timestamp, string) int", Cost::Parse, |args, _| {
         part(args, day_of_week)
     }),
     (".getDayOfYear(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.day_of_year()) - 1)
+        part(args, |civil| i64::from(civil.at.day_of_year()) - 1)
     }),
-    (".getDayOfYear(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| i64::from(at.day_of_year()) - 1)
+    (".getDayOfYear(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| i64::from(civil.at.day_of_year()) - 1)
     }),
     (".getHours(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.hour().into())
+        part(args, |civil| civil.at.hour().into())
     }),
-    (".getHours(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| at.hour().into())
+    (".getHours(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| civil.at.hour().into())
     }),
     (".getMinutes(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.minute().into())
+        part(args, |civil| civil.at.minute().into())
     }),
-    (".getMinutes(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| at.minute().into())
+    (".getMinutes(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| civil.at.minute().into())
     }),
     (".getSeconds(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.second().into())
+        part(args, |civil| civil.at.second().into())
     }),
-    (".getSeconds(timestamp, string) int", Cost::Step, |args, _| {
-        part(args, |at| at.second().into())
+    (".getSeconds(timestamp, string) int", Cost::Parse, |args, _| {
+        part(args, |civil| civil.at.second().into())
     }),
     (".getMilliseconds(timestamp) int", Cost::Step, |args, _| {
-        part(args, |at| at.millisecond().into())
+        part(args, |civil| civil.at.millisecond().into())
     }),
     (
         ".getMilliseconds(timestamp, string) int",
-        Cost::Step,
-        |args, _| part(args, |at| at.millisecond().into()),
+        Cost::Parse,
+        |args, _| part(args, |civil| civil.at.millisecond().into()),
     ),
     (".getHours(duration) int", Cost::Step, |args, _| {
         whole(args, 3_600_000_000_000)
@@ -87,38 +87,21 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     }),
 ];
 
-fn day_of_week(at: &Zoned) -> i64 {
-    at.weekday().to_sunday_zero_offset().into()
+fn day_of_week(civil: &Civil) -> i64 {
+    civil.at.weekday().to_sunday_zero_offset().into()
 }
 
-fn part(args: &[Value], of: fn(&Zoned) -> i64) -> Outcome {
-    let Value::Timestamp(at) = &args[0] else {
-        return Err(no_overload());
+/// The zone is a name, or an offset such as `-07:00`.
+fn part(args: &[Value], of: fn(&Civil) -> i64) -> Outcome {
+    let at = Time::of(&args[0]).ok_or_else(no_overload)?;
+    let zone = args.get(1).map_or(Ok(""), text)?;
+    let civil = match zone {
+        "" => Some(at.at_offset(0)),
+        _ if zone.contains(':') => parse_offset(zone).map(|offset_s| at.at_offset(offset_s)),
+        _ => TimeZone::get(zone).ok().map(|zone| at.in_zone(&zone)),
     };
-    let zone = match args.get(1) {
-        None => TimeZone::UTC,
-        Some(name) => zone(text(name)?)?,
-    };
-    Ok(Value::Int(of(&at.to_zoned(zone))))
-}
-
-/// A zone by name, or by its distance: `-07:00`, `05:30`.
-fn zone(name: &str) -> Result<TimeZone, EvaluateError> {
-    let unknown = || EvaluateError::new(format!("unknown time zone {name}"));
-    let Some((hours, minutes)) = name.split_once(':') else {
-        return TimeZone::get(name).map_err(|_| unknown());
-    };
-    let sign = if hours.starts_with('-') { -1 } else { 1 };
-    let hours: i32 = hours
-        .trim_start_matches(['-', '+'])
-        .parse()
-        .map_err(|_| unknown())?;
-    let minutes: i32 = minutes.parse().map_err(|_| unknown())?;
-    let seconds = hours
-        .checked_mul(3600)
-        .and_then(|seconds| seconds.checked_add(minutes.checked_mul(60)?));
-    let offset = Offset::from_seconds(sign * seconds.ok_or_else(unknown)?).map_err(|_| unknown())?;
-    Ok(TimeZone::fixed(offset))
+    let civil = civil.ok_or_else(|| EvaluateError::new(format!("unknown time zone {zone}")))?;
+    Ok(Value::Int(of(&civil)))
 }
 
 fn whole(args: &[Value], unit: i64) -> Outcome {

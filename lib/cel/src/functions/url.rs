@@ -19,8 +19,14 @@ pub struct Url {
     query: String,
 }
 
+impl Url {
+    pub(crate) fn bytes(&self) -> usize {
+        self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
+    }
+}
+
 pub(crate) const FUNCTIONS: &[Row] = &[
-    ("url(string) kubernetes.URL", Cost::Text, |args, _| {
+    ("url(string) kubernetes.URL", Cost::Parse, |args, _| {
         let given = text(&args[0])?;
         let without_fragment = given.split('#').next().unwrap_or(given);
         let url = parse(given).and(parse(without_fragment)).ok_or_else(|| {
@@ -30,32 +36,34 @@ pub(crate) const FUNCTIONS: &[Row] = &[
         })?;
         Ok(Value::Url(Arc::new(url)))
     }),
-    ("isURL(string) bool", Cost::Text, |args, _| {
+    ("isURL(string) bool", Cost::Parse, |args, _| {
         Ok(Value::Bool(is_url(text(&args[0])?)))
     }),
-    (".getScheme(kubernetes.URL) string", Cost::Step, |args, _| {
+    (".getScheme(kubernetes.URL) string", Cost::Text, |args, _| {
         part(args, |url| &url.scheme)
     }),
-    (".getHost(kubernetes.URL) string", Cost::Step, |args, _| {
+    (".getHost(kubernetes.URL) string", Cost::Text, |args, _| {
         part(args, |url| &url.host)
     }),
-    (".getHostname(kubernetes.URL) string", Cost::Step, |args, _| {
+    (".getHostname(kubernetes.URL) string", Cost::Text, |args, _| {
         part(args, |url| host_and_port(&url.host).0)
     }),
-    (".getPort(kubernetes.URL) string", Cost::Step, |args, _| {
+    (".getPort(kubernetes.URL) string", Cost::Text, |args, _| {
         part(args, |url| host_and_port(&url.host).1)
     }),
-    (".getEscapedPath(kubernetes.URL) string", Cost::Step, |args, _| {
+    (".getEscapedPath(kubernetes.URL) string", Cost::Text, |args, _| {
         part(args, |url| &url.path)
     }),
     (
         ".getQuery(kubernetes.URL) map(string, list(string))",
-        Cost::Step,
+        Cost::Text,
         |args, budget| {
             let Value::Url(url) = &args[0] else {
                 return Err(no_overload());
             };
-            budget.traverse(url.query.len())?;
+            // Each pair may become a name, a list and a value.
+            let pairs = url.query.split('&').count();
+            budget.hold_strings(6 * pairs, url.query.len())?;
             Ok(query(&url.query))
         },
     ),

@@ -5,4 +5,7 @@
 mod expressions;
 mod hostile;
 mod nests;
+mod prices;
+mod scalars;
 mod versions;
+mod work;
