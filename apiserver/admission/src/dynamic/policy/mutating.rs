@@ -190,20 +190,18 @@ fn operations(value: &Cel) -> Result<Value, String> {
     let Cel::List(list) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
     };
-    let operation = |one: &Cel| -> Result<Value, String> {
-        let json = one.to_json().ok_or_else(|| {
-            "JSONPath valueExpression evaluated to a type that could not marshal to JSON".to_owned()
-        })?;
-        if let Cel::Struct(operation) = one
+    // The list is converted as a whole, so that the limit on its size covers all operations.
+    let json = value
+        .to_json()
+        .ok_or("JSONPath valueExpression evaluated to a type that could not marshal to JSON")?;
+    for operation in list.iter() {
+        if let Cel::Struct(operation) = operation
             && let Some(value) = operation.fields.get("value")
         {
             well_named_anywhere(value).map_err(|why| format!("type mismatch: {why}"))?;
         }
-        Ok(json)
-    };
-    Ok(Value::Array(
-        list.iter().map(operation).collect::<Result<_, String>>()?,
-    ))
+    }
+    Ok(json)
 }
 
 /// The patched object, or the original if a `test` operation fails.
@@ -219,6 +217,7 @@ fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
 /// `Object.spec{...}` is valid only at the object's `spec`.
 fn well_named(value: &Cel, path: &str) -> Result<(), String> {
     match value {
+        Cel::Struct(_) if value.type_name() == "google.protobuf.Timestamp" => Ok(()),
         Cel::Struct(object) if &*object.name != path => Err(format!(
             "unexpected type name {:?}, expected {path:?}, which matches field name path from root Object type",
             object.name
