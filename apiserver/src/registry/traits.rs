@@ -88,7 +88,7 @@ pub fn has_expressions(info: &ResourceInfo) -> bool {
     matches!(
         &*info.group,
         "admissionregistration.k8s.io" | "apiextensions.k8s.io"
-    )
+    ) || (info.group == "resource.k8s.io" && info.kind != "ResourceSlice")
 }
 
 /// Whether the garbage collector watches the resource. If not, its finalizers would never be removed.

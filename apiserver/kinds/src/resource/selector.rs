@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use keelson_cel::{Environment, Type, compile};
+use keelson_cel::schema::Declaration;
+use keelson_cel::{Environment, PER_CALL_UNITS, Type, Work, compile};
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::rules;
@@ -11,20 +12,10 @@ use crate::check;
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
 
-/// `device`, as drivers describe it: attributes and amounts by the domain of their names.
+static DEVICE: LazyLock<Declaration> = LazyLock::new(Declaration::device);
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
-    let by_domain = |of: Type| Type::map(Type::String, Type::map(Type::String, of));
-    let device = Type::object(
-        "kubernetes.DRADevice",
-        [
-            ("driver", Type::String),
-            ("attributes", by_domain(Type::Dyn)),
-            ("capacity", by_domain(Type::Named("kubernetes.Quantity".into()))),
-            ("allowMultipleAllocations", Type::Bool),
-        ],
-    );
     Environment::default()
-        .with("device", device)
+        .with("device", DEVICE.cel_type().clone())
         .for_new_expressions()
 });
 
@@ -48,10 +39,19 @@ fn expression(e: &mut FieldErrors, c: &Cursor) {
         e.too_long(c.path(), EXPRESSION_BYTES_MAX);
         return;
     }
+    // One error says that the request's work has stopped.
+    if !e.is_empty() && Work::current().check().is_err() {
+        return;
+    }
     let fault = match compile(c.str(), &ENVIRONMENT) {
         Err(why) => format!("compilation failed: {why}"),
         Ok(program) => match program.output() {
-            Type::Bool | Type::Dyn => return,
+            Type::Bool | Type::Dyn => {
+                if program.estimate_cost(&DEVICE) > PER_CALL_UNITS {
+                    e.forbidden(c.path(), "too complex, exceeds cost limit");
+                }
+                return;
+            }
             other => format!("must evaluate to bool or the unknown type, not {other}"),
         },
     };

@@ -101,6 +101,28 @@ fn selectors_are_compiled() {
     }
 }
 
+#[test]
+fn selectors_have_an_estimated_cost() {
+    let of = |expression: &str| {
+        let selectors = json!([{"cel": {"expression": expression}}]);
+        claim(json!({"requests": [request("a", json!({ "selectors": selectors }))]}))
+    };
+    let nested = |depth| "[0, 1, 2, 3, 4, 5, 6, 7, 8, 9].all(x, ".repeat(depth) + "true" + &")".repeat(depth);
+    let by_name = "device.attributes.all(d, device.attributes[d].all(n, n.matches('^a') && d.contains(n)))";
+    for cheap in [
+        &nested(5),
+        by_name,
+        "device.attributes['a.b'].model.lowerAscii().matches('^a+$')",
+    ] {
+        assert_eq!(of(cheap), [""; 0], "{cheap}");
+    }
+    let path = "spec.devices.requests[0].exactly.selectors[0].cel.expression";
+    assert_eq!(
+        of(&nested(6)),
+        [format!("{path}: Forbidden: too complex, exceeds cost limit")]
+    );
+}
+
 fn slice(extra: Value) -> Vec<String> {
     let mut spec =
         json!({"driver": "gpu.example.com", "pool": {"name": "n", "resourceSliceCount": 1}, "nodeName": "n"});
