@@ -27,6 +27,7 @@ use crate::limits::{DRAIN_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_T
 use crate::request::context::Peer;
 use crate::server::Server;
 use crate::server::coalescing::{Coalesced, coalesce_writes};
+use crate::server::departure;
 use crate::server::routing::{handle, no_room};
 
 /// State shared by all connections.
@@ -182,8 +183,7 @@ async fn serve_connection(listening: &Listening, stream: TcpStream, connection: 
             let _handling = handling;
             let Ok(mut response) = match refused {
                 true => Ok(no_room(&request, most, asked)),
-                // Boxed, or the stream's task would keep the handler's memory for as long as a watch runs.
-                false => Box::pin(handle(server, peer, asked, request)).await,
+                false => departure::watch(request, |request| handle(server, peer, asked, request)).await,
             };
             connection.close_if_unauthorized(version, &mut response);
             Ok::<_, Infallible>(response)

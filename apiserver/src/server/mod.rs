@@ -2,6 +2,7 @@
 
 pub mod coalescing;
 pub mod connection;
+mod departure;
 pub mod health;
 mod invalid_objects;
 pub mod routing;

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::Incoming;
 use jiff::Timestamp;
+use keelson_cel::Work;
 use keelson_machinery::Status;
 
 use crate::cache::incomplete;
@@ -132,7 +133,13 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
     }
     let outcome = {
         let (deadline, user) = (context.deadline, Arc::clone(&context.user));
-        let routed = pin!(route(server, context));
+        let work = context
+            .parts
+            .extensions
+            .remove()
+            .unwrap_or_else(Work::for_request);
+        let mut routed = pin!(route(server, context));
+        let routed = std::future::poll_fn(|cx| work.run(|| routed.as_mut().poll(cx)));
         let routed = pin!(long_work::run(&user.name, routed));
         match deadline {
             Some(deadline) => filters::until(deadline, routed).await,

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use keelson_cel::schema::{Declaration, Untyped};
-use keelson_cel::{Budget, Environment, EvaluateError, Program, Type, Value as Cel, Variables, compile};
+use keelson_cel::{
+    Budget, Environment, EvaluateError, Program, Type, Value as Cel, Variables, Work, compile,
+};
 use keelson_machinery::field::ErrorType;
 use keelson_machinery::{FieldErrors, Path, Value};
 
@@ -370,7 +372,7 @@ impl Judge<'_> {
         };
         self.refuse(of, path, detail);
         match error {
-            EvaluateError::Failed(_) => Ok(()),
+            EvaluateError::Failed(_) if Work::current().check().is_ok() => Ok(()),
             _ => Err(Ended),
         }
     }

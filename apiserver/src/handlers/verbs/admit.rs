@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use keelson_admission::{AdmissionAttributes, Operation, pod_certificates, resource_claims};
 use keelson_auth::authz::rbac::escalation;
+use keelson_cel::Work;
 use keelson_machinery::{
     FieldErrors, GroupResource, GroupVersionKind, GroupVersionResource, ObjectReader, Status, Value,
 };
@@ -201,6 +202,7 @@ impl<'a> Write<'a> {
             context.warn(warning);
         }
         admission::validate(api, context, self, object).await?;
+        refuse_stopped_expressions()?;
         let attributes = self.attributes(api, context);
         let effects = api.admission.charge(&attributes, object, &*api.reader)?;
         incomplete::check()?;
@@ -251,4 +253,13 @@ async fn wait_for_default_account(api: &Api, namespace: &str) {
     };
     // After the timeout, admission refuses the pod again.
     _ = tokio::time::timeout(DEFAULT_ACCOUNT_WAIT, appears).await;
+}
+
+/// Once the request's expressions have stopped, every policy and webhook that ignores failures is skipped. A client could cause
+/// that with a costly object, or by leaving, so the write must not go on.
+fn refuse_stopped_expressions() -> Result<(), Status> {
+    Work::current().check().map_err(|stop| {
+        let message = format!("the request cannot be admitted: {stop}");
+        Status::new(403, "Forbidden", message, Value::Null)
+    })
 }
