@@ -28,6 +28,10 @@ pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 pub const ASSUMED_DEVICES_HOLD: Duration = Duration::from_secs(120);
 /// Devices tried for one pod on one node.
 pub const DEVICE_SEARCH_STEPS_MAX: usize = 10_000;
+/// The CEL work of compiling one pod's device selectors, and of all that are cached. It bounds their memory to about 40 MiB.
+pub(crate) const SELECTOR_COMPILE_WORK_MAX: u64 = 200_000_000;
+/// The CEL work of evaluating device selectors in one attempt to schedule a pod, on all nodes.
+pub(crate) const SELECTOR_WORK_MAX: u64 = 2_000_000_000;
 /// The API's limit on the devices of one claim.
 pub const DEVICES_PER_CLAIM_MAX: usize = 32;
 /// The API's limit on the entries of `firstAvailable`.

@@ -13,6 +13,7 @@ use keelson_rules::devices as rules;
 use super::inventory::{Inventory, is_reachable};
 use super::request::Alternative;
 use super::search::{self, Pick, Request};
+use super::selector::Selectors;
 use super::{ClaimAllocation, ClaimRef, Devices, KINDS, extended, key_of, request};
 use crate::limits::ALTERNATIVES_MAX;
 use crate::model::class::Requirements;
@@ -71,6 +72,7 @@ impl<'a> Allocator<'a> {
             .iter()
             .map(|claim| resolve(state, &pod.namespace, claim))
             .collect::<Result<Vec<_>, _>>()?;
+        let selectors = &Selectors::new(&state.selectors);
         let mut requests = Vec::new();
         for (position, &claim) in claims.iter().enumerate() {
             let Some(spec) = claim
@@ -85,7 +87,7 @@ impl<'a> Allocator<'a> {
                 requests.push(Request {
                     claim: position,
                     constraints: spec.constraints.as_deref().unwrap_or_default(),
-                    alternatives: request::alternatives(wanted, state)?,
+                    alternatives: request::alternatives(wanted, state, selectors)?,
                 });
             }
         }
@@ -100,7 +102,7 @@ impl<'a> Allocator<'a> {
             allocated.chain(assumed.flat_map(|(_, assumed)| &assumed.devices)),
         );
         Ok(Self {
-            extended: extended_requests(state, pod, claims.len())?,
+            extended: extended_requests(state, selectors, pod, claims.len())?,
             claims,
             requests,
             inventory,
@@ -188,6 +190,7 @@ impl<'a> Allocator<'a> {
 
 fn extended_requests<'a>(
     state: &'a Devices,
+    selectors: &Selectors<'_>,
     pod: &Requirements,
     claim: usize,
 ) -> Result<Vec<Request<'a>>, AllocationError> {
@@ -202,7 +205,14 @@ fn extended_requests<'a>(
             requests.push(Request {
                 claim,
                 constraints: &[],
-                alternatives: vec![Alternative::new(state, resource.to_string(), spec, &None, false)?],
+                alternatives: vec![Alternative::new(
+                    state,
+                    selectors,
+                    resource.to_string(),
+                    spec,
+                    &None,
+                    false,
+                )?],
             });
         }
     }

@@ -72,6 +72,7 @@ pub struct Devices {
     extended: ExtendedResources,
     /// The claims for extended resources, by the namespace and uid of their pod.
     extended_claims: HashMap<ObjectKey, ObjectKey>,
+    selectors: selector::SelectorCache,
 }
 
 fn key_of(claim: &ResourceClaim) -> ObjectKey {

@@ -7,7 +7,7 @@ use keelson_rules::quantity::Quantity;
 use keelson_rules::{devices as rules, taints};
 
 use super::inventory::Offered;
-use super::selector::Selector;
+use super::selector::{Selector, Selectors};
 use super::{AllocationError, Devices};
 
 /// One way to satisfy a request: its `exactly`, or an entry of its `firstAvailable`.
@@ -17,7 +17,7 @@ pub(super) struct Alternative<'a> {
     pub spec: DeviceSubRequest,
     pub admin_access: bool,
     pub class: &'a DeviceClassSpec,
-    selectors: Vec<Selector<'a>>,
+    selectors: Vec<Selector>,
     state: &'a Devices,
 }
 
@@ -25,8 +25,10 @@ pub(super) struct Alternative<'a> {
 pub(super) fn alternatives<'a>(
     request: &'a DeviceRequest,
     state: &'a Devices,
+    selectors: &Selectors<'_>,
 ) -> Result<Vec<Alternative<'a>>, AllocationError> {
-    let resolve = |name, spec, own, admin_access| Alternative::new(state, name, spec, own, admin_access);
+    let resolve =
+        |name, spec, own, admin_access| Alternative::new(state, selectors, name, spec, own, admin_access);
     let exact = request.exactly.iter().map(|exact| {
         let spec = DeviceSubRequest {
             allocation_mode: exact.allocation_mode.clone(),
@@ -60,6 +62,7 @@ impl<'a> Alternative<'a> {
     /// `own` are the selectors of the request.
     pub(super) fn new(
         state: &'a Devices,
+        selectors: &Selectors<'_>,
         name: String,
         spec: DeviceSubRequest,
         own: &'a Option<Vec<DeviceSelector>>,
@@ -74,7 +77,7 @@ impl<'a> Alternative<'a> {
         let all = class.spec.selectors.iter().chain(own).flatten();
         let selectors = all
             .filter_map(|selector| selector.cel.as_ref())
-            .map(|cel| Selector::compile(&cel.expression))
+            .map(|cel| selectors.get(&cel.expression))
             .collect::<Result<_, _>>()?;
         Ok(Self {
             name,
