@@ -10,6 +10,7 @@ mod availability;
 mod basics;
 mod behaviours;
 mod beta_metadata;
+mod cel_costs;
 mod cluster;
 mod compaction;
 mod conversions;

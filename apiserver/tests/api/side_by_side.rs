@@ -11,9 +11,9 @@ use crate::wait::until;
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
-struct Servers {
-    ours: Client,
-    upstream: Upstream,
+pub struct Servers {
+    pub ours: Client,
+    pub upstream: Upstream,
     _server: Server,
     _store: Store,
 }
@@ -48,7 +48,7 @@ pub async fn send(client: &Client, method: Method, path: &str, body: &Value) -> 
 }
 
 impl Servers {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let store = Store::start().await;
         let tokens = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&tokens, "admin,admin,1,system:masters\n").unwrap();
