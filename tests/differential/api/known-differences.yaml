@@ -34,6 +34,8 @@ differences:
      at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|"ResourceQuota .* should be less than limits'}
   - {reason: version, why: 'The cell of a ServiceAccount''s Secrets column.',
      case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
+  - {reason: version, why: 'A Node''s architecture follows its kernel version.',
+     case: '^Node Table .*architecture', at: ^/rows/0/cells/8$, keelson: '(?s) \(.+\)"$'}
   - {reason: version, why: 'A ServiceCIDR''s spec and status can only be written separately.',
      case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
   - {reason: version, why: &status-metadata 'A write to a status that discards metadata no longer owns that metadata.',
