@@ -123,6 +123,7 @@ run_suite() {
         policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
         certificate-requests) tests/cluster.sh "$bin/certificate-requests" --seed "$seed" --count 100000 ;;
         extremes) tests/system/extremes/run.sh --seed "$seed" ;;
+        extremes-cost) KEELSON_BIN=$optimized tests/system/extremes/run.sh cost --seed "$seed" ;;
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
         fuzz-*) tests/harness/fuzz.sh "${1#fuzz-}" 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;

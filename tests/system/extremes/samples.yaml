@@ -37,6 +37,18 @@
       livenessProbe: {httpGet: {port: 80}, periodSeconds: 1}
       readinessProbe: {exec: {command: ["true"]}, periodSeconds: 1}
       lifecycle: {preStop: {sleep: {seconds: 0}}}
+# Each reference to the Secret stands for 100 kB.
+- apiVersion: v1
+  kind: Pod
+  metadata: {labels: *labels}
+  spec:
+    terminationGracePeriodSeconds: 1
+    volumes: [{name: large, secret: {secretName: large, items: [{key: a, path: a}]}}]
+    containers:
+    - name: c
+      image: keelson.local/web:1
+      env: [{name: A, valueFrom: {secretKeyRef: {name: large, key: a}}}]
+      volumeMounts: [{name: large, mountPath: /large}]
 - apiVersion: apps/v1
   kind: Deployment
   spec:
