@@ -132,6 +132,10 @@ run_suite() {
         node-trees) DRIVERS=$bin tests/cluster.sh --addons local-storage tests/system/node/trees.sh ;;
         node-checks-upstream) DRIVERS=$bin tests/cluster.sh --upstream kubelet tests/system/node/checks.sh ;;
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
+        eviction-v2)
+            tests/system/vm/kernel.sh env KEELSON_BIN="$bin" tests/system/node/faults.sh reserved_memory_is_enforced \
+                finished_pods_are_removed_first useless_evictions_are_skipped terminating_pod_is_evicted
+            ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
         wireguard) test_wireguard ;;
         wireguard-throughput) measure_wireguard ;;
