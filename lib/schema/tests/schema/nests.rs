@@ -97,7 +97,7 @@ fn yaml_text(choices: &mut Choices<'_>) {
     let depth = choices.depth(DEPTH_MAX);
     let text = match choices.below(3) {
         0 => format!("data: {}", choices.text(FLOW, depth, "1")),
-        1 => format!("data:\n{}1", "- ".repeat(depth)),
+        1 => format!("data:\n  {}1", "- ".repeat(depth)),
         // Each anchor holds an alias of the one before it.
         _ => (0..depth.div_ceil(8)).fold("data:\n- &k0 1\n".to_owned(), |text, index| {
             let value = choices.text(FLOW, 8.min(depth - 8 * index), &format!("*k{index} "));
