@@ -389,6 +389,17 @@ fn deep_expressions_are_refused_or_run() {
     let sum = |terms: usize| vec!["1"; terms].join(" + ");
     assert_eq!(run(&sum(DEPTH_MAX)), Ok(json!(DEPTH_MAX)));
     assert!(run(&sum(DEPTH_MAX + 1)).is_err());
+    for (start, link) in [
+        ("[1]", ".map(x, x)"),
+        ("object.?a", ".optMap(x, x)"),
+        ("object.?a", ".b"),
+        ("'a'", ".trim()"),
+    ] {
+        assert!(
+            run(&format!("{start}{}", link.repeat(DEPTH_MAX - 2))).is_ok(),
+            "{link}"
+        );
+    }
     let brackets = |depth: usize| format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
     assert!(run(&brackets(60)).is_ok());
     for deep in [
