@@ -78,7 +78,8 @@ async fn enforce(client: &Client, name: &str, expression: &str, failure_policy: 
 
 fn config_map(policy: &str, pad_units: usize) -> Value {
     json!({"metadata": {"name": "a", "labels": {"policy": policy}, "finalizers": ["b.example/a", "a.example/b"]},
-        "data": {"hay": "h".repeat(9_895), "needle": "n".repeat(9_995), "pad": "p".repeat((10 * pad_units).saturating_sub(5)),
+        "data": {"hay": "h".repeat(9_895), "needle": "n".repeat(9_995),
+            "pad": "p".repeat((10 * pad_units).saturating_sub(5)),
             "text": "alpha,béta,gamma-delta-épsilon", "word": "cab", "pattern": "[a-c]+(,|$)"}})
 }
 
