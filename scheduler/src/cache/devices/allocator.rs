@@ -8,6 +8,7 @@ use k8s_openapi::api::resource::v1::{
     DeviceSubRequest, ResourceClaim,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_cel::Work;
 use keelson_rules::devices as rules;
 
 use super::inventory::{Inventory, is_reachable};
@@ -58,6 +59,8 @@ pub struct Allocator<'a> {
     inventory: Inventory<'a>,
     /// The first error of a selector on any node.
     selector_error: OnceLock<String>,
+    /// What the selectors may still spend on devices.
+    selector_work: Work,
 }
 
 impl<'a> Allocator<'a> {
@@ -107,6 +110,7 @@ impl<'a> Allocator<'a> {
             requests,
             inventory,
             selector_error: OnceLock::new(),
+            selector_work: selectors.evaluating.clone(),
         })
     }
 
@@ -119,7 +123,8 @@ impl<'a> Allocator<'a> {
     fn search(&self, node: &Node) -> Result<Vec<Pick<'_>>, AllocationError> {
         let requests = self.requests.iter().chain(self.extended_on(node));
         search::find(requests, &self.inventory, node).inspect_err(|error| {
-            if matches!(error, AllocationError::Evaluate(_)) {
+            // A large cluster can use up the allowance of a correct selector. The nodes that fit so far stay usable.
+            if matches!(error, AllocationError::Evaluate(_)) && self.selector_work.left() > 0 {
                 self.selector_error.get_or_init(|| error.to_string());
             }
         })

@@ -75,25 +75,30 @@ impl<'a> Search<'a> {
         alternative: &'a Alternative<'a>,
         reachable: &[Offered<'a>],
     ) -> Result<Choice<'a>, AllocationError> {
-        let mut candidates = Vec::new();
+        let wants_all = alternative.spec.allocation_mode.as_deref() == Some("All");
+        let (mut candidates, mut selected) = (Vec::new(), 0);
         for &offered in reachable {
-            if let Some(capacity) = alternative.consumed_capacity(offered)
-                && alternative.selects(offered)?
-            {
-                candidates.push(Pick {
-                    request,
-                    alternative,
-                    offered,
-                    capacity,
-                });
+            let Some(capacity) = alternative.consumed_capacity(offered) else {
+                continue;
+            };
+            let pick = Pick {
+                request,
+                alternative,
+                offered,
+                capacity,
+            };
+            // Devices in use would otherwise take the selectors' allowance before the search reaches a free one.
+            let is_available = alternative.tolerates(offered) && self.demand_if_allowed(&pick).is_some();
+            if (is_available || wants_all) && alternative.selects(offered)? {
+                selected += 1;
+                candidates.extend(is_available.then_some(pick));
             }
         }
-        let count = match alternative.spec.allocation_mode.as_deref() {
-            Some("All") => candidates.len(),
-            _ => usize::try_from(alternative.spec.count.unwrap_or(1)).unwrap_or(0),
+        let count = if wants_all {
+            selected
+        } else {
+            usize::try_from(alternative.spec.count.unwrap_or(1)).unwrap_or(0)
         };
-        candidates
-            .retain(|pick| alternative.tolerates(pick.offered) && self.demand_if_allowed(pick).is_some());
         Ok(Choice {
             candidates,
             count: count.max(1),

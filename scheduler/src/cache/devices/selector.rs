@@ -38,7 +38,7 @@ struct Compiled {
 pub(super) struct Selectors<'a> {
     cache: &'a SelectorCache,
     compiling: Work,
-    evaluating: Work,
+    pub(super) evaluating: Work,
 }
 
 pub(super) struct Selector {

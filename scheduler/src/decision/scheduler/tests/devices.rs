@@ -79,6 +79,21 @@ fn selector_error_on_one_node_keeps_the_pod_pending() {
 }
 
 #[test]
+fn pod_takes_a_fitting_node_when_its_selectors_use_up_their_allowance() {
+    let mut world = World::with_devices();
+    // Each domain that a selector names is charged for each device, and node b has many.
+    let devices = Vec::from_iter((0..20_000).map(|number| json!({"name": format!("d{number}")})));
+    let pool = json!({"name": "large", "resourceSliceCount": 1});
+    let slice = object(json!({"spec": {"driver": "d", "nodeName": "b", "pool": pool, "devices": devices}}));
+    world.device_change(DeviceChange::Slice("large".into(), Some(Arc::new(slice))));
+    let condition = format!("size() >= 0 // {}", "['d']".repeat(2_000));
+    assert_eq!(
+        world.schedule_request(json!({"exactly": selecting(&condition)})),
+        "a"
+    );
+}
+
+#[test]
 fn taint_rule_keeps_a_pod_off_a_device_until_it_is_deleted() {
     let mut world = World::with_devices();
     let rule = object(json!({"spec": {"deviceSelector": {"pool": "a"}, "taint": {"effect": "NoSchedule"}}}));
