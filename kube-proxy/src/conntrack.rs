@@ -93,7 +93,14 @@ pub(crate) fn shared_frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> Share
 }
 
 /// The frontends that differ, with their new endpoints. A removed one has none.
-pub fn changed<E>(old: &BTreeMap<SocketAddr, E>, new: &BTreeMap<SocketAddr, E>) -> BTreeMap<SocketAddr, E>
+pub fn changed(old: &Frontends, new: &Frontends) -> Frontends {
+    changed_among(old, new)
+}
+
+pub(crate) fn changed_among<E>(
+    old: &BTreeMap<SocketAddr, E>,
+    new: &BTreeMap<SocketAddr, E>,
+) -> BTreeMap<SocketAddr, E>
 where
     E: Borrow<BTreeSet<SocketAddr>> + Clone + Default,
 {
@@ -114,7 +121,11 @@ where
 }
 
 /// The stale flows in the output of `conntrack -L`.
-pub fn stale(
+pub fn stale(listing: &str, frontends: &Frontends) -> BTreeSet<Flow> {
+    stale_among(listing, frontends)
+}
+
+pub(crate) fn stale_among(
     listing: &str,
     frontends: &BTreeMap<SocketAddr, impl Borrow<BTreeSet<SocketAddr>>>,
 ) -> BTreeSet<Flow> {
@@ -191,7 +202,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
 
     #[test]
     fn addresses_of_a_port_share_their_endpoints() {
-        let frontends = changed(&SharedFrontends::new(), &service(&["10.0.0.1"], 53));
+        let frontends = changed_among(&SharedFrontends::new(), &service(&["10.0.0.1"], 53));
         let [cluster_ip, node_port] = Vec::from_iter(frontends.into_values()).try_into().unwrap();
         assert!(Arc::ptr_eq(&cluster_ip, &node_port));
     }
@@ -223,7 +234,7 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             (&both, &service(&[], 53), all),
             (&both, &none, all),
         ] {
-            let flows = stale(LISTING, &changed(old, new));
+            let flows = stale_among(LISTING, &changed_among(old, new));
             let endpoints: Vec<_> = flows.iter().map(|flow| flow.endpoint.ip().to_string()).collect();
             assert_eq!(endpoints.join(" "), expected);
         }

@@ -10,7 +10,7 @@ use keelson_hostnet::{Error, command};
 use keelson_machinery::time::parse_std_duration;
 
 use crate::census::Census;
-use crate::conntrack::{self, Flow};
+use crate::conntrack::{self, Flow, Frontends};
 use crate::flags::Flags;
 use crate::limits::{CONNTRACK_ENTRIES_MAX, FLOWS_MAX};
 use crate::model::Family;
@@ -29,7 +29,11 @@ pub(crate) async fn census(family: Family) -> Result<Census> {
 }
 
 /// Deletes up to `FLOWS_MAX` stale flows, and leaves in `unchecked` the addresses that have more.
-pub async fn clear_stale_flows(
+pub async fn clear_stale_flows(unchecked: &mut Frontends) -> Result<()> {
+    clear_stale_flows_among(unchecked).await
+}
+
+pub(crate) async fn clear_stale_flows_among(
     unchecked: &mut BTreeMap<SocketAddr, impl Borrow<BTreeSet<SocketAddr>>>,
 ) -> Result<()> {
     let mut frontends = std::mem::take(unchecked);
@@ -37,7 +41,7 @@ pub async fn clear_stale_flows(
     for (family, is_ipv6) in [("ipv4", false), ("ipv6", true)] {
         if frontends.keys().any(|to| to.is_ipv6() == is_ipv6) {
             let listing = command::run("conntrack", &["-L", "-p", "udp", "-f", family], "").await?;
-            stale.extend(conntrack::stale(&listing, &frontends));
+            stale.extend(conntrack::stale_among(&listing, &frontends));
         }
     }
     let (now, later) = stale.split_at(stale.len().min(FLOWS_MAX));

@@ -227,7 +227,7 @@ impl Proxy {
             let old = shared_frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
             self.unchecked
                 .frontends
-                .extend(conntrack::changed(&old, &new.unwrap_or_default()));
+                .extend(conntrack::changed_among(&old, &new.unwrap_or_default()));
         }
         for (name, ip) in denied.beyond(&self.denied) {
             reports.denied(name, self.uids.get(name), ip);
@@ -242,7 +242,7 @@ impl Proxy {
         self.node_port_ips = addresses;
         // This follows the rules, or the next packet would recreate a stale entry.
         let mut left = self.unchecked.frontends.clone();
-        match kernel::clear_stale_flows(&mut left).await {
+        match kernel::clear_stale_flows_among(&mut left).await {
             Ok(()) => self.unchecked.succeeded(left),
             Err(error) => {
                 reports.failure(
