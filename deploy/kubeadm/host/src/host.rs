@@ -24,6 +24,8 @@ pub mod sealed;
 pub mod selinux;
 pub mod services;
 pub mod signed;
+#[doc(hidden)]
+pub mod space;
 pub mod store_client;
 pub mod system;
 pub mod trial;

@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 
 use self::node_files::NodeFiles;
 use crate::host::scratch::Scratch;
+use crate::host::space;
 use crate::host::store_client::Store;
 use crate::io::{age, files, stream};
 use crate::model::configuration::or_seconds;
@@ -115,9 +116,27 @@ pub fn take_if_due(settings: &Settings, interval: Duration) -> anyhow::Result<()
         |(time, _): &(Timestamp, PathBuf)| Timestamp::now().duration_since(*time).unsigned_abs() < interval;
     let reason = scheduled_reason(settings);
     if !list(settings, reason).iter().any(recent) {
+        // If the store does not tell its size, the backup itself reports why.
+        if let Ok(store_bytes) = Store::of(settings).data_bytes() {
+            require_room(&settings.backup_dir(), store_bytes)?;
+        }
         let path = take_and_prune(settings, reason)?;
         tracing::info!(path = %path.display(), "saved a backup");
     }
+    Ok(())
+}
+
+/// Each attempt that does not fit would fill the disk, which the store may share. Writing a backup takes two copies.
+fn require_room(dir: &Path, store_bytes: u64) -> anyhow::Result<()> {
+    let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
+    let (needed, usable) = (store_bytes.saturating_mul(2), space::usable_bytes(existing)?);
+    ensure!(
+        needed <= usable,
+        "a backup needs {} MiB in {}, which can spare {} MiB: free space there, or delete old backups",
+        needed.div_ceil(1 << 20),
+        dir.display(),
+        usable >> 20
+    );
     Ok(())
 }
 
@@ -244,6 +263,18 @@ fn extract(file: impl Read, dir: &Path) -> anyhow::Result<serde_json::Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scheduled_backup_needs_room_for_two_copies_of_the_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let (missing, usable) = (
+            dir.path().join("backups"),
+            space::usable_bytes(dir.path()).unwrap(),
+        );
+        require_room(&missing, usable / 8).unwrap();
+        let refusal = require_room(&missing, usable + 1).unwrap_err();
+        assert!(refusal.to_string().contains("delete old backups"), "{refusal}");
+    }
 
     #[test]
     fn detects_damage_to_keys_or_snapshot() {

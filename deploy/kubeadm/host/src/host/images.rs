@@ -17,14 +17,13 @@ use tokio::task::spawn_blocking;
 
 use self::archive::Archive;
 use super::cri;
+use crate::host::space::usable_bytes;
 use crate::io::files;
 use crate::io::progress::{Progress, mebibytes};
 use crate::model::images::ARCHIVE_BYTES_MAX;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 
-/// Disk space that an import leaves free, so that it does not stop the store or the kubelet.
-const RESERVE_BYTES: u64 = 128 << 20;
 /// How long the runtime may take to list an image that it has imported.
 const LISTING_LIMIT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 4096;
@@ -38,12 +37,6 @@ pub fn spool(settings: &Settings) -> anyhow::Result<(File, u64)> {
     files::create_private_dir(&dir)?;
     let file = tempfile::tempfile_in(&dir).with_context(|| format!("create a file in {}", dir.display()))?;
     Ok((file, usable_bytes(&dir)?.min(ARCHIVE_BYTES_MAX)))
-}
-
-fn usable_bytes(dir: &Path) -> anyhow::Result<u64> {
-    let stats = nix::sys::statvfs::statvfs(dir).with_context(|| format!("measure {}", dir.display()))?;
-    let free = stats.blocks_available().saturating_mul(stats.fragment_size());
-    Ok(free.saturating_sub(RESERVE_BYTES))
 }
 
 /// The names of the runtime's images.

@@ -221,6 +221,14 @@ impl Store {
         })
     }
 
+    /// The size of the largest member's data, which is about that of a snapshot.
+    #[doc(hidden)]
+    pub fn data_bytes(&self) -> anyhow::Result<u64> {
+        let members = self.call::<Vec<serde_json::Value>>(&["status"])?;
+        let sizes = members.iter().filter_map(|member| member["dbSizeInUse"].as_u64());
+        sizes.max().context("no store member reports its size")
+    }
+
     pub fn save_snapshot(&self, file: &Path) -> anyhow::Result<()> {
         self.call::<IgnoredAny>(&[
             "snapshot",
