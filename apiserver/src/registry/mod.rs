@@ -283,6 +283,16 @@ impl Registry {
         others
     }
 
+    /// The other versions that an admission rule can name. They include those that a CRD lists but does not serve.
+    pub(crate) fn admission_equivalents(&self, served: &Arc<Served>) -> Vec<Arc<Served>> {
+        if !served.is_custom() {
+            return self.equivalents(served);
+        }
+        let mut others = self.custom_resources().declared(&served.info);
+        others.retain(|other| other.gvk != served.gvk);
+        others
+    }
+
     /// Everything that is cached.
     pub fn hubs(&self) -> Vec<Arc<Hub>> {
         let custom_resources = self.custom_resources();

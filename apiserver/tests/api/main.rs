@@ -71,4 +71,5 @@ mod watch_compression;
 mod ways_in;
 mod webhook_endpoints;
 mod webhook_transport;
+mod webhook_versions;
 mod webhooks;

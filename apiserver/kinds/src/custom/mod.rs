@@ -65,11 +65,10 @@ impl CustomResource {
     /// As [`Self::all`], with schemas that `load` provides when they are first needed. In `definition`, a version's
     /// `schema` only has to be equal for equal schemas, and different for others.
     pub fn deferred(definition: &Value, load: &SchemaLoader) -> Vec<Self> {
-        let alike = definition["spec"]["conversion"]["strategy"] != "Webhook";
-        let is_needed = |version: &Value| version["served"] == true || version["storage"] == true || !alike;
+        let alike = !has_conversion_webhook(definition);
         let versions = cells::list(&definition["spec"]["versions"]).iter().enumerate();
         let mut all: Vec<Self> = Vec::new();
-        for (index, version) in versions.filter(|(_, version)| is_needed(version)) {
+        for (index, version) in versions.filter(|(_, version)| !is_retired(definition, version)) {
             let schema = match all.iter().find(|one| one.schema.fits(definition, version)) {
                 Some(equal) => equal.schema.clone(),
                 None => Arc::new(Schema::new(definition, index, load.clone())),
@@ -82,6 +81,16 @@ impl CustomResource {
             one.other_schemas.remove(index);
         }
         all
+    }
+
+    /// The versions that [`Self::deferred`] leaves out. Admission rules may still name them.
+    pub fn retired(definition: &Value, load: &SchemaLoader) -> Vec<Self> {
+        let versions = cells::list(&definition["spec"]["versions"]).iter().enumerate();
+        let retired = versions.filter(|(_, version)| is_retired(definition, version));
+        let schema = |index| Arc::new(Schema::new(definition, index, load.clone()));
+        retired
+            .map(|(index, version)| Self::new(definition, version, schema(index)))
+            .collect()
     }
 
     fn new(definition: &Value, version: &Value, schema: Arc<Schema>) -> Self {
@@ -147,6 +156,15 @@ impl CustomResource {
             other.structural();
         }
     }
+}
+
+fn has_conversion_webhook(definition: &Value) -> bool {
+    definition["spec"]["conversion"]["strategy"] == "Webhook"
+}
+
+/// Whether neither clients nor the store need this version.
+fn is_retired(definition: &Value, version: &Value) -> bool {
+    version["served"] != true && version["storage"] != true && !has_conversion_webhook(definition)
 }
 
 /// Validates a default value against the schema that declares it.

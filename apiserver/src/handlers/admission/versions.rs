@@ -32,7 +32,7 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// `kind` is the object's own. Whole resources are also shown as every other version they are served in.
+    /// `kind` is the object's own. Whole resources are also shown in every equivalent version.
     pub fn new(api: &Api, context: &Context, served: &Arc<Served>, kind: &GroupVersionKind) -> Self {
         let form = |served: &Arc<Served>| Form {
             resource: served.info.group_version_resource(),
@@ -40,7 +40,7 @@ impl Shown {
         };
         if *kind != served.gvk {
             // A rule for one version's subresource also matches the others', and gets the same kind of object.
-            let mut all = api.registry.equivalents(served);
+            let mut all = api.registry.admission_equivalents(served);
             all.retain(|other| other.info.subresource(&context.info.subresource).is_some());
             let with_kind = |served| Form {
                 kind: kind.clone(),
@@ -55,7 +55,7 @@ impl Shown {
                 parameters: Parameters::default(),
             };
         }
-        let others = api.registry.equivalents(served);
+        let others = api.registry.admission_equivalents(served);
         let all: Vec<Arc<Served>> = [served.clone()].into_iter().chain(others).collect();
         Self {
             forms: all.iter().map(form).collect(),
@@ -164,7 +164,16 @@ impl Versions for Shown {
     fn taken_after(&self, mut shown: Value, before: &Value, form: usize) -> Result<Value, Status> {
         let misfit = |why: decode::FitError| Status::internal(why.to_string());
         check_kind(&mut shown, &self.forms[form].kind).map_err(|error| Status::internal(error.message))?;
-        if let Some(definition) = self.definition(form) {
+        // Without a conversion webhook, another version is the same object under another name. That version's schema
+        // adds its defaults, but must not prune the fields of the requested one.
+        let renamed = self
+            .served
+            .get(form)
+            .filter(|served| form != 0 && served.is_custom() && !self.are_converted());
+        if let Some(served) = renamed {
+            served.kind.set_defaults(&mut shown);
+        }
+        if let Some(definition) = self.definition(if renamed.is_some() { 0 } else { form }) {
             decode::fit_update(&mut shown, Some(before), definition).map_err(misfit)?;
         }
         let conversion = self.served.get(form).and_then(|served| served.conversion);

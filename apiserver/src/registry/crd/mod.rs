@@ -53,6 +53,8 @@ pub struct Defined {
     pub definition: Arc<Value>,
     /// The served versions, and those that objects may be stored in.
     pub(crate) versions: Vec<Version>,
+    /// The other versions, which only admission uses. They have no cache of their own.
+    retired: Vec<Arc<Served>>,
     source: Arc<Source>,
     /// By version, once [`CustomResources::published`] has parsed them.
     schemas: OnceLock<BTreeMap<String, Value>>,
@@ -76,6 +78,17 @@ impl CustomResources {
     fn get(&self, group: &str, resource: &str) -> Option<&Arc<Defined>> {
         let defined = self.0.get(&format!("{resource}.{group}"))?;
         (!resource.contains('.')).then_some(defined)
+    }
+
+    /// A resource in every version of its CRD, served or not, in the order of `spec.versions`.
+    pub(crate) fn declared(&self, info: &ResourceInfo) -> Vec<Arc<Served>> {
+        let Some(defined) = self.get(&info.group, &info.resource) else {
+            return Vec::new();
+        };
+        let cached = defined.versions.iter().map(|version| &version.served);
+        let mut all = Vec::from_iter(cached.chain(&defined.retired).cloned());
+        all.sort_by_key(|one| find_version(&defined.definition, &one.info.version).map(|(index, _)| index));
+        all
     }
 
     /// Every resource in every served version.
@@ -145,7 +158,7 @@ impl Defined {
         let definition = &outline::of(entry);
         let source = Arc::new(Source::new(entry.clone()));
         let forms = Form::all(definition, source.clone());
-        let versions = match Webhook::of(definition) {
+        let versions: Vec<Version> = match Webhook::of(definition) {
             None => {
                 let own = forms.into_iter().map(|form| {
                     let hub = form.hub(form.cache(backend), backend, true);
@@ -155,8 +168,15 @@ impl Defined {
             }
             Some(webhook) => converted(webhook, forms, backend),
         };
+        let retired = Form::retired(definition, source.clone())
+            .into_iter()
+            .filter_map(|form| {
+                let hub = form.hub(versions.first()?.served.hub.cache.clone(), backend, true);
+                Some(form.version(hub).served)
+            });
         Self {
             definition: definition.clone(),
+            retired: retired.collect(),
             versions,
             source,
             schemas: OnceLock::new(),
@@ -179,6 +199,7 @@ impl Defined {
         Some(Self {
             definition: new.clone(),
             versions: self.versions.clone(),
+            retired: self.retired.clone(),
             source: self.source.clone(),
             schemas: OnceLock::new(),
         })
@@ -322,6 +343,13 @@ impl Form {
     fn all(definition: &Value, source: Arc<Source>) -> Vec<Self> {
         let load: SchemaLoader = Arc::new(move |index: usize| source.schema(index));
         let kinds = CustomResource::deferred(definition, &load).into_iter();
+        kinds.map(|kind| Self::new(Arc::new(kind), definition)).collect()
+    }
+
+    /// The versions that [`Self::all`] leaves out.
+    fn retired(definition: &Value, source: Arc<Source>) -> Vec<Self> {
+        let load: SchemaLoader = Arc::new(move |index: usize| source.schema(index));
+        let kinds = CustomResource::retired(definition, &load).into_iter();
         kinds.map(|kind| Self::new(Arc::new(kind), definition)).collect()
     }
 
