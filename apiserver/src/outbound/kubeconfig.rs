@@ -63,7 +63,10 @@ impl Remote {
         if let Some(authorization) = self.authorization().await.map_err(Error::Configuration)? {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
-        self.client.call_webhook(request, timeout).await
+        self.client
+            .call_webhook(request, timeout)
+            .await
+            .and_then(super::whole)
     }
 
     /// The header `Authorization`, if there is one to show.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Either, Full, Limited};
+use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
@@ -98,14 +98,29 @@ impl Client {
         timeout: Duration,
         bytes_max: usize,
     ) -> Result<Response<Bytes>, Error> {
+        self.fetch_bounded(request, timeout, bytes_max)
+            .await
+            .and_then(whole)
+    }
+
+    /// As [`Self::fetch`], but a body of more than `bytes_max` is `None` instead of an error.
+    async fn fetch_bounded(
+        &self,
+        request: Request<Bytes>,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<Response<Option<Bytes>>, Error> {
         let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
         let host = request.headers().get(http::header::HOST).cloned();
         let request = request.map(|body| Either::Right(Full::new(body)));
         let exchange = async {
             let (head, body) = self.send(request).await?.into_parts();
-            let body = Limited::new(body, bytes_max).collect().await;
-            let body = body.map_err(|error| Error::Transport(error.to_string()))?;
-            Ok(Response::from_parts(head, body.to_bytes()))
+            let body = match Limited::new(body, bytes_max).collect().await {
+                Ok(body) => Some(body.to_bytes()),
+                Err(error) if error.is::<LengthLimitError>() => None,
+                Err(error) => return Err(Error::Transport(error.to_string())),
+            };
+            Ok(Response::from_parts(head, body))
         };
         let outcome = tokio::time::timeout(timeout, exchange).await;
         let outcome = outcome.unwrap_or(Err(Error::Timeout));
@@ -118,6 +133,15 @@ impl Client {
         );
         outcome
     }
+}
+
+const OVERSIZED: &str = "length limit exceeded";
+
+/// Turns a body that was too large into an error.
+fn whole(response: Response<Option<Bytes>>) -> Result<Response<Bytes>, Error> {
+    let (head, body) = response.into_parts();
+    let body = body.ok_or_else(|| Error::Transport(OVERSIZED.to_owned()))?;
+    Ok(Response::from_parts(head, body))
 }
 
 /// The innermost reason, as Go words it.

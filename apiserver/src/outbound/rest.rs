@@ -49,17 +49,18 @@ pub(super) fn with_clean_path(url: &str) -> String {
 }
 
 impl Client {
-    /// Sends a request to a webhook, and again while it asks for that and `timeout` allows. Returns the last response.
+    /// Sends a request to a webhook, and again while it asks for that and `timeout` allows. Returns the last response,
+    /// without its body if that is too large.
     pub(super) async fn call_webhook(
         &self,
         mut request: Request<Bytes>,
         timeout: Duration,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<Response<Option<Bytes>>, Error> {
         let (started, mut retries) = (Instant::now(), 0);
         let left = || timeout.saturating_sub(started.elapsed());
         loop {
             let response = self
-                .fetch(request.clone(), left(), WEBHOOK_ANSWER_BYTES_MAX)
+                .fetch_bounded(request.clone(), left(), WEBHOOK_ANSWER_BYTES_MAX)
                 .await?;
             if let Some(uri) = with_requested_slash(request.uri(), &response) {
                 *request.uri_mut() = uri;
@@ -77,7 +78,7 @@ impl Client {
 }
 
 /// `uri` with a trailing slash, if it has none and the response redirects to that path.
-fn with_requested_slash(uri: &Uri, response: &Response<Bytes>) -> Option<Uri> {
+fn with_requested_slash<B>(uri: &Uri, response: &Response<B>) -> Option<Uri> {
     if !response.status().is_redirection() || uri.path().ends_with('/') {
         return None;
     }
@@ -98,7 +99,7 @@ fn with_requested_slash(uri: &Uri, response: &Response<Bytes>) -> Option<Uri> {
 }
 
 /// The `Retry-After` of an overloaded or failing server.
-fn requested_pause(response: &Response<Bytes>) -> Option<Duration> {
+fn requested_pause<B>(response: &Response<B>) -> Option<Duration> {
     let status = response.status();
     if status != StatusCode::TOO_MANY_REQUESTS && !status.is_server_error() {
         return None;

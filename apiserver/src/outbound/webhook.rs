@@ -21,7 +21,7 @@ use super::identities::{Identities, Identity};
 use super::kubeconfig::present_certificate;
 use super::own_slices::OwnSlices;
 use super::proxy::{self, ExternalDial};
-use super::{Client, rest, service, trust};
+use super::{Client, OVERSIZED, rest, service, trust};
 use crate::cache::ResourceCache;
 use crate::limits::WEBHOOK_CLIENTS_MAX;
 
@@ -147,6 +147,16 @@ impl Clients {
     /// # Errors
     /// The webhook is unreachable or returned an error.
     pub async fn post(&self, call: Call<'_>, review: &Value) -> Result<Bytes, Failure> {
+        let body = self.post_bounded(call, review).await?;
+        body.ok_or_else(|| Failure::new(OVERSIZED.to_owned()))
+    }
+
+    /// As [`Self::post`], but an answer that is too large is `None`, because the webhook did not fail.
+    pub(crate) async fn post_bounded(
+        &self,
+        call: Call<'_>,
+        review: &Value,
+    ) -> Result<Option<Bytes>, Failure> {
         let address = address(call.place, call.timeout);
         let failed = |why: &str| Failure::new(why.to_owned());
         let broken = |why: &str| failed(&format!("Post {address:?}: {why}"));
@@ -179,7 +189,7 @@ impl Clients {
                 Ok(response.into_body())
             }
             status => Err(Failure {
-                told: refused(status, response.body()),
+                told: refused(status, response.body().as_deref().unwrap_or_default()),
                 logged: format!("the webhook returned {status}"),
             }),
         }

@@ -116,6 +116,10 @@ async fn serve(
         "moved" => return refusal(307, "location", "/mirror"),
         "directory" => return refusal(307, "location", "/directory/"),
         "multi-status" => return refusal(207, "retry-after", "0"),
+        "oversized-error" => {
+            let response = http::Response::builder().status(500);
+            return Ok(response.body("x".repeat(7 << 20).into()).unwrap());
+        }
         "transport" => heard.lock().push(transport),
         "overloaded" => return refusal(429, "retry-after", "0"),
         "starting" if heard.lock().is_empty() => {
@@ -222,9 +226,20 @@ fn answer(path: &str, request: &Value) -> Value {
             Some(text) => json!({"allowed": true, "patch": STANDARD.encode(text), "patchType": "JSONPatch"}),
             None => json!({"allowed": true}),
         },
+        "oversized" => denied("x".repeat(7 << 20)),
+        "deep" => json!({"allowed": false, "status": {"details": nested()}}),
+        "deep-patch" => patch(json!([{"op": "add", "path": "/data", "value": nested()}])),
+        "deny-with-bad-patch" => {
+            json!({"allowed": false, "patch": STANDARD.encode("["), "patchType": "JSONPatch"})
+        }
         "broken" => patch(json!([{"op": "remove", "path": "/nope"}])),
         _ => json!({"allowed": true}),
     }
+}
+
+/// A value that is nested deeper than the API server reads.
+fn nested() -> Value {
+    (0..130).fold(Value::Null, |inner, _| Value::Array(vec![inner]))
 }
 
 /// `hostPort` of `v1` is `host` and `port` of `v2`.

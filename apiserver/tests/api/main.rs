@@ -70,6 +70,7 @@ mod walk;
 mod watch_compression;
 mod ways_in;
 mod webhook_endpoints;
+mod webhook_limits;
 mod webhook_transport;
 mod webhook_versions;
 mod webhooks;

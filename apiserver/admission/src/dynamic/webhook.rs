@@ -5,13 +5,16 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::{Status, meta, names};
-use keelson_schema::patch;
+use keelson_schema::{decode, patch};
 use serde_json::{Value, json};
 
 use super::Seen;
 use super::conditions::Conditions;
 use super::matching::Matching;
 use crate::value::{items, str_of};
+
+/// The error of [`decode::untyped`] for JSON that is nested too deeply.
+const TOO_DEEP: &str = "exceeded max depth";
 
 /// Where a webhook is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,8 +146,12 @@ impl Webhook {
     /// # Errors
     /// The response is not a valid review.
     pub fn answer(&self, body: &[u8], uid: &str, mutating: bool) -> Result<Answer, String> {
-        let review = keelson_schema::decode::untyped(body)
-            .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
+        let too_deep = || self.beyond_limit(&format!("{} levels of nesting", decode::DEPTH_MAX - 1));
+        let review = match decode::untyped(body) {
+            Ok(review) => review,
+            Err(error) if error == TOO_DEEP => return Ok(too_deep()),
+            Err(error) => return Err(format!("couldn't get version/kind; json parse error: {error}")),
+        };
         let response = &review["response"];
         if !response.is_object() {
             return Err("webhook response was absent".to_owned());
@@ -160,8 +167,13 @@ impl Webhook {
                 let bytes = STANDARD
                     .decode(encoded)
                     .map_err(|error| format!("illegal base64 data: {error}"))?;
-                keelson_schema::decode::untyped(&bytes)
-                    .map_err(|error| format!("response.patch is not valid JSON: {error}"))?
+                match decode::untyped(&bytes) {
+                    // A refusal stands, whatever its patch holds.
+                    _ if response["allowed"] != true => Value::Null,
+                    Ok(operations) => operations,
+                    Err(error) if error == TOO_DEEP => return Ok(too_deep()),
+                    Err(error) => return Err(format!("response.patch is not valid JSON: {error}")),
+                }
             }
         };
         let warnings = items(&response["warnings"]).map(|text| str_of(text).to_owned());
@@ -176,6 +188,17 @@ impl Webhook {
             patch: Some(operations).filter(|operations| items(operations).len() > 0),
             warnings: warnings.collect(),
         })
+    }
+
+    /// Stands for a response that exceeds a limit which upstream does not have. It refuses under either failure policy:
+    /// the response may be a refusal, and a client can inflate one that quotes its object.
+    pub fn beyond_limit(&self, limit: &str) -> Answer {
+        Answer {
+            refusal: Some(self.failed(&format!("its response exceeds the limit of {limit}"))),
+            patch: None,
+            warnings: Vec::new(),
+            audit_annotations: Vec::new(),
+        }
     }
 
     fn refusal(&self, status: &Value) -> Status {

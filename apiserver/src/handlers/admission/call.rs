@@ -9,6 +9,7 @@ use keelson_machinery::Status;
 
 use super::Question;
 use crate::handlers::Api;
+use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use crate::metrics::{Asked, Step};
 use crate::outbound::webhook::{Call, Failure};
 
@@ -46,8 +47,9 @@ pub(super) async fn call(
             &api.remotes.validating
         }),
     };
-    let answer = match api.webhooks.post(call, &review).await {
-        Ok(body) => webhook
+    let answer = match api.webhooks.post_bounded(call, &review).await {
+        Ok(None) => Ok(webhook.beyond_limit(&format!("{WEBHOOK_ANSWER_BYTES_MAX} bytes"))),
+        Ok(Some(body)) => webhook
             .answer(&body, &uid, step == Step::Admit)
             .map_err(|why| Failure::new(format!("received invalid webhook response: {why}"))),
         Err(failure) => Err(failure.within("failed to call webhook")),
