@@ -40,3 +40,22 @@ async fn refuses_an_answer_beyond_a_limit_although_failures_are_ignored() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_namespace_leaves_places_at_a_slow_webhook_for_others() {
+    use futures::stream::{FuturesUnordered, StreamExt};
+
+    let store = Store::start().await;
+    let flags = ["--max-mutating-requests-inflight=8".to_owned()];
+    let server = Server::start_with(&store, "127.0.0.1", &flags).await;
+    let (client, hook) = (server.client().await, Hook::start().await);
+    let other = json!({"metadata": {"name": "other"}});
+    assert_eq!(client.post("/api/v1/namespaces", &other).await.0, 201);
+    let slow = configuration("slow", hook.at("slow"), "configmaps", json!({}));
+    register(&client, "validating", &slow).await;
+    let object = json!({"metadata": {"generateName": "a"}});
+    let mut crowd = FuturesUnordered::from_iter((0..6).map(|_| client.post(CONFIG_MAPS, &object)));
+    assert_eq!(crowd.next().await.unwrap().0, 429);
+    let (code, answer) = client.post("/api/v1/namespaces/other/configmaps", &object).await;
+    assert_eq!(code, 201, "{answer}");
+}

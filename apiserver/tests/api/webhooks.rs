@@ -499,7 +499,7 @@ async fn custom_resources_are_admitted_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_that_does_not_answer_holds_up_half_of_all_writes() {
+async fn slow_webhook_holds_up_a_quarter_of_the_write_limit_for_one_namespace() {
     let store = Store::start().await;
     let flags = ["--max-mutating-requests-inflight=8".to_owned()];
     let server = Server::start_with(&store, "127.0.0.1", &flags).await;
@@ -521,7 +521,7 @@ async fn a_webhook_that_does_not_answer_holds_up_half_of_all_writes() {
         .iter()
         .filter(|(code, _)| *code == StatusCode::TOO_MANY_REQUESTS);
     let refused: Vec<&str> = refused.map(|(_, answer)| message(answer)).collect();
-    assert_eq!(refused.len(), 2, "{made:?}");
+    assert_eq!(refused.len(), 4, "{made:?}");
     assert!(refused[0].contains("slow.example.com"), "{refused:?}");
     server.stop().await;
 }

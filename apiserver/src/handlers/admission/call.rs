@@ -8,6 +8,7 @@ use keelson_auth::user::MASTERS;
 use keelson_machinery::Status;
 
 use super::Question;
+use super::waiting::Source;
 use crate::handlers::Api;
 use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use crate::metrics::{Asked, Step};
@@ -27,7 +28,10 @@ pub(super) async fn call(
     // Administrators are exempt, as they are from the request limits.
     let is_counted = !seen.attributes.user.in_group(MASTERS);
     let _waiter = match is_counted {
-        true => Some(api.waiting.join(&webhook.key)?),
+        true => Some(api.waiting.join(
+            &webhook.key,
+            Source::of(&seen.attributes.user, seen.attributes.namespace),
+        )?),
         false => None,
     };
     let uid = uuid::Uuid::new_v4().to_string();
