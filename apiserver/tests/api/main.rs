@@ -71,6 +71,7 @@ mod watch_compression;
 mod ways_in;
 mod webhook_endpoints;
 mod webhook_limits;
+mod webhook_reviews;
 mod webhook_transport;
 mod webhook_versions;
 mod webhooks;

@@ -29,7 +29,7 @@ pub struct DeleteOptions {
     /// The deprecated `orphanDependents`.
     pub orphan: Option<bool>,
     pub dry_run: bool,
-    /// As sent, for admission.
+    /// Without unknown fields, for admission.
     pub value: Value,
 }
 
@@ -38,7 +38,7 @@ impl DeleteOptions {
     pub async fn read(context: &mut Context) -> Result<Self, Status> {
         let encoding = body_encoding(&context.parts.headers);
         let body = read_body(context).await?;
-        let value = if body.is_empty() {
+        let mut value = if body.is_empty() {
             from_query(context)?
         } else {
             let refuse = |why: String| Status::bad_request(why);
@@ -50,8 +50,7 @@ impl DeleteOptions {
             }
         };
         // A mistyped precondition or `dryRun` must not be read as absent.
-        decode::normalize(&mut value.clone(), definition()?)
-            .map_err(|why| Status::new(500, "", why, Value::Null))?;
+        decode::normalize(&mut value, definition()?).map_err(|why| Status::new(500, "", why, Value::Null))?;
         let mut options = Self::parse(value)?;
         options.dry_run |= context.dry_run()?;
         Ok(options)
