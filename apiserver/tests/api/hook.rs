@@ -232,6 +232,7 @@ fn answer(path: &str, request: &Value) -> Value {
         "deny-with-bad-patch" => {
             json!({"allowed": false, "patch": STANDARD.encode("["), "patchType": "JSONPatch"})
         }
+        "other-container" => patch(json!([{"op": "add", "path": "/container", "value": "other"}])),
         "broken" => patch(json!([{"op": "remove", "path": "/nope"}])),
         _ => json!({"allowed": true}),
     }

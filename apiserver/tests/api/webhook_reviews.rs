@@ -36,3 +36,52 @@ async fn delete_options_have_no_unknown_fields() {
         assert_eq!(last_request(&hook)["options"], wanted);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_options_have_every_port() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    guard_pod(&client, "validating", hook.at("record-and-deny"), "CONNECT").await;
+    let forward = async |query: &str| client.get(&format!("{PODS}/a/portforward?{query}")).await.0;
+    assert_eq!(forward("ports=80&ports=22,23").await, 403);
+    assert_eq!(last_request(&hook)["object"]["ports"], json!([80, 22, 23]));
+    for query in [
+        "ports=x",
+        "ports=",
+        "ports=80,",
+        "ports=65536",
+        "ports=-1",
+        "ports=%2B22",
+    ] {
+        assert_eq!(forward(query).await, 400, "{query}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_options_have_the_requested_proxy_path() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    guard_pod(&client, "validating", hook.at("record-and-deny"), "CONNECT").await;
+    for (rest, wanted) in [("/b", json!("/b")), ("/", json!("/")), ("", Value::Null)] {
+        // A GET without a path would be redirected.
+        let path = format!("{PODS}/a/proxy{rest}?path=/allowed");
+        assert_eq!(client.post(&path, &json!({})).await.0, 403);
+        assert_eq!(last_request(&hook)["object"]["path"], wanted);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connects_with_the_options_that_were_admitted() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    guard_pod(&client, "mutating", hook.at("other-container"), "CONNECT").await;
+    for verb in ["exec", "attach"] {
+        let (_, answer) = client
+            .get(&format!("{PODS}/a/{verb}?container=a&stdout=1&command=ls"))
+            .await;
+        assert_eq!(answer["message"], "container other is not valid for pod a");
+    }
+}

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use keelson_admission::Operation;
-use keelson_machinery::Status;
+use keelson_machinery::{Status, Value};
 use keelson_streams::location;
 
 use crate::handlers::Api;
@@ -33,11 +33,15 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         return proxy::serve(api, context, target).await;
     }
     let pod = get::fetch(api, context, target).await?.value();
-    if target.subresource != "log" {
-        admit(api, context, target).await?;
-    }
-    let query = context.query.pairs();
-    let container = || location::container(&pod, context.query.get("container").unwrap_or_default());
+    let query = &match target.subresource.as_str() {
+        "log" => context.query.pairs().to_vec(),
+        _ => options::pairs(&admit(api, context, target).await?),
+    };
+    let all = |name: &str| {
+        let named = query.iter().filter(|(key, _)| key == name);
+        Vec::from_iter(named.map(|(_, value)| value.clone()))
+    };
+    let container = || location::container(&pod, all("container").first().map_or("", String::as_str));
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     let onward = |path_and_query: String| -> Result<keelson_streams::Target, Status> {
         if node.is_empty() {
@@ -50,13 +54,6 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             backend: api.kubelets.backend(&*api.reader, node)?,
             path_and_query,
         })
-    };
-    let all = |name: &str| {
-        context
-            .query
-            .all(name)
-            .map(str::to_owned)
-            .collect::<Vec<String>>()
     };
     let answer = match target.subresource.as_str() {
         "log" => {
@@ -92,8 +89,8 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     Ok(answer.map(Body::wrap))
 }
 
-/// Admission of a connection; the object is the options it is asked for with.
-async fn admit(api: &Api, context: &mut Context, target: &Target) -> Result<(), Status> {
+/// Admission of a connection; the object is the options it is asked for with. Returns them as admitted.
+async fn admit(api: &Api, context: &mut Context, target: &Target) -> Result<Value, Status> {
     let Some(info) = target.served.info.subresource(&target.subresource) else {
         return Err(Status::no_such_path());
     };
@@ -101,9 +98,10 @@ async fn admit(api: &Api, context: &mut Context, target: &Target) -> Result<(), 
     let path = crate::wire::query::decode(context.info.split_at_rest().1, false);
     let mut write = Write::new(target, Operation::Connect, None, false);
     let mut options;
-    (write.kind, options) = options::of(info, &context.query, &path);
+    (write.kind, options) = options::of(info, &context.query, &path)?;
     write.mutate(api, context, &mut options).await?;
-    write.validate(api, context, &options).await
+    write.validate(api, context, &options).await?;
+    Ok(options)
 }
 
 /// The request itself, its upgrade included; it runs until its streams end.
