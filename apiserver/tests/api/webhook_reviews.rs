@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Client, Server, Store};
 use crate::hook::Hook;
+use crate::policies::enforce;
 use crate::webhooks::{configuration, register};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -84,4 +85,28 @@ async fn connects_with_the_options_that_were_admitted() {
             .await;
         assert_eq!(answer["message"], "container other is not valid for pod a");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reinvokes_a_webhook_after_a_policy_changes_the_object_in_the_second_round() {
+    let store = Store::start().await;
+    let (server, hook) = (Server::start(&store).await, Hook::start().await);
+    let client = server.client().await;
+    let again = json!({"reinvocationPolicy": "IfNeeded"});
+    let webhook = configuration("count", hook.at("count"), "configmaps", again);
+    register(&client, "mutating", &webhook).await;
+    let expression = "[JSONPatch{op: 'add', path: '/data/counted', value: string('count' in object.data)}]";
+    let spec = json!({"reinvocationPolicy": "IfNeeded",
+        "matchConstraints": {"resourceRules": webhook["webhooks"][0]["rules"]},
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    enforce(&client, "mutating", "p", spec, Value::Null).await;
+    let object = json!({"metadata": {"name": "a"}, "data": {"a": "b"}});
+    let (_, made) = client
+        .post("/api/v1/namespaces/default/configmaps", &object)
+        .await;
+    assert_eq!(
+        made["data"],
+        json!({"a": "b", "counted": "true", "count": "2"}),
+        "{made}"
+    );
 }

@@ -62,7 +62,6 @@ pub(crate) async fn mutate(
         if number > 0 {
             chain.mutate(&write.attributes(api, context), object, reader)?;
             policies.start_again(object);
-            webhooks.start_again(object);
         }
         let state = (&mut policies, &mut webhooks);
         let round = round(
@@ -107,6 +106,10 @@ async fn round(
         changed = mutated.changed;
     }
     policies.end_round(object);
+    if round > 0 {
+        // After the policies, because their changes outdate the webhooks too.
+        webhooks.start_again(object);
+    }
     for (index, webhook) in configured.webhooks.iter().enumerate() {
         let invocation = Invocation {
             webhook,
