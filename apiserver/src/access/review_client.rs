@@ -8,6 +8,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::limits::REVIEWS_AT_ONCE;
+use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
 use crate::outbound;
 use crate::outbound::kubeconfig::Remote;
 
@@ -22,6 +23,8 @@ pub enum ReviewError {
     Status(StatusCode),
     #[error("the webhook's response is not a valid review")]
     Malformed,
+    #[error("the webhook's response exceeds the limit of {WEBHOOK_ANSWER_BYTES_MAX} bytes")]
+    Oversized,
 }
 
 impl ReviewError {
@@ -29,7 +32,7 @@ impl ReviewError {
         match self {
             Self::Request(error) => matches!(error, outbound::Error::Transport(_)),
             Self::Status(code) => code.is_server_error() || *code == StatusCode::TOO_MANY_REQUESTS,
-            Self::Malformed => false,
+            Self::Malformed | Self::Oversized => false,
         }
     }
 }
@@ -76,10 +79,11 @@ impl ReviewClient {
     }
 
     async fn attempt(&self, review: Bytes) -> Result<Value, ReviewError> {
-        let response = self.remote.post_json(review, self.timeout).await?;
+        let response = self.remote.post_bounded(review, self.timeout).await?;
         if !response.status().is_success() {
             return Err(ReviewError::Status(response.status()));
         }
-        serde_json::from_slice(response.body()).map_err(|_| ReviewError::Malformed)
+        let body = response.into_body().ok_or(ReviewError::Oversized)?;
+        serde_json::from_slice(&body).map_err(|_| ReviewError::Malformed)
     }
 }

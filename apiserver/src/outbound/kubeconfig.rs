@@ -54,6 +54,15 @@ impl Remote {
 
     /// POSTs a JSON body with the kubeconfig's credentials. The caller checks the status code.
     pub async fn post_json(&self, body: Bytes, timeout: Duration) -> Result<Response<Bytes>, Error> {
+        self.post_bounded(body, timeout).await.and_then(super::whole)
+    }
+
+    /// As [`Self::post_json`], but a response body that is too large is `None` instead of an error.
+    pub(crate) async fn post_bounded(
+        &self,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Option<Bytes>>, Error> {
         let mut request = Request::post(self.address.clone())
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json, */*")
@@ -63,10 +72,7 @@ impl Remote {
         if let Some(authorization) = self.authorization().await.map_err(Error::Configuration)? {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
-        self.client
-            .call_webhook(request, timeout)
-            .await
-            .and_then(super::whole)
+        self.client.call_webhook(request, timeout).await
     }
 
     /// The header `Authorization`, if there is one to show.

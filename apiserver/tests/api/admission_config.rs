@@ -75,6 +75,7 @@ async fn image_policy_backend_decides_and_failures_follow_default_allow() {
             ("good", 201),
             ("good", 201),
             ("bad", 403),
+            ("verbose", 403),
             ("garbled", on_failure),
         ] {
             let (code, answer) = client.post(PODS, &pod(image)).await;
@@ -82,7 +83,7 @@ async fn image_policy_backend_decides_and_failures_follow_default_allow() {
         }
         assert_eq!(
             hook.heard.lock().drain(..).count(),
-            3,
+            4,
             "the repeated review is cached"
         );
         server.stop().await;

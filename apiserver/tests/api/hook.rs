@@ -135,6 +135,7 @@ async fn serve(
     if path == "images" {
         let status = match review["spec"]["containers"][0]["image"].as_str().unwrap() {
             "garbled" => json!("no status"),
+            "verbose" => json!({"allowed": false, "reason": "x".repeat(7 << 20)}),
             image => json!({"allowed": image == "good"}),
         };
         heard.lock().push(review);

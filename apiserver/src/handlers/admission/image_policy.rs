@@ -56,7 +56,8 @@ impl ImagePolicyClient {
                 }
                 verdict.enforce(a, pod)
             }
-            Err(error) if self.policy.default_allow => {
+            // An oversized response may be a refusal that quotes the pod's images.
+            Err(error) if self.policy.default_allow && !matches!(error, ReviewError::Oversized) => {
                 tracing::warn!(%error, "image policy backend failed; admitting the pod because defaultAllow is set");
                 context.annotate(format!("{AUDIT_PREFIX}failed-open"), "true");
                 Ok(())
