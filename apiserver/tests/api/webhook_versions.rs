@@ -18,8 +18,8 @@ async fn define_versions(client: &Client) {
     ];
     for one in &mut versions {
         one["served"] = (one["name"] == "v1").into();
-        one["subresources"] = json!({"scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"},
-                "status": {}});
+        let scale = json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"});
+        one["subresources"] = json!({"scale": scale, "status": {}});
     }
     define(client, &json!(versions)).await;
 }
