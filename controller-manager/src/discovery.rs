@@ -310,7 +310,9 @@ mod tests {
 
     #[test]
     fn current_version_wins_over_a_stale_preferred_one() {
-        let version = |name, freshness| serde_json::json!({"version": name, "freshness": freshness, "resources": [{"resource": "widgets"}]});
+        let resources = serde_json::json!([{"resource": "widgets"}]);
+        let version =
+            |name, state| serde_json::json!({"version": name, "freshness": state, "resources": resources});
         let versions = [version("v2", "Stale"), version("v1", "Current")];
         let mut found = Found::default();
         found.add(crate::testing::object(
