@@ -154,6 +154,26 @@ async fn serve(
     Ok(http::Response::new(Full::new(Bytes::from(review.to_string()))))
 }
 
+fn conversion(path: &str, request: &Value) -> Value {
+    match path {
+        "refuse" => json!({"result": {"status": "Failure", "message": "not today"}}),
+        "rename" => {
+            let mut object = converted(
+                &request["objects"][0],
+                request["desiredAPIVersion"].as_str().unwrap(),
+            );
+            object["metadata"]["name"] = "other".into();
+            json!({"result": {"status": "Success"}, "convertedObjects": [object]})
+        }
+        _ => {
+            let desired = request["desiredAPIVersion"].as_str().unwrap();
+            let objects = request["objects"].as_array().unwrap().iter();
+            let converted: Vec<Value> = objects.map(|object| converted(object, desired)).collect();
+            json!({"result": {"status": "Success"}, "convertedObjects": converted})
+        }
+    }
+}
+
 fn answer(path: &str, request: &Value) -> Value {
     let object = &request["object"];
     let patch = |operations: Value| {
@@ -198,22 +218,7 @@ fn answer(path: &str, request: &Value) -> Value {
         "mirror" => patch(json!([{"op": "add", "path": "/spec/containers/0/image", "value": "mirror/a"}])),
         "label" => patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"by": "hook"}}])),
         "move" => patch(json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}])),
-        // Conversions.
-        "convert" | "convert-slowly" => {
-            let desired = request["desiredAPIVersion"].as_str().unwrap();
-            let objects = request["objects"].as_array().unwrap().iter();
-            let converted: Vec<Value> = objects.map(|object| converted(object, desired)).collect();
-            json!({"result": {"status": "Success"}, "convertedObjects": converted})
-        }
-        "refuse" => json!({"result": {"status": "Failure", "message": "not today"}}),
-        "rename" => {
-            let mut object = converted(
-                &request["objects"][0],
-                request["desiredAPIVersion"].as_str().unwrap(),
-            );
-            object["metadata"]["name"] = "other".into();
-            json!({"result": {"status": "Success"}, "convertedObjects": [object]})
-        }
+        "convert" | "convert-slowly" | "refuse" | "rename" => conversion(path, request),
         // Told by what only `v1` has.
         "port"
             if object["hostPort"]

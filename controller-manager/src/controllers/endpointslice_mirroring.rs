@@ -262,9 +262,10 @@ fn distinct_addresses<'a>(subsets: &[&'a EndpointSubset]) -> Vec<(IpAddr, &'a En
 
 /// Joins slices that have the same endpoints. Port names must stay unique within a slice.
 fn merge_ports(slices: Vec<EndpointSlice>) -> Vec<EndpointSlice> {
+    type PortNames = BTreeSet<Option<String>>;
     let mut merged: Vec<EndpointSlice> = Vec::new();
     // For each list of endpoints, the positions in `merged` with their port names.
-    let mut candidates: HashMap<String, Vec<(usize, BTreeSet<Option<String>>)>> = HashMap::new();
+    let mut candidates: HashMap<String, Vec<(usize, PortNames)>> = HashMap::new();
     for slice in slices {
         let names: BTreeSet<_> = slice
             .ports

@@ -176,23 +176,7 @@ impl Worker {
             .uninterrupted(async move { cri.start_container(&created).await })
             .await
         {
-            let message = status.message().to_owned();
-            self.container_event(
-                start.kind,
-                &start.name,
-                EventType::Warning,
-                "Failed",
-                format!("Error: {message}"),
-            );
-            self.observe_container(&id).await;
-            // CRI-O removes the instance, so no crash back-off follows.
-            let is_kept = self
-                .seen
-                .runtime
-                .latest(&start.name)
-                .is_some_and(|latest| latest.id == id);
-            let retry_s = if is_kept { START_RETRY_S } else { CREATE_RETRY_S };
-            return Err(Failure::soon("RunContainerError", message, retry_s));
+            return Err(self.start_failed(start, &id, status.message().to_owned()).await);
         }
         self.container_event(
             start.kind,
@@ -212,6 +196,25 @@ impl Worker {
             cpus.recheck();
         }
         self.run_post_start(start, container, &id).await
+    }
+
+    async fn start_failed(&mut self, start: &Start, id: &str, message: String) -> Failure {
+        self.container_event(
+            start.kind,
+            &start.name,
+            EventType::Warning,
+            "Failed",
+            format!("Error: {message}"),
+        );
+        self.observe_container(id).await;
+        // CRI-O removes the instance, so no crash back-off follows.
+        let is_kept = self
+            .seen
+            .runtime
+            .latest(&start.name)
+            .is_some_and(|latest| latest.id == id);
+        let retry_s = if is_kept { START_RETRY_S } else { CREATE_RETRY_S };
+        Failure::soon("RunContainerError", message, retry_s)
     }
 
     async fn ensure_image(

@@ -113,12 +113,16 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                 let _ = changed.try_send(());
             }
         }
-        if tokio::time::timeout(DISCOVERY_PERIOD, changes.recv())
-            .await
-            .is_ok()
-        {
-            tokio::time::sleep(DISCOVERY_DELAY).await;
-        }
+        wait_for_next_discovery(&mut changes).await;
+    }
+}
+
+async fn wait_for_next_discovery(changes: &mut mpsc::Receiver<()>) {
+    if tokio::time::timeout(DISCOVERY_PERIOD, changes.recv())
+        .await
+        .is_ok()
+    {
+        tokio::time::sleep(DISCOVERY_DELAY).await;
     }
 }
 

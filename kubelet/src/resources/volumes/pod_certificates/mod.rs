@@ -76,12 +76,14 @@ impl Credential {
 
 /// The pod's uid, the volume's name and the source's index.
 type Key = (String, String, usize);
+/// A credential, the task that renews it, and its place among the node's certificates.
+type Source = (Credential, AbortOnDropHandle<()>, Share);
 
 /// The certificates of the node's pods.
 pub(super) struct PodCertificates {
     inputs: Arc<Inputs>,
     shares: Shares,
-    sources: Mutex<BTreeMap<Key, (Credential, AbortOnDropHandle<()>, Share)>>,
+    sources: Mutex<BTreeMap<Key, Source>>,
 }
 
 impl PodCertificates {
