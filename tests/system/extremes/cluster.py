@@ -35,6 +35,10 @@ def load_samples() -> list[Json]:
     return [{"metadata": {}} | sample for sample in yaml.safe_load(Path(__file__).with_name("samples.yaml").read_text())]
 
 
+def root_of(sample: Json) -> str:
+    return "/api/v1" if sample["apiVersion"] == "v1" else f"/apis/{sample['apiVersion']}"
+
+
 def prepare(*namespaces: str) -> None:
     for namespace in namespaces:
         shell(SETUP.format(namespace))
@@ -66,14 +70,16 @@ class Api:
         code, answer = self.exchange(method, path, None if body is None else json.dumps(body).encode())
         return code, json.loads(answer)
 
+    def collection(self, sample: Json) -> str:
+        resources = self.send("GET", root_of(sample))[1]["resources"]
+        plural = next(one["name"] for one in resources if one["kind"] == sample["kind"] and "/" not in one["name"])
+        return f"{root_of(sample)}/namespaces/{NAMESPACE}/{plural}"
+
     def describe(self, sample: Json) -> tuple[str, Json, Json]:
         """The path of the sample's collection, its schema, and the schemas to which that refers."""
-        root = "/api/v1" if sample["apiVersion"] == "v1" else f"/apis/{sample['apiVersion']}"
-        resources = self.send("GET", root)[1]["resources"]
-        plural = next(one["name"] for one in resources if one["kind"] == sample["kind"] and "/" not in one["name"])
-        schemas = self.send("GET", f"/openapi/v3{root}")[1]["components"]["schemas"]
+        schemas = self.send("GET", f"/openapi/v3{root_of(sample)}")[1]["components"]["schemas"]
         schema = next(schema for name, schema in schemas.items() if name.endswith(f".{sample['kind']}"))
-        return f"{root}/namespaces/{NAMESPACE}/{plural}", schema, schemas
+        return self.collection(sample), schema, schemas
 
     def remove(self, collection: str, names: list[str]) -> None:
         """Deletes objects, and the pods that they have made."""
