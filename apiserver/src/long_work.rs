@@ -4,6 +4,7 @@
 //! - One long step runs [`aside`]: another thread takes over the worker's tasks meanwhile.
 //! - A request about a large object runs aside from then on ([`expect_bytes`]). Such requests take turns, one per core.
 //!   Each tenant queues in a lane first, so that its backlog delays others by only one round.
+//! - An exchange that has a timeout runs [`unqueued`], so that a tenant's backlog cannot make a healthy server seem late.
 //!
 //! Small work takes none of these paths.
 
@@ -20,7 +21,9 @@ use std::time::{Duration, Instant};
 use keelson_identity::user::split_service_account;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
+use crate::cache::incomplete;
 use crate::limits::{LONG_LANES, LONG_SCAN_OBJECTS, LONG_TURNS, LONG_WORK_BYTES, WORK_SLICE};
 
 /// Steps of a loop between two readings of the clock.
@@ -116,6 +119,34 @@ pub(crate) async fn run<F: Future + Unpin>(user: &str, mut request: F) -> F::Out
 pub(crate) async fn expect_bytes(bytes: usize) {
     if bytes >= LONG_WORK_BYTES && matches!(IS_LONG.try_with(|is_long| is_long.replace(true)), Ok(false)) {
         tokio::task::yield_now().await;
+    }
+}
+
+/// Runs an exchange with another server in a task of its own, which goes on while the request waits for a turn.
+/// Dropping the future ends the task.
+pub(crate) async fn unqueued<T: Send + 'static>(exchange: impl Future<Output = T> + Send + 'static) -> T {
+    let mut task = JoinSet::new();
+    task.spawn(incomplete::observed(exchange));
+    match task.join_next().await {
+        Some(Ok((outcome, is_marked))) => {
+            if is_marked {
+                incomplete::mark();
+            }
+            outcome
+        }
+        Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        _ => std::future::pending().await,
+    }
+}
+
+/// As [`unqueued`], but spares a request that takes no turns the cost of a task.
+pub(crate) async fn unqueued_if_long<T: Send + 'static>(
+    exchange: impl Future<Output = T> + Send + 'static,
+) -> T {
+    match IS_LONG.try_with(Cell::get) {
+        Ok(true) => Box::pin(unqueued(exchange)).await,
+        _ => exchange.await,
     }
 }
 
@@ -251,6 +282,33 @@ mod tests {
             .each_mut()
             .map(|request| request.as_mut().now_or_never().is_some());
         assert_eq!(finished, [true, false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn exchange_of_a_long_request_goes_on_unpolled_until_it_is_dropped() {
+        let (started, has_started) = oneshot::channel();
+        let (alive, has_ended) = oneshot::channel::<()>();
+        let exchange = async move {
+            let _alive = alive;
+            tokio::task::yield_now().await;
+            started.send(()).unwrap();
+            std::future::pending::<()>().await;
+        };
+        let mut request = Box::pin(IS_LONG.scope(Cell::new(true), unqueued_if_long(exchange)));
+        assert!(request.as_mut().now_or_never().is_none());
+        let has_started = tokio::time::timeout(Duration::from_secs(60), has_started);
+        has_started.await.expect("the exchange is held up").unwrap();
+        drop(request);
+        assert!(has_ended.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn exchange_that_reads_a_loading_cache_marks_its_request() {
+        let request = Box::pin(async {
+            unqueued(async { incomplete::mark() }).await;
+            Ok(())
+        });
+        assert_eq!(incomplete::guard(request).await, Err(incomplete::refusal()));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::net::UnixStream;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Error;
@@ -98,7 +99,9 @@ impl Kms {
     }
 
     async fn confirm_seed(&self) -> Result<WriteSeed, Error> {
-        let status = self.call(self.client.clone().status(StatusRequest {})).await?;
+        let status = self
+            .call(|mut client| async move { client.status(StatusRequest {}).await })
+            .await?;
         if status.healthz != "ok" {
             return Err(self.error(format!("unhealthy: {}", status.healthz)));
         }
@@ -114,7 +117,9 @@ impl Kms {
             plaintext: seed.to_vec(),
             uid: uuid::Uuid::new_v4().to_string(),
         };
-        let response = self.call(self.client.clone().encrypt(request)).await?;
+        let response = self
+            .call(|mut client| async move { client.encrypt(request).await })
+            .await?;
         if response.key_id != status.key_id {
             return Err(self.error("Encrypt and Status returned different key IDs"));
         }
@@ -181,7 +186,7 @@ impl Kms {
             annotations: header.annotations.clone(),
         };
         let source = self
-            .call(self.client.clone().decrypt(request))
+            .call(|mut client| async move { client.decrypt(request).await })
             .await
             .map(|response| response.plaintext);
         let mut state = self.state.lock();
@@ -195,11 +200,20 @@ impl Kms {
         source
     }
 
-    async fn call<T>(
+    /// The call has a task of its own. A caller that is polled late would otherwise cause a timeout, which all others share.
+    async fn call<T: Send + 'static, F>(
         &self,
-        call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
-    ) -> Result<T, Error> {
-        match tokio::time::timeout(self.timeout, call).await {
+        call: impl FnOnce(KeyManagementServiceClient<Channel>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = tonic::Result<tonic::Response<T>>> + Send + 'static,
+    {
+        let mut task = JoinSet::new();
+        task.spawn(tokio::time::timeout(self.timeout, call(self.client.clone())));
+        let Some(Ok(outcome)) = task.join_next().await else {
+            return Err(self.error("the call was interrupted"));
+        };
+        match outcome {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
                 let (code, message) = (status.code(), status.message());

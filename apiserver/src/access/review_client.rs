@@ -1,5 +1,6 @@
 //! Posts reviews to an authentication or authorization webhook.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,8 +10,8 @@ use tokio::sync::Semaphore;
 
 use super::limits::REVIEWS_AT_ONCE;
 use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
-use crate::outbound;
 use crate::outbound::kubeconfig::Remote;
+use crate::{long_work, outbound};
 
 /// Pauses before each retry of a transient failure.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
@@ -37,11 +38,13 @@ impl ReviewError {
     }
 }
 
+/// Clones share the slots.
+#[derive(Clone)]
 pub struct ReviewClient {
     remote: Remote,
     /// Covers the wait for a slot and all retries.
     timeout: Duration,
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
     backoff: [Duration; 2],
 }
 
@@ -50,7 +53,7 @@ impl ReviewClient {
         Self {
             remote,
             timeout,
-            slots: Semaphore::new(REVIEWS_AT_ONCE),
+            slots: Arc::new(Semaphore::new(REVIEWS_AT_ONCE)),
             backoff: BACKOFF,
         }
     }
@@ -62,6 +65,11 @@ impl ReviewClient {
     }
 
     pub async fn post(&self, review: Bytes) -> Result<Value, ReviewError> {
+        // Boxed so that the futures of requests that call no webhook stay small.
+        long_work::unqueued(Box::pin(self.clone().post_with_retries(review))).await
+    }
+
+    async fn post_with_retries(self, review: Bytes) -> Result<Value, ReviewError> {
         let attempts = async {
             let _slot = self.slots.acquire().await;
             for pause in self.backoff {
@@ -72,8 +80,7 @@ impl ReviewClient {
             }
             self.attempt(review).await
         };
-        // Boxed so that the futures of requests that call no webhook stay small.
-        tokio::time::timeout(self.timeout, Box::pin(attempts))
+        tokio::time::timeout(self.timeout, attempts)
             .await
             .map_err(|_| outbound::Error::Timeout)?
     }

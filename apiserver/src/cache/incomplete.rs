@@ -25,6 +25,12 @@ pub(crate) async fn guard<T>(request: impl Future<Output = Result<T, Status>> + 
     MISSED.scope(Cell::new(false), guarded).await
 }
 
+/// Runs a part of a request in another task. Also returns whether the request must be marked.
+pub(crate) async fn observed<T>(part: impl Future<Output = T>) -> (T, bool) {
+    let observing = async { (part.await, is_marked()) };
+    MISSED.scope(Cell::new(false), observing).await
+}
+
 /// Notes that the current request was given an empty result in place of objects that may exist.
 pub(crate) fn mark() {
     let marked = MISSED.try_with(|missed| missed.set(true));

@@ -11,6 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 use super::{Client, Error};
 use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_RETRIES_MAX};
+use crate::long_work;
 
 /// What Go's `net/url` escapes in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -53,6 +54,14 @@ impl Client {
     /// without its body if that is too large.
     pub(super) async fn call_webhook(
         &self,
+        request: Request<Bytes>,
+        timeout: Duration,
+    ) -> Result<Response<Option<Bytes>>, Error> {
+        long_work::unqueued(Box::pin(self.clone().call_with_retries(request, timeout))).await
+    }
+
+    async fn call_with_retries(
+        self,
         mut request: Request<Bytes>,
         timeout: Duration,
     ) -> Result<Response<Option<Bytes>>, Error> {
@@ -110,7 +119,39 @@ fn requested_pause<B>(response: &Response<B>) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::super::dial::Dial;
+    use super::super::trust;
     use super::*;
+
+    /// A request that waits for its turn is not polled.
+    #[tokio::test]
+    async fn call_and_its_retry_need_no_poll_of_the_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let request = Request::post(format!("http://{}/", listener.local_addr().unwrap()));
+        let authority = rcgen::generate_simple_self_signed(Vec::new()).unwrap();
+        let tls = trust::config(authority.cert.pem().as_bytes()).unwrap();
+        let client = Client::new((Dial { services: None }, tls).into());
+        let timeout = Duration::from_secs(60);
+        let mut call = Box::pin(client.call_webhook(request.body(Bytes::new()).unwrap(), timeout));
+        assert!(call.as_mut().now_or_never().is_none());
+        let webhook = async {
+            for status in ["429 Too Many Requests", "200 OK"] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_eq!(stream.read_u8().await.unwrap(), b'P');
+                let head = "Retry-After: 0\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+                let answer = format!("HTTP/1.1 {status}\r\n{head}");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.read_to_end(&mut Vec::new()).await.unwrap();
+            }
+        };
+        let answered = tokio::time::timeout(timeout, webhook).await;
+        answered.expect("the call is held up");
+        assert_eq!(call.await.unwrap().status(), StatusCode::OK);
+    }
 
     /// The expected paths are those that a webhook received from Kubernetes 1.34.3.
     #[test]

@@ -30,6 +30,7 @@ use super::endpoints::{EndpointError, EndpointOptions, Endpoints, cheapest_read}
 use super::identity::{Identity, Refusal};
 use super::keys::range_end;
 use crate::limits::{STORE_FAILOVER_GRACE, STORE_GONE_WAIT, STORE_TIMEOUT};
+use crate::long_work;
 
 /// A failed store request.
 #[derive(Debug, thiserror::Error)]
@@ -232,7 +233,7 @@ impl Etcd {
     async fn read<T: Headed, F, Fut>(&self, call: F) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
-        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
     {
         self.call(call, unavailable).await
     }
@@ -241,7 +242,7 @@ impl Etcd {
     async fn write<T: Headed, F, Fut>(&self, call: F) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
-        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
     {
         self.call(call, never_sent).await
     }
@@ -253,7 +254,7 @@ impl Etcd {
     ) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
-        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
     {
         let began = Instant::now();
         let mut attempt = 0;
@@ -261,7 +262,7 @@ impl Etcd {
             let (number, channel) = self.endpoints.current();
             attempt += 1;
             // A gRPC call's state takes kilobytes, which would otherwise be copied into every caller's future.
-            let pending = self.unless_abandoned(number, Box::pin(call(channel)));
+            let pending = self.unless_abandoned(number, long_work::unqueued_if_long(Box::pin(call(channel))));
             let Ok(answer) = tokio::time::timeout(STORE_TIMEOUT, pending).await else {
                 self.endpoints.failed(number);
                 return Err(StoreError::Timeout);
@@ -468,7 +469,7 @@ impl Etcd {
 }
 
 /// A response that names its cluster and revision.
-trait Headed {
+trait Headed: Send + 'static {
     fn header(&self) -> Option<&pb::ResponseHeader>;
 }
 
