@@ -1,6 +1,7 @@
 //! Files, child processes and terminal output. Nothing here knows about clusters.
 
 pub mod age;
+mod changes;
 pub mod files;
 pub mod https;
 pub mod inode;

@@ -1,21 +1,27 @@
 //! Lists a directory that people edit, and waits for its next change.
 
 use std::collections::BTreeMap;
-use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
+use nix::sys::inotify::AddWatchFlags;
 
+use super::changes::Changes;
 use super::files;
 
 /// How long nothing must have changed before the files count as completely written.
 const QUIET: Duration = Duration::from_secs(1);
 const DEPTH_MAX: usize = 8;
 const ENTRIES_MAX: usize = 4096;
+const CONTENT: AddWatchFlags = AddWatchFlags::IN_MODIFY
+    .union(AddWatchFlags::IN_ATTRIB)
+    .union(AddWatchFlags::IN_CREATE)
+    .union(AddWatchFlags::IN_DELETE)
+    .union(AddWatchFlags::IN_MOVE)
+    .union(AddWatchFlags::IN_DELETE_SELF)
+    .union(AddWatchFlags::IN_MOVE_SELF);
 
 /// The files below a directory. Every change after the listing is noticed.
 pub struct Listing {
@@ -23,27 +29,29 @@ pub struct Listing {
     pub files: Vec<PathBuf>,
     /// The [`identity`] of the directory and its subdirectories.
     pub directories: BTreeMap<PathBuf, String>,
-    inotify: Inotify,
-    readiness: AsyncFd<OwnedFd>,
+    changes: Changes,
 }
 
 impl Listing {
     /// Creates the directory for root alone if it is missing.
     pub fn of(dir: &Path) -> anyhow::Result<Self> {
+        Self::with_changes(dir, Changes::new())
+    }
+
+    fn with_changes(dir: &Path, mut changes: Changes) -> anyhow::Result<Self> {
         files::create_private_dir(dir)?;
-        let Self {
-            inotify, readiness, ..
-        } = Self::empty().with_context(|| format!("watch {}", dir.display()))?;
         let (mut files, mut directories) = (Vec::new(), BTreeMap::new());
         walk(dir, 0, &mut 0, &mut |path, is_dir| {
             if is_dir {
-                watch(&inotify, path)?;
+                changes.watch(path, CONTENT)?;
                 directories.extend(identity(path).map(|identity| (path.to_owned(), identity)));
                 return Ok(());
             }
             if path.is_symlink() {
                 // This fails for a dangling link, which the caller reports when it reads it.
-                _ = watch(&inotify, path);
+                _ = changes.watch(path, CONTENT);
+            } else {
+                changes.include(path);
             }
             files.push(path.to_owned());
             Ok(())
@@ -53,8 +61,7 @@ impl Listing {
         Ok(Self {
             files,
             directories,
-            inotify,
-            readiness,
+            changes,
         })
     }
 
@@ -67,24 +74,16 @@ impl Listing {
 
     /// Lists nothing. It notices new owners, modes and directory entries of those paths that exist.
     pub fn of_permissions<'a>(paths: impl IntoIterator<Item = &'a Path>) -> anyhow::Result<Self> {
-        let listing = Self::empty()?;
-        let changes = AddWatchFlags::IN_ATTRIB | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
+        let mut changes = Changes::new();
+        let flags = AddWatchFlags::IN_ATTRIB | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
         for path in paths.into_iter().filter(|path| path.exists()) {
-            let added = listing.inotify.add_watch(path, changes);
+            let added = changes.watch(path, flags);
             added.with_context(|| format!("watch {}", path.display()))?;
         }
-        Ok(listing)
-    }
-
-    fn empty() -> std::io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        #[expect(deprecated, reason = "its replacement is unsafe, and an OwnedFd stays valid")]
-        let readiness = AsyncFd::new(inotify.as_fd().try_clone_to_owned()?)?;
         Ok(Self {
             files: Vec::new(),
             directories: BTreeMap::new(),
-            inotify,
-            readiness,
+            changes,
         })
     }
 
@@ -100,19 +99,7 @@ impl Listing {
     }
 
     pub async fn next_event(&self) -> std::io::Result<()> {
-        loop {
-            let read = |_: &OwnedFd| Ok(self.inotify.read_events()?);
-            let events = self
-                .readiness
-                .async_io(tokio::io::Interest::READABLE, read)
-                .await?;
-            let mut names = events
-                .iter()
-                .map(|event| event.name.as_deref().unwrap_or_default());
-            if names.any(|name| !is_temporary(&name.to_string_lossy())) {
-                return Ok(());
-            }
-        }
+        self.changes.next(is_temporary).await
     }
 }
 
@@ -132,17 +119,6 @@ fn identity(dir: &Path) -> Option<String> {
     let found = dir.metadata().ok()?;
     let created = found.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(format!("{}-{}", found.ino(), created.as_nanos()))
-}
-
-fn watch(inotify: &Inotify, path: &Path) -> nix::Result<()> {
-    let changes = AddWatchFlags::IN_MODIFY
-        | AddWatchFlags::IN_ATTRIB
-        | AddWatchFlags::IN_CREATE
-        | AddWatchFlags::IN_DELETE
-        | AddWatchFlags::IN_MOVE
-        | AddWatchFlags::IN_DELETE_SELF
-        | AddWatchFlags::IN_MOVE_SELF;
-    inotify.add_watch(path, changes).map(drop)
 }
 
 /// Visits a directory, with `true`, before it reads its entries.
@@ -201,6 +177,20 @@ mod tests {
         write(".b.yaml.swp");
         assert!(!listing.changes_within(Duration::from_millis(50)).await.unwrap());
         write("sub/a.yaml");
+        assert!(listing.changes_within(Duration::from_secs(60)).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn notices_writes_and_deletions_without_inotify() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("sub/a.yaml");
+        files::write_public(&file, "x").unwrap();
+        let listing = Listing::with_changes(dir.path(), Changes::polled()).unwrap();
+        assert!(!listing.changes_within(Duration::from_millis(50)).await.unwrap());
+        std::fs::write(&file, "longer").unwrap();
+        assert!(listing.changes_within(Duration::from_secs(60)).await.unwrap());
+        assert!(!listing.changes_within(Duration::from_millis(50)).await.unwrap());
+        std::fs::remove_file(&file).unwrap();
         assert!(listing.changes_within(Duration::from_secs(60)).await.unwrap());
     }
 
