@@ -37,6 +37,8 @@ const MANIFEST: &str = "cluster.json";
 pub const CHECKSUMS: &str = "SHA256SUMS";
 const FORMAT: u32 = 1;
 const TEXT_BYTES_MAX: u64 = 16 << 20;
+/// An object of just over half a page takes a whole page in a snapshot.
+const SNAPSHOT_GROWTH_MAX: u64 = 2;
 const DECOMPRESSED_BYTES_MAX: u64 = 64 << 30;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The reason of backups that are never pruned.
@@ -118,7 +120,12 @@ pub fn take_if_due(settings: &Settings, interval: Duration) -> anyhow::Result<()
     if !list(settings, reason).iter().any(recent) {
         // If the store does not tell its size, the backup itself reports why.
         if let Ok(store_bytes) = Store::of(settings).data_bytes() {
-            require_room(&settings.backup_dir(), store_bytes)?;
+            // The member writes the snapshot into its own directory first. The archive is a second copy of it.
+            let snapshot_bytes = store_bytes.saturating_mul(SNAPSHOT_GROWTH_MAX);
+            if settings.has_store() {
+                require_room(&settings.store_dir(), snapshot_bytes)?;
+            }
+            require_room(&settings.backup_dir(), snapshot_bytes.saturating_mul(2))?;
         }
         let path = take_and_prune(settings, reason)?;
         tracing::info!(path = %path.display(), "saved a backup");
@@ -126,10 +133,10 @@ pub fn take_if_due(settings: &Settings, interval: Duration) -> anyhow::Result<()
     Ok(())
 }
 
-/// Each attempt that does not fit would fill the disk, which the store may share. Writing a backup takes two copies.
-fn require_room(dir: &Path, store_bytes: u64) -> anyhow::Result<()> {
+/// Each attempt that does not fit would fill the disk, which the store may share.
+fn require_room(dir: &Path, needed: u64) -> anyhow::Result<()> {
     let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
-    let (needed, usable) = (store_bytes.saturating_mul(2), space::usable_bytes(existing)?);
+    let usable = space::usable_bytes(existing)?;
     ensure!(
         needed <= usable,
         "a backup needs {} MiB in {}, which can spare {} MiB: free space there, or delete old backups",
@@ -265,14 +272,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scheduled_backup_needs_room_for_two_copies_of_the_store() {
+    fn backup_needs_room_beside_the_reserve() {
         let dir = tempfile::tempdir().unwrap();
         let (missing, usable) = (
             dir.path().join("backups"),
             space::usable_bytes(dir.path()).unwrap(),
         );
         require_room(&missing, usable / 8).unwrap();
-        let refusal = require_room(&missing, usable + 1).unwrap_err();
+        let refusal = require_room(&missing, usable * 2 + 1).unwrap_err();
         assert!(refusal.to_string().contains("delete old backups"), "{refusal}");
     }
 

@@ -136,6 +136,8 @@ async fn send(target: &Target, path: &Path, entry: &Entry) -> anyhow::Result<()>
     let own = entries(&bucket, &format!("{}_{}_", entry.node, entry.cluster)).await?;
     let (path, recipients) = (path.to_owned(), target.recipients.clone());
     let encrypt = move || {
+        // Both the check and the encryption write a copy, one after the other.
+        super::require_room(&path, path.metadata()?.len())?;
         // The file may have been damaged since it was written.
         super::unpack(&path, crate::host::scratch::Scratch::beside(&path)?.path())?;
         let mut file = tempfile::tempfile_in(path.parent().context("not a file name")?)?;
