@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::PHASE;
 use super::findings::Findings;
-use super::inventory::{self, Pages};
+use super::inventory::{self, Objects};
 use super::replica::Replica;
 use crate::io::output::say;
 use crate::model::settings::Settings;
@@ -47,10 +47,10 @@ async fn compare_all(upstream: &Client, settings: &Settings, findings: &mut Find
     let (mut compared, mut gained) = (0, BTreeSet::new());
     for collection in &collections {
         let (prefix, resource) = collection.rsplit_once('/').context("not a collection")?;
-        let mut pages = Pages::new(upstream, collection, ListParams::default());
-        while let Some(page) = pages.next().await? {
+        let mut objects = Objects::new(upstream, collection, ListParams::default());
+        while let Some((name, theirs)) = &objects.next().await? {
             // A later version is not in the copy. Upstream has just written it, in its current form.
-            for (name, theirs) in page.iter().filter(|(_, object)| revision(object) <= copied) {
+            if revision(theirs) <= copied {
                 match get(&own, &path_of(prefix, resource, theirs)).await {
                     Ok(Some(ours)) if revision(&ours) == revision(theirs) => {
                         let found = Differences::between(theirs, &ours);

@@ -4,6 +4,7 @@ use anyhow::Context;
 use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::findings::Findings;
@@ -60,58 +61,81 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Calls `visit` with the name and content of each object, a page at a time.
+/// Calls `visit` with the name and content of each object.
 async fn for_each(
     client: &Client,
     path: &str,
     selection: ListParams,
     mut visit: impl FnMut(&str, &Value),
 ) -> anyhow::Result<()> {
-    let mut pages = Pages::new(client, path, selection);
-    while let Some(page) = pages.next().await? {
-        page.iter().for_each(|(name, object)| visit(name, object));
+    let mut objects = Objects::new(client, path, selection);
+    while let Some((name, object)) = objects.next().await? {
+        visit(&name, &object);
     }
     Ok(())
 }
 
-pub(crate) struct Pages<'a> {
+/// Lists a collection in pages, and keeps one object parsed at a time, because that takes many times the memory of its text.
+pub(crate) struct Objects<'a> {
     client: &'a Client,
     path: &'a str,
-    next: Option<ListParams>,
+    next_page: Option<ListParams>,
+    unparsed: std::vec::IntoIter<Unparsed>,
 }
 
-impl<'a> Pages<'a> {
+#[derive(Deserialize)]
+struct Page {
+    #[serde(default)]
+    metadata: Value,
+    items: Option<Vec<Unparsed>>,
+}
+
+/// An object's text. serde_json's `RawValue` needs a feature that would give one key a special meaning in every program.
+#[derive(Deserialize)]
+#[serde(from = "Value")]
+struct Unparsed(String);
+
+impl From<Value> for Unparsed {
+    fn from(object: Value) -> Self {
+        Self(object.to_string())
+    }
+}
+
+impl<'a> Objects<'a> {
     pub(crate) fn new(client: &'a Client, path: &'a str, selection: ListParams) -> Self {
         Self {
             client,
             path,
-            next: Some(selection.limit(PAGE_ITEMS)),
+            next_page: Some(selection.limit(PAGE_ITEMS)),
+            unparsed: Vec::new().into_iter(),
         }
     }
 
-    /// The name and content of each object on the next page.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Vec<(String, Value)>>> {
-        let Some(page) = self.next.take() else {
-            return Ok(None);
-        };
-        let listed = self.client.request(Request::new(self.path).list(&page)?).await;
-        let list: Value = listed.with_context(|| format!("list {}", self.path))?;
-        let token = list["metadata"]["continue"]
-            .as_str()
-            .filter(|token| !token.is_empty());
-        self.next = token.map(|token| page.continue_token(token));
-        let named = |item: &Value| {
-            let parts = [
-                self.path.rsplit('/').next(),
-                item["metadata"]["namespace"].as_str(),
-                item["metadata"]["name"].as_str(),
-            ];
-            (
-                Vec::from_iter(parts.into_iter().flatten()).join("/"),
-                item.clone(),
-            )
-        };
-        Ok(Some(items(&list["items"]).map(named).collect()))
+    /// The name and content of the next object.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<(String, Value)>> {
+        let context = || format!("list {}", self.path);
+        loop {
+            if let Some(Unparsed(text)) = self.unparsed.next() {
+                let object: Value = serde_json::from_str(&text).with_context(context)?;
+                let parts = [
+                    self.path.rsplit('/').next(),
+                    object["metadata"]["namespace"].as_str(),
+                    object["metadata"]["name"].as_str(),
+                ];
+                let name = Vec::from_iter(parts.into_iter().flatten()).join("/");
+                return Ok(Some((name, object)));
+            }
+            let Some(params) = self.next_page.take() else {
+                return Ok(None);
+            };
+            let listed = self.client.request(Request::new(self.path).list(&params)?).await;
+            let page: Page = listed.with_context(context)?;
+            let token = page.metadata["continue"]
+                .as_str()
+                .filter(|token| !token.is_empty());
+            self.next_page = token.map(|token| params.continue_token(token));
+            self.unparsed = page.items.unwrap_or_default().into_iter();
+        }
     }
 }
 

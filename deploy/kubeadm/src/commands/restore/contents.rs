@@ -8,7 +8,7 @@ use kube::Client;
 use kube::api::ListParams;
 use serde_json::Value;
 
-use crate::commands::adopt::inventory::{self, Pages};
+use crate::commands::adopt::inventory::{self, Objects};
 use crate::io::output::{say, table, warn};
 use crate::io::text;
 
@@ -39,11 +39,12 @@ impl Contents {
     }
 
     async fn read_collection(&mut self, client: &Client, path: &str) -> anyhow::Result<()> {
-        let (resource, mut pages) = (resource_of(path), Pages::new(client, path, ListParams::default()));
-        while let Some(page) = pages.next().await? {
-            for (_, object) in &page {
-                self.add(&resource, object);
-            }
+        let (resource, mut objects) = (
+            resource_of(path),
+            Objects::new(client, path, ListParams::default()),
+        );
+        while let Some((_, object)) = objects.next().await? {
+            self.add(&resource, &object);
         }
         Ok(())
     }
