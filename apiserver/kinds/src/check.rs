@@ -25,7 +25,9 @@ pub type NameRule = fn(&str) -> Vec<String>;
 
 /// The value itself is wrong.
 pub fn invalid(e: &mut FieldErrors, c: &Cursor, detail: impl Into<String>) {
-    e.invalid(c.path(), c.value().clone(), detail);
+    if !e.is_full() {
+        e.invalid(c.path(), c.value().clone(), detail);
+    }
 }
 
 /// What stands there is wrong, and the text does not show it.

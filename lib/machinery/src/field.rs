@@ -21,7 +21,7 @@ use std::rc::Rc;
 use compact_str::CompactString;
 use serde_json::Value;
 
-use crate::go;
+use crate::{excerpt, go};
 
 static NULL: Value = Value::Null;
 
@@ -40,6 +40,14 @@ enum Step {
     Key(CompactString),
 }
 
+/// A long name is cut, because a step is copied for each path that extends it.
+fn shown(name: &str) -> CompactString {
+    match name.len() {
+        ..=excerpt::BYTES_MAX => name.into(),
+        _ => excerpt::of(name).into(),
+    }
+}
+
 impl Path {
     /// A path of one or more dotted names.
     pub fn new(name: &str) -> Self {
@@ -48,7 +56,7 @@ impl Path {
 
     /// The named field below this one.
     pub fn child(&self, name: &str) -> Self {
-        self.step(Step::Child(name.into()))
+        self.step(Step::Child(shown(name)))
     }
 
     /// An item of this list.
@@ -58,7 +66,7 @@ impl Path {
 
     /// An entry of this map.
     pub fn key(&self, key: &str) -> Self {
-        self.step(Step::Key(key.into()))
+        self.step(Step::Key(shown(key)))
     }
 
     fn step(&self, step: Step) -> Self {
@@ -149,7 +157,7 @@ impl ErrorType {
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldError {
     pub kind: ErrorType,
-    /// The field's path, as printed.
+    /// The field's path, as printed. A long one is cut to an [excerpt].
     pub field: String,
     /// The refused value; `None` where the text shows none.
     pub value: Option<Value>,
@@ -170,6 +178,20 @@ impl FieldError {
             format!("{head}: {}", self.detail)
         }
     }
+
+    /// About the length of the text.
+    fn size(&self) -> usize {
+        self.field.len() + self.detail.len() + self.value.as_ref().map_or(0, value_size)
+    }
+}
+
+fn value_size(value: &Value) -> usize {
+    1 + match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(value_size).sum(),
+        Value::Object(map) => map.iter().map(|(key, value)| key.len() + value_size(value)).sum(),
+        _ => 0,
+    }
 }
 
 /// A value as field errors show it: strings quoted, anything else as JSON.
@@ -185,6 +207,10 @@ impl fmt::Display for FieldError {
 
 /// Errors beyond this many are left out, and one more says so.
 const ERRORS_MAX: usize = 10_000;
+/// The list also ends at an error whose size, times the number of errors before it, exceeds this.
+const REPEATED_BYTES_MAX: usize = 4 << 20;
+/// Starts the last error of a full list.
+const ONLY_THE_FIRST: &str = "only the first";
 
 /// The errors of one object, in the order found, up to a limit.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -197,13 +223,15 @@ impl FieldErrors {
 
     /// Whether errors were left out. Removing those that are known does not show that there are no others.
     pub fn is_full(&self) -> bool {
-        self.0.len() > ERRORS_MAX
+        let says_so =
+            |last: &FieldError| last.kind == ErrorType::TooMany && last.detail.starts_with(ONLY_THE_FIRST);
+        self.0.len() > ERRORS_MAX || self.0.last().is_some_and(says_so)
     }
 
     pub fn push(&mut self, kind: ErrorType, path: &Path, value: Option<Value>, detail: impl Into<String>) {
         self.add(|| FieldError {
             kind,
-            field: path.to_string(),
+            field: excerpt::of(path),
             value,
             detail: detail.into(),
         });
@@ -216,16 +244,23 @@ impl FieldErrors {
     }
 
     fn add(&mut self, error: impl FnOnce() -> FieldError) {
-        match self.0.len() {
-            ..ERRORS_MAX => self.0.push(error()),
-            ERRORS_MAX => self.0.push(FieldError {
-                kind: ErrorType::TooMany,
-                field: "<nil>".to_owned(),
-                value: None,
-                detail: format!("only the first {ERRORS_MAX} errors are reported"),
-            }),
-            _ => {}
+        if self.is_full() {
+            return;
         }
+        let (error, count) = (error(), self.0.len());
+        let reason = match count {
+            ERRORS_MAX => String::new(),
+            _ if error.size().saturating_mul(count) > REPEATED_BYTES_MAX => {
+                format!(", because of the limit of {REPEATED_BYTES_MAX} bytes")
+            }
+            _ => return self.0.push(error),
+        };
+        self.0.push(FieldError {
+            kind: ErrorType::TooMany,
+            field: "<nil>".to_owned(),
+            value: None,
+            detail: format!("{ONLY_THE_FIRST} {count} errors are reported{reason}"),
+        });
     }
 
     pub fn required(&mut self, path: &Path, detail: impl Into<String>) {
@@ -233,7 +268,9 @@ impl FieldErrors {
     }
 
     pub fn invalid(&mut self, path: &Path, value: impl Into<Value>, detail: impl Into<String>) {
-        self.push(ErrorType::Invalid, path, Some(value.into()), detail);
+        if !self.is_full() {
+            self.push(ErrorType::Invalid, path, Some(value.into()), detail);
+        }
     }
 
     pub fn duplicate(&mut self, path: &Path, value: impl Into<Value>) {
@@ -436,6 +473,31 @@ mod tests {
              type: Unsupported value: \"X\": supported values: \"A\", \"B\", \
              metadata.name: Required value: name or generateName is required]"
         );
+    }
+
+    #[test]
+    fn errors_do_not_repeat_a_long_key_whole() {
+        let (mut errors, key) = (FieldErrors::default(), "k".repeat(100_000));
+        let path = Path::new("a").key(&key).child(&key).index(0);
+        assert!(path.to_string().len() < 3 * excerpt::BYTES_MAX);
+        errors.required(&path, "");
+        assert_eq!(errors.0[0].field.len(), excerpt::BYTES_MAX + "...".len());
+    }
+
+    #[test]
+    fn errors_that_repeat_a_long_value_fill_the_list() {
+        let (mut errors, value) = (FieldErrors::default(), "v".repeat(100_000));
+        for index in 0..100 {
+            errors.invalid(&Path::new("a").index(index), value.as_str(), "no");
+        }
+        assert_eq!(errors.0.len(), 43);
+        assert_eq!(
+            errors.0[42].detail,
+            "only the first 42 errors are reported, because of the limit of 4194304 bytes"
+        );
+        let mut outer = FieldErrors::default();
+        outer.extend(errors);
+        assert!(outer.is_full());
     }
 
     #[test]

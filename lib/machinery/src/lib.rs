@@ -3,6 +3,7 @@
 //! Objects are `serde_json::Value`: the server must keep every field a client sent, so no typed struct stands
 //! between the wire and the store. Nothing here reads a clock, a file or a socket; callers pass the time.
 
+pub mod excerpt;
 pub mod field;
 pub mod fields;
 pub mod go;

@@ -29,7 +29,7 @@ pub enum Error {
     Field { path: String, problem: String },
 }
 
-/// A key that one mapping has more than once.
+/// A key that one mapping has more than once. A long key or path is cut to an [excerpt](crate::excerpt).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: key {key:?} already set in map")]
 pub struct DuplicateKey {

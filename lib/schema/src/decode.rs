@@ -185,8 +185,12 @@ fn from_yaml(
 }
 
 /// The result has the `kind` and `apiVersion` of the frame, which the caller compares with those that it expects.
+/// The message of another kind is not read, because the client must not choose what is decoded.
 fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<Decoded, BodyError> {
     let (kind, raw) = protobuf::unframe(bytes).map_err(|error| Status::bad_request(error.to_string()))?;
+    let is_expected =
+        types::of_kind(&kind).is_none_or(|named| !named.has_kind || named.go_name() == def.go_name());
+    let raw = if is_expected { raw } else { &[] };
     let def = types::of_kind(&kind)
         .filter(|named| named.has_kind)
         .unwrap_or(def);
@@ -269,7 +273,11 @@ pub fn fit_noting_unknown(value: &mut Value, def: &TypeDef) -> Result<Vec<String
 pub fn fit_update(value: &mut Value, stored: Option<&Value>, def: &TypeDef) -> Result<Vec<String>, FitError> {
     let mut strict = Vec::new();
     walk::fit(value, def, stored.into(), &mut strict).map_err(FitError)?;
-    Ok(strict)
+    Ok(strict.iter().map(|path| unknown_field(path)).collect())
+}
+
+fn unknown_field(path: &str) -> String {
+    format!("unknown field {path:?}")
 }
 
 /// Reads JSON text of any shape, with `duplicate field "path"` for each key given twice.
@@ -295,9 +303,10 @@ fn fitted(
     strictness: Strictness,
     allowed: Allowed<'_>,
 ) -> Result<Decoded, BodyError> {
-    let mut strict = duplicates;
-    walk::fit(&mut value, def, allowed, &mut strict)
+    let (mut strict, mut unknown) = (duplicates, Vec::new());
+    walk::fit(&mut value, def, allowed, &mut unknown)
         .map_err(|why| BodyError::Misfit(unhandled(&value, def, &why)))?;
+    strict.extend(unknown.iter().map(|path| unknown_field(path)));
     Ok(report(value, strict, def, strictness)?)
 }
 

@@ -11,7 +11,7 @@ use keelson_cel::{
     Budget, Environment, EvaluateError, Program, Type, Value as Cel, Variables, Work, compile,
 };
 use keelson_machinery::field::ErrorType;
-use keelson_machinery::{FieldErrors, Path, Value};
+use keelson_machinery::{FieldErrors, Path, Value, excerpt};
 
 use super::field_path;
 use crate::cells::list;
@@ -245,9 +245,11 @@ impl Judge<'_> {
                     let unchanged = unchanged && is_ratcheted;
                     if let Some(below) = of.properties.get(name) {
                         let dot = if path.is_empty() { "" } else { "." };
-                        self.value(below, &format!("{path}{dot}{name}"), value, old, unchanged)?;
+                        let path = excerpt::of(format_args!("{path}{dot}{name}"));
+                        self.value(below, &path, value, old, unchanged)?;
                     } else if let Some(below) = &of.additional {
-                        self.value(below, &format!("{path}[{name}]"), value, old, unchanged)?;
+                        let path = excerpt::of(format_args!("{path}[{name}]"));
+                        self.value(below, &path, value, old, unchanged)?;
                     }
                 }
             }
@@ -259,7 +261,8 @@ impl Judge<'_> {
                         true => None,
                         false => before.get(&of.keys_of(item)).copied(),
                     };
-                    self.value(below, &format!("{path}[{index}]"), item, old, unchanged)?;
+                    let path = excerpt::of(format_args!("{path}[{index}]"));
+                    self.value(below, &path, item, old, unchanged)?;
                 }
             }
             _ => {}
@@ -283,6 +286,9 @@ impl Judge<'_> {
         }
         let mut values: Option<(Cel, Option<Cel>)> = None;
         for rule in &of.rules {
+            if self.errors.is_full() {
+                return Err(Ended);
+            }
             let compiled = rule.compiled(&of.declared);
             let skipped = match compiled.uses_old {
                 true => old.is_none() && !rule.optional_old,

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, excerpt, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
 
@@ -186,8 +186,11 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
     }
     for error in &mut e.0 {
         error.field = match error.field.as_str() {
-            "" | "<nil>" => default.path().to_string(),
-            field => format!("{}.{}", default.path(), field.strip_prefix('.').unwrap_or(field)),
+            "" | "<nil>" => excerpt::of(default.path()),
+            field => {
+                let field = field.strip_prefix('.').unwrap_or(field);
+                excerpt::of(format_args!("{}.{field}", default.path()))
+            }
         };
     }
     e

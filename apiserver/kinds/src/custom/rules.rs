@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 
 use keelson_cel::{Pattern, formats};
 use keelson_machinery::field::{ErrorType, FieldError};
-use keelson_machinery::{Cursor, FieldErrors, Path, Value};
+use keelson_machinery::{Cursor, FieldErrors, Path, Value, excerpt};
 use keelson_schema::structural::Kind;
 use keelson_schema::types::ListType;
 
@@ -214,7 +214,7 @@ impl Rules {
 
     /// Adds every error of a value at `path`; `old` is what an update found there.
     pub(super) fn check(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
-        if e.0.len() >= ERRORS_MAX {
+        if has_enough(e) {
             return;
         }
         if old.is_some_and(|old| self.is_unchanged(value, old)) {
@@ -284,7 +284,7 @@ impl Rules {
 
     /// Validates only the embedded resources within a value.
     fn check_embedded(&self, path: &Path, value: &Value, e: &mut FieldErrors) {
-        if !self.leads_to_embedded || e.0.len() >= ERRORS_MAX {
+        if !self.leads_to_embedded || has_enough(e) {
             return;
         }
         if self.embedded && value.is_object() {
@@ -403,10 +403,10 @@ impl Rules {
         };
 
         for (index, item) in items.iter().enumerate() {
-            if e.0.len() >= ERRORS_MAX {
+            if has_enough(e) {
                 return;
             }
-            let path = format!("{path}[{index}]");
+            let path = excerpt::of(format_args!("{path}[{index}]"));
             let identity = (!before.is_empty()).then(|| self.identity(item));
             if let Some(rules) = &self.items {
                 let old = identity
@@ -434,7 +434,7 @@ impl Rules {
         for (index, item) in items.iter().enumerate() {
             let count = counts.entry(self.identity(item)).or_default();
             *count += 1;
-            if *count == 2 && e.0.len() < ERRORS_MAX {
+            if *count == 2 && !has_enough(e) {
                 e.duplicate(&at(index), self.identity(item));
             }
         }
@@ -471,8 +471,8 @@ impl Rules {
             e.too_many(&Path::new(path), map.len(), max);
         }
         let place = |name: &str| match path {
-            "" => name.to_owned(),
-            _ => format!("{path}.{name}"),
+            "" => excerpt::of(name),
+            _ => excerpt::of(format_args!("{path}.{name}")),
         };
         for (name, value) in map {
             let old = old.and_then(|old| old.get(name));
@@ -480,8 +480,8 @@ impl Rules {
                 rules.check(&place(name), value, old, e);
             } else if let Some(rules) = &self.additional {
                 // As upstream, the dot stays even at the root.
-                rules.check(&format!("{path}.{name}"), value, old, e);
-            } else if self.closed && e.0.len() < ERRORS_MAX {
+                rules.check(&excerpt::of(format_args!("{path}.{name}")), value, old, e);
+            } else if self.closed && !has_enough(e) {
                 e.invalid(
                     &Path::new(path),
                     name.as_str(),
@@ -493,6 +493,10 @@ impl Rules {
             e.required(&Path::new(&place(name)), "");
         }
     }
+}
+
+fn has_enough(e: &FieldErrors) -> bool {
+    e.0.len() >= ERRORS_MAX || e.is_full()
 }
 
 /// Whether a value is this member of an `enum`. Numbers compare by value.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::events::{Event, EventKind, Parser};
 use super::{DuplicateKey, Error, scalar};
+use crate::excerpt;
 
 /// Maximum nesting, as for JSON: serde_json refuses the 128th level.
 const DEPTH_MAX: usize = 127;
@@ -122,6 +123,8 @@ impl<'input> Composer<'input> {
                     "map merge requires map or sequence of maps as the value".into(),
                 ));
             };
+            // Nested merges move the same entries once for each level.
+            self.nodes += entries.len();
             for (key, value) in entries {
                 self.insert(map, key, value, line);
             }
@@ -131,10 +134,13 @@ impl<'input> Composer<'input> {
 
     fn insert(&mut self, map: &mut Map<String, Value>, key: String, value: Value, line: u64) {
         if self.duplicates.len() < DUPLICATES_MAX && map.contains_key(&key) {
-            let path = format!("{}.{key}", self.path).trim_start_matches('.').to_owned();
+            let path = match self.path.strip_prefix('.').unwrap_or(&self.path) {
+                "" => excerpt::of(&key),
+                parents => excerpt::of(format_args!("{parents}.{key}")),
+            };
             self.duplicates.push(DuplicateKey {
                 line,
-                key: key.clone(),
+                key: excerpt::of(&key),
                 path,
             });
         }

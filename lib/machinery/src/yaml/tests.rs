@@ -158,3 +158,23 @@ fn writes_a_long_value_on_the_line_of_its_key() {
     let long = "QUJD".repeat(500);
     assert_eq!(to_string(&json!({"data": long})), format!("data: {long}\n"));
 }
+
+#[test]
+fn duplicates_below_aliased_keys_have_short_paths() {
+    let key = "k".repeat(1_000);
+    let (open, close) = ("{*k : ".repeat(100), "}".repeat(100));
+    let text = format!("a: &k {key}\nb: {open}{{{}}}{close}", "x: 1,".repeat(200));
+    let (_, duplicates) = document_with_duplicates(text.as_bytes()).unwrap();
+    assert_eq!(duplicates.len(), 100);
+    let path = format!("b.{key}.{}...", &key[..21]);
+    assert!(duplicates.iter().all(|one| one.path == path && one.key == "x"));
+}
+
+#[test]
+fn merged_entries_count_as_nodes() {
+    let entries: Vec<String> = (0..10_000).map(|key| format!("k{key}: 1")).collect();
+    let (open, close) = ("{<<: ".repeat(100), "}".repeat(100));
+    let read = document(format!("{open}{{{}}}{close}", entries.join(",")).as_bytes());
+    let error = read.map(drop).unwrap_err();
+    assert_eq!(error.to_string(), "yaml: document has more than 1000000 nodes");
+}

@@ -367,3 +367,17 @@ fn only_a_refused_value_may_be_excused_by_the_stored_object() {
         }
     }
 }
+
+#[test]
+fn message_of_another_kind_is_not_read() {
+    let def = def_of(("authentication.k8s.io/v1", "SelfSubjectReview"));
+    let framed = protobuf::frame("v1", "NodeList", &within(&[2], b"").repeat(10));
+    let read = body(&framed, Encoding::Protobuf, def, Strictness::Warn, None)
+        .unwrap()
+        .value;
+    assert_eq!(
+        (&read["apiVersion"], &read["kind"]),
+        (&json!("v1"), &json!("NodeList"))
+    );
+    assert_eq!(read["items"], Value::Null);
+}

@@ -156,3 +156,27 @@ fn names_the_malformed_field_of_an_embedded_resource() {
         assert!(message.contains(expected), "{message}");
     }
 }
+
+#[test]
+fn findings_below_a_long_key_show_its_start() {
+    let key = "k".repeat(10_000);
+    let text = format!(
+        r#"{{"{key}": {{{}"b": 1, "b": 1}}, "c": 1, "c": 1}}"#,
+        r#""a": 1,"#.repeat(300)
+    );
+    let (_, duplicates) = untyped_noting_duplicates(text.as_bytes()).unwrap();
+    let cut = format!(r#"duplicate field "{}...""#, &key[..1024]);
+    assert!(duplicates == [cut.as_str(), r#"duplicate field "c""#]);
+
+    let def = types::of("apiextensions.k8s.io", "v1", "CustomResourceDefinition").unwrap();
+    let schema = json!({"openAPIV3Schema": {"properties": {key: {"a": 1, "b": 1}}}});
+    let mut crd = json!({"spec": {"versions": [{"schema": schema}]}, "z": 1});
+    let warnings = json(crd.to_string().as_bytes(), def, Strictness::Warn)
+        .unwrap()
+        .warnings;
+    assert_eq!(warnings.last().unwrap(), r#"unknown field "z""#);
+    for found in [warnings, fit_noting_unknown(&mut crd, def).unwrap()] {
+        assert!(found[0].starts_with("unknown field \"spec.versions[0]") && found[0].ends_with("k...\""));
+        assert!(found.iter().all(|text| text.len() < 1_100));
+    }
+}

@@ -1,21 +1,23 @@
 //! Parses JSON as Go does, and reports duplicate and unknown fields in document order.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt;
 
+use keelson_machinery::excerpt;
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-use super::syntax;
+use super::{STRICT_ERRORS_MAX, syntax};
 
 /// The value, and `duplicate field "path"` for each duplicate key. The last duplicate wins.
 pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
     read(bytes, None)
 }
 
-/// As [`parse`] for a Go struct, where duplicate objects merge. The `unknown field` errors in `unknown` are
-/// returned among the duplicates, in document order.
+/// As [`parse`] for a Go struct, where duplicate objects merge. The fields at the paths in `unknown` are
+/// reported among the duplicates, in document order.
 pub(super) fn parse_struct(bytes: &[u8], unknown: &[String]) -> Result<(Value, Vec<String>), String> {
     read(bytes, Some(unknown))
 }
@@ -25,8 +27,9 @@ fn read(bytes: &[u8], unknown: Option<&[String]>) -> Result<(Value, Vec<String>)
         let mut notes = Notes {
             path: String::new(),
             errors: Vec::new(),
+            reported: HashSet::new(),
             merges: unknown.is_some(),
-            unknown: unknown.unwrap_or_default(),
+            unknown: unknown.into_iter().flatten().map(String::as_str).collect(),
         };
         let mut reader = serde_json::Deserializer::from_str(text);
         let value = Seed(&mut notes)
@@ -72,21 +75,27 @@ fn without_unpaired_surrogates(mut rest: &str) -> String {
 struct Notes<'a> {
     path: String,
     errors: Vec<String>,
+    /// The paths that `errors` show.
+    reported: HashSet<String>,
     merges: bool,
-    unknown: &'a [String],
+    unknown: HashSet<&'a str>,
 }
 
 impl Notes<'_> {
-    fn report(&mut self, error: String) {
-        if self.errors.len() < super::STRICT_ERRORS_MAX && !self.errors.contains(&error) {
-            self.errors.push(error);
+    /// Reports the current field, unless it has been reported or there is no more room.
+    fn report(&mut self, describe: fn(&str) -> String) {
+        if self.errors.len() >= STRICT_ERRORS_MAX {
+            return;
+        }
+        let path = excerpt::of(&self.path);
+        if !self.reported.contains(&path) {
+            self.errors.push(describe(&path));
+            self.reported.insert(path);
         }
     }
 
-    /// The error for the current field, if it is unknown.
-    fn unknown_field(&self) -> Option<String> {
-        let error = (!self.unknown.is_empty()).then(|| format!("unknown field {:?}", self.path));
-        error.filter(|error| self.unknown.contains(error))
+    fn is_unknown_field(&self) -> bool {
+        !self.unknown.is_empty() && self.unknown.contains(excerpt::of(&self.path).as_str())
     }
 }
 
@@ -173,16 +182,16 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
                 notes.path.push('.');
             }
             notes.path.push_str(&key);
-            match (notes.unknown_field(), map.entry(key)) {
-                (Some(error), _) => {
-                    notes.report(error);
+            match (notes.is_unknown_field(), map.entry(key)) {
+                (true, _) => {
+                    notes.report(super::unknown_field);
                     entries.next_value::<serde::de::IgnoredAny>()?;
                 }
-                (None, Entry::Vacant(slot)) => {
+                (false, Entry::Vacant(slot)) => {
                     slot.insert(entries.next_value_seed(Seed(notes))?);
                 }
-                (None, Entry::Occupied(mut earlier)) => {
-                    notes.report(format!("duplicate field {:?}", notes.path));
+                (false, Entry::Occupied(mut earlier)) => {
+                    notes.report(|path| format!("duplicate field {path:?}"));
                     if !notes.merges {
                         earlier.get_mut().take();
                     }

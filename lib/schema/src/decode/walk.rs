@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::time::{TimeError, WideTime};
-use keelson_machinery::{Quantity, time};
+use keelson_machinery::{Quantity, excerpt, time};
 use serde_json::{Map, Value};
 
 use super::invalid::Allowed;
@@ -13,7 +13,7 @@ use crate::types::{FieldDef, Shape, TypeDef};
 /// Go's clients work through every digit of a huge quantity, including those that its exponent stands for, and can hang on it.
 const QUANTITY_DIGITS_MAX: usize = 1_024;
 
-/// Fits `value`, adding `unknown field "path"` to `strict`.
+/// Fits `value`, adding the paths of unknown fields to `strict`.
 ///
 /// # Errors
 /// Go's text for the first value of a wrong type.
@@ -203,7 +203,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         if self.strict.len() < STRICT_ERRORS_MAX {
             let dot = if self.path.is_empty() { "" } else { "." };
             self.strict
-                .push(format!("unknown field {:?}", format!("{}{dot}{name}", self.path)));
+                .push(excerpt::of(format_args!("{}{dot}{name}", self.path)));
         }
     }
 

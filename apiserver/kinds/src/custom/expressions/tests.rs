@@ -107,3 +107,13 @@ fn refuses_a_stored_list_whose_schema_became_an_object() {
     );
     assert!(errors(&schema, json!({"f": {}}), None).is_empty());
 }
+
+#[test]
+fn failures_below_a_long_key_show_its_start() {
+    let item = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
+    let lists = json!({"type": "object", "additionalProperties": {"type": "array", "items": item}});
+    let schema = json!({"type": "object", "properties": {"spec": lists}});
+    let found = errors(&schema, json!({"spec": {"k".repeat(10_000): vec![0; 100]}}), None);
+    assert_eq!(found.len(), 100);
+    assert!(found.iter().all(|text| text.len() < 1_100));
+}

@@ -1,6 +1,6 @@
 //! Validates the type and metadata of an `x-kubernetes-embedded-resource` value.
 
-use keelson_machinery::{Cursor, FieldErrors, names};
+use keelson_machinery::{Cursor, FieldErrors, Path, excerpt, names};
 
 use crate::{check, metadata};
 
@@ -26,15 +26,17 @@ pub fn validate(e: &mut FieldErrors, resource: &Cursor) {
     let mut found = FieldErrors::default();
     metadata::validate_at(
         &mut found,
-        &meta,
+        &Cursor::at(meta.value(), Path::new("")),
         Some(!meta.child("namespace").is_zero()),
         metadata::path_segment_name,
     );
     // An embedded resource is often a template, which needs no name.
-    let name = meta.child("name");
-    found
-        .0
-        .retain(|error| !name.is_zero() || error.field != name.path().to_string());
+    let has_name = !meta.child("name").is_zero();
+    found.0.retain(|error| has_name || error.field != ".name");
+    // The paths are completed only now, because long ones are cut and then look alike.
+    for error in &mut found.0 {
+        error.field = excerpt::of(format_args!("{}{}", meta.path(), error.field));
+    }
     e.extend(found);
 }
 

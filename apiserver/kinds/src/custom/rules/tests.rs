@@ -191,3 +191,22 @@ fn validates_unchanged_embedded_resources() {
         );
     }
 }
+
+#[test]
+fn errors_below_a_long_key_show_its_start() {
+    let in_map = |schema| json!({"type": "object", "additionalProperties": schema});
+    let key = "k".repeat(10_000);
+    let strings = in_map(json!({"type": "array", "items": {"type": "string"}}));
+    let found = errors(strings, json!({&key: vec![0; 100]}), None);
+    assert_eq!(found.len(), 100);
+    assert!(found.iter().all(|text| text.len() < 2_200));
+
+    let resources = in_map(json!({"type": "object", "x-kubernetes-embedded-resource": true}));
+    for (label, count) in [("valid", 0), ("not valid", 1)] {
+        let unnamed = json!({"apiVersion": "v1", "kind": "A", "metadata": {"labels": {"a": label}}});
+        assert_eq!(
+            errors(resources.clone(), json!({&key: unnamed}), None).len(),
+            count
+        );
+    }
+}

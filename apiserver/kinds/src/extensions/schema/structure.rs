@@ -2,6 +2,7 @@
 //! constrain values.
 
 use keelson_cel::Pattern;
+use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::{EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, VALIDATIONS};
@@ -44,7 +45,8 @@ pub(super) fn validate(root: &Cursor) -> FieldErrors {
     for alternative in alternatives(root) {
         declared_outside(&mut e, &alternative, root);
     }
-    e.0.sort_by_cached_key(ToString::to_string);
+    // The error that ends a full list stays last.
+    e.0.sort_by_cached_key(|error| (error.kind == ErrorType::TooMany, error.to_string()));
     e
 }
 
