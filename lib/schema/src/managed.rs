@@ -23,7 +23,7 @@ mod versions;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use keelson_machinery::{Status, meta};
+use keelson_machinery::{Status, excerpt, meta};
 use serde_json::{Value, json};
 
 use crate::decode;
@@ -38,6 +38,9 @@ pub use versions::{Known, Versions};
 
 /// Owns what an object held when it is applied for the first time without known owners.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+
+/// The conflicts that a refusal lists. The others are only counted.
+const LISTED_CONFLICTS_MAX: usize = 1_000;
 
 /// Fields that belong to the server or to the object's identity; nobody owns them.
 const UNOWNED: &[&[&str]] = &[
@@ -504,12 +507,20 @@ fn conflicts<'a>(owners: &'a [Entry], changes: &Changes) -> Vec<(&'a Entry, Set)
 }
 
 fn refusal(conflicts: &[(&Entry, Set)]) -> Status {
-    let mut causes = Vec::new();
+    let (mut causes, mut count) = (Vec::new(), 0);
     let mut listed: Vec<(String, Vec<String>)> = Vec::new();
     for (owner, fields) in conflicts {
         let printed = owner.printed();
         let mut paths = Vec::new();
-        fields.each_path(&mut |path| paths.push(path.to_owned()));
+        fields.each_path(&mut |path| {
+            count += 1;
+            if count <= LISTED_CONFLICTS_MAX {
+                paths.push(excerpt::of(path));
+            }
+        });
+        if paths.is_empty() {
+            continue;
+        }
         for path in &paths {
             causes.push(json!({
                 "reason": "FieldManagerConflict",
@@ -531,12 +542,13 @@ fn refusal(conflicts: &[(&Entry, Set)]) -> Status {
                 let head = format!("conflicts with {owner}:");
                 std::iter::once(head).chain(paths.iter().map(|path| format!("- {path}")))
             });
-            let lines: Vec<String> = lines.collect();
-            format!(
-                "Apply failed with {} conflicts: {}",
-                causes.len(),
-                lines.join("\n")
-            )
+            let mut lines: Vec<String> = lines.collect();
+            if count > LISTED_CONFLICTS_MAX {
+                lines.push(format!(
+                    "only the first {LISTED_CONFLICTS_MAX} conflicts are listed"
+                ));
+            }
+            format!("Apply failed with {count} conflicts: {}", lines.join("\n"))
         }
     };
     Status::new(409, "Conflict", message, json!({"causes": causes}))

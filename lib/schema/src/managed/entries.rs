@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use keelson_machinery::meta;
+use keelson_machinery::{excerpt, meta};
 use serde_json::{Value, json};
 
 use super::fields::Fields;
@@ -55,7 +55,7 @@ impl Entry {
         if !self.applied {
             text += &format!(" using {}", self.api_version);
         }
-        text
+        excerpt::of(text)
     }
 
     fn into_value(self) -> Value {

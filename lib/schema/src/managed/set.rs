@@ -98,16 +98,19 @@ impl Set {
     /// Takes the paths of `other` away, each path for itself.
     pub fn subtract(&mut self, other: &Set) {
         self.member &= !other.member;
-        for (element, theirs) in &other.children {
-            if let Ok(at) = self.position(element) {
-                self.children[at].1.subtract(theirs);
+        self.children.retain_mut(|(element, mine)| {
+            if let Some(theirs) = other.child(element) {
+                mine.subtract(theirs);
             }
-        }
-        self.children.retain(|(_, child)| !child.is_empty());
+            !mine.is_empty()
+        });
     }
 
-    /// Whether a path is in both sets. It takes time for the paths of `other`.
+    /// Whether a path is in both sets. It takes time for the paths of the smaller one.
     pub fn overlaps(&self, other: &Set) -> bool {
+        if self.children.len() < other.children.len() {
+            return other.overlaps(self);
+        }
         let below = |(element, theirs): &(Element, Set)| {
             self.child(element).is_some_and(|mine| mine.overlaps(theirs))
         };
@@ -127,8 +130,12 @@ impl Set {
         path.iter().try_fold(self, |node, element| node.child(element))
     }
 
+    /// It takes time for the paths of the smaller set, because one change is compared with each of many owners.
     #[must_use]
     pub fn intersection(&self, other: &Set) -> Set {
+        if other.children.len() < self.children.len() {
+            return other.intersection(self);
+        }
         let mut common = Self::with_capacity(self.member && other.member, 0);
         for (element, child) in &self.children {
             if let Some(theirs) = other.child(element) {

@@ -325,3 +325,51 @@ fn first_apply_to_a_status_leaves_the_spec_without_owner() {
     .unwrap();
     apply_to(Some(&live), &with("spec", 2), "user", false).unwrap();
 }
+
+/// A deployment with one container, whose name is long.
+fn with_long_name(env: Vec<Value>) -> Value {
+    let containers = json!([{"name": "n".repeat(5_000), "env": env}]);
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"},
+        "spec": {"template": {"spec": {"containers": containers}}}})
+}
+
+#[test]
+fn conflicts_are_bounded_in_number_and_length() {
+    let config = |value: &str| {
+        let env = (0..1_200).map(|name| json!({"name": format!("e{name}"), "value": value}));
+        with_long_name(env.collect())
+    };
+    let mut live = apply(None, &config("1"), deployments(), "first", false, "", NOW).unwrap();
+    let owner = &mut live["metadata"]["managedFields"][0];
+    owner["operation"] = "Update".into();
+    owner["manager"] = "m".repeat(5_000).into();
+    let second = apply(Some(&live), &config("2"), deployments(), "second", false, "", NOW);
+    let refusal = second.map(drop).unwrap_err();
+    let causes = refusal.details["causes"].as_array().unwrap();
+    assert_eq!(causes.len(), 1_000);
+    assert!(causes.iter().all(|cause| cause.to_string().len() < 2_200));
+    assert!(refusal.message.starts_with("Apply failed with 1200 conflicts: "));
+    assert!(
+        refusal
+            .message
+            .ends_with("only the first 1000 conflicts are listed")
+    );
+    assert!(refusal.message.len() < 1_100_000);
+}
+
+#[test]
+fn errors_of_a_configuration_do_not_repeat_a_long_key_whole() {
+    let env = (0..200).map(|name| json!({"name": format!("e{name}"), "value": 1}));
+    let applied = apply(
+        None,
+        &with_long_name(env.collect()),
+        deployments(),
+        "a",
+        false,
+        "",
+        NOW,
+    );
+    let message = applied.map(drop).unwrap_err().message;
+    assert_eq!(message.lines().count(), 101);
+    assert!(message.lines().all(|line| line.len() < 1_200));
+}

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashSet};
 
-use keelson_machinery::go;
+use keelson_machinery::{excerpt, go};
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
@@ -181,7 +181,7 @@ pub(super) fn items(value: &Value) -> &[Value] {
 fn printed(element: &str) -> String {
     let mut printed = String::new();
     push_element(&mut printed, element);
-    printed
+    excerpt::of(printed)
 }
 
 /// The fields a configuration sets.
@@ -213,7 +213,13 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
                     continue;
                 };
                 if let Some(shape) = of.child_shape(name) {
-                    check(&|| format!(".{name}"), value, shape, child_type, errors);
+                    check(
+                        &|| excerpt::of(format_args!(".{name}")),
+                        value,
+                        shape,
+                        child_type,
+                        errors,
+                    );
                 }
                 let element = field_element(name);
                 let mut child = collect_below(&element, value, child_type, errors);
@@ -272,8 +278,9 @@ fn collect_below(element: &str, value: &Value, of: Type<'_>, errors: &mut Vec<St
     let known = errors.len();
     let set = collect_fields(value, of, errors);
     errors.truncate(ERRORS_MAX);
+    let mut prefix = None;
     for error in errors.iter_mut().skip(known) {
-        error.insert_str(0, &printed(element));
+        error.insert_str(0, prefix.get_or_insert_with(|| printed(element)));
     }
     set
 }
@@ -284,6 +291,9 @@ fn is_built_in(def: &TypeDef) -> bool {
 
 /// Checks a value's type. If it is owned as a whole, this also checks its inside, which [`collect_fields`] does not visit.
 fn check(path: &dyn Fn() -> String, value: &Value, shape: &Shape, of: Type<'_>, errors: &mut Vec<String>) {
+    if errors.len() >= ERRORS_MAX {
+        return;
+    }
     if let Some(why) = type_error(value, shape) {
         errors.push(format!("{}: {why}", path()));
     } else if matches!(of, Type::Leaf) {
@@ -325,11 +335,11 @@ fn type_error(value: &Value, shape: &Shape) -> Option<String> {
 /// The paths of maps and lists that could only be replaced as a whole.
 pub(super) fn atomics(value: &Value, of: Type<'_>, path: &str, found: &mut Vec<String>) {
     if matches!(of, Type::Leaf) && (value.is_object() || value.is_array()) {
-        found.push(path.to_owned());
+        found.extend((found.len() < ERRORS_MAX).then(|| path.to_owned()));
     } else if let Some(map) = value.as_object() {
         for (name, value) in map {
             if let Some((child, _)) = of.child(name) {
-                atomics(value, child, &format!("{path}.{name}"), found);
+                atomics(value, child, &excerpt::of(format_args!("{path}.{name}")), found);
             }
         }
     } else if of.is_list() {
