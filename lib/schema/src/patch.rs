@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::decode;
 use crate::types::TypeDef;
+use operations::{Failure, MOVED_VALUES_MAX};
 
 const GO_MAP: &str = "map[string]interface {}";
 
@@ -21,7 +22,7 @@ pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Applies the operations of a JSON patch.
 ///
 /// # Errors
-/// 400 where `patch` is no list of operations, 413 for too many, 422 where one cannot be applied.
+/// 400 where `patch` is no list of operations, 413 for too many or too much work, 422 where one cannot be applied.
 pub fn json_patch(original: &Value, patch: &Value) -> Result<Value, Status> {
     try_json_patch(original, patch)?.map_err(|_| unprocessable())
 }
@@ -29,7 +30,7 @@ pub fn json_patch(original: &Value, patch: &Value) -> Result<Value, Status> {
 /// As [`json_patch`], but returns the operation that cannot be applied.
 ///
 /// # Errors
-/// 400 where `patch` is no list of operations, 413 for too many.
+/// 400 where `patch` is no list of operations, 413 for too many or too much work.
 pub fn try_json_patch<'a>(original: &Value, patch: &'a Value) -> Result<Result<Value, &'a Value>, Status> {
     let operations = patch
         .as_array()
@@ -44,7 +45,16 @@ pub fn try_json_patch<'a>(original: &Value, patch: &'a Value) -> Result<Result<V
         );
         return Err(Status::new(413, "RequestEntityTooLarge", message, Value::Null));
     }
-    Ok(operations::apply(original.clone(), operations))
+    match operations::apply(original.clone(), operations, MOVED_VALUES_MAX) {
+        Ok(patched) => Ok(Ok(patched)),
+        Err(Failure::Operation(operation)) => Ok(Err(operation)),
+        Err(Failure::TooManyMoved) => {
+            let message = format!(
+                "The JSON patch moves more than {MOVED_VALUES_MAX} values, counting shifted list items"
+            );
+            Err(Status::new(413, "RequestEntityTooLarge", message, Value::Null))
+        }
+    }
 }
 
 /// Tells the author of a webhook or policy which operation has failed.
