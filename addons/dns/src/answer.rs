@@ -6,7 +6,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::limits::{ALIASES_MAX, TTL};
+use crate::limits::{ALIASES_MAX, SRV_RECORDS_MAX, TTL};
 use crate::zone::{EndpointFacts, Key, Port, ServiceFacts, Target, Zone};
 
 /// The schema's version, as `dns-version` says.
@@ -201,12 +201,15 @@ impl Resolver<'_> {
     fn srv(&self, key: &Key, service: &ServiceFacts, wanted: impl Fn(&Port) -> bool) -> Found {
         let mut result = found(vec![]);
         let (namespace, name) = (&*key.0, &*key.1);
-        let mut add = |ports: Vec<u16>, target: Name, ips: Vec<IpAddr>, weight: u16| {
-            let srv = |port| RData::SRV(SRV::new(0, weight, port, target.clone()));
-            result.records.extend(ports.into_iter().map(srv));
+        // Returns whether there is room for more.
+        let mut add = |ports: &[u16], target: Name, ips: &[IpAddr], weight: u16| {
+            let srv = |port: &u16| RData::SRV(SRV::new(0, weight, *port, target.clone()));
+            let room = SRV_RECORDS_MAX - result.records.len();
+            result.records.extend(ports.iter().take(room).map(srv));
             result
                 .additionals
-                .extend(ips.into_iter().map(|ip| (target.clone(), address(ip))));
+                .extend(ips.iter().map(|ip| (target.clone(), address(*ip))));
+            ports.len() < room
         };
         let numbers = |ports: &[Port]| {
             ports
@@ -220,16 +223,18 @@ impl Resolver<'_> {
                 let ports = numbers(&service.ports);
                 if !ports.is_empty() {
                     let weight = 100 / ports.len().clamp(1, 100) as u16;
-                    add(ports, self.under(&[name, namespace, "svc"]), ips.clone(), weight);
+                    add(&ports, self.under(&[name, namespace, "svc"]), ips, weight);
                 }
             }
             Target::Headless => {
-                let count = self.endpoints(key).count().clamp(1, 100) as u16;
+                let count = self.endpoints(key).take(100).count().max(1) as u16;
                 for slice in self.zone.slices(key) {
                     let ports = numbers(&slice.ports);
                     for endpoint in slice.endpoints.iter().filter(|_| !ports.is_empty()) {
                         let target = self.under(&[&endpoint.name, name, namespace, "svc"]);
-                        add(ports.clone(), target, vec![endpoint.ip], 100 / count);
+                        if !add(&ports, target, &[endpoint.ip], 100 / count) {
+                            return result;
+                        }
                     }
                 }
             }

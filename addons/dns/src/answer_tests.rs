@@ -149,3 +149,26 @@ fn deleted_objects_leave_the_zone() {
         assert_eq!(ask(&zone, name, RecordType::PTR), "forward", "{name}");
     }
 }
+
+#[test]
+fn builds_no_more_srv_records_than_a_message_holds() {
+    let ports = (1..=100).map(|port| json!({"name": format!("p{port}"), "port": port, "protocol": "TCP"}));
+    let endpoints = (1..=200).map(|host| json!({"addresses": [format!("10.244.1.{host}")]}));
+    let slice = json!({"addressType": "IPv4", "ports": Vec::from_iter(ports), "endpoints": Vec::from_iter(endpoints)});
+    let (mut zone, slice) = (zone(), SliceFacts::new(&serde_json::from_value(slice).unwrap()));
+    zone.set_slice(("ns".into(), "db".into()), "db-x", Some(slice));
+    let resolver = Resolver {
+        zone: &zone,
+        domain: &Name::from_ascii("cluster.local.").unwrap(),
+        serial: 1,
+    };
+    let name = Name::from_ascii("db.ns.svc.cluster.local.").unwrap();
+    let Answer::Records { answers, .. } = resolver.answer(&name, RecordType::SRV) else {
+        panic!("the name is in the zone");
+    };
+    assert_eq!(answers.len(), SRV_RECORDS_MAX);
+    let mut message = hickory_proto::op::Message::query();
+    message.add_answers(answers);
+    let sent = hickory_proto::op::Message::from_vec(&crate::wire::encode(&message).unwrap());
+    assert!(sent.unwrap().metadata.truncation);
+}

@@ -16,6 +16,9 @@ pub const RESOLVER_TIMEOUT: Duration = Duration::from_secs(2);
 pub const RESOLVERS_MAX: usize = 3;
 /// The largest answer by UDP (what fits every path unfragmented).
 pub const UDP_MAX: u16 = 1232;
+/// SRV records that are built for one query. Each takes at least 19 bytes, so these overflow a TCP message, which is then
+/// marked as truncated.
+pub(crate) const SRV_RECORDS_MAX: usize = u16::MAX as usize / 19 + 1;
 /// Seconds an answer may be kept.
 pub const TTL: u32 = 30;
 /// Aliases followed inside the cluster for one query.
