@@ -27,7 +27,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 ///
 /// While the other file names no plugin, or a missing one, no pod can move to it. Ours then stays for the running pods.
 pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> Result<String> {
-    let (dir, watch) = (&flags.cni_conf_dir, DirectoryWatch::new()?);
+    let (dir, watch) = (&flags.cni_conf_dir, DirectoryWatch::new());
     let (mut last_problem, mut usable_since) = (None, None);
     // A file that is there at the start keeps this network from being set up at all.
     let mut wait = Duration::ZERO;

@@ -68,7 +68,7 @@ impl<'a> Enforcer<'a> {
             node,
             ingress_user,
             table,
-            results: DirectoryWatch::new()?,
+            results: DirectoryWatch::new(),
             is_active,
             over_limit: BTreeSet::new(),
         };
