@@ -5,6 +5,7 @@
 
 pub mod ingress;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -91,11 +92,15 @@ struct Endpoint<'a> {
 /// An ingress or egress rule. An empty list matches everything.
 type Rule<'a> = (&'a [NetworkPolicyPeer], &'a [NetworkPolicyPort]);
 
+/// The number that each pod address gives to a port, by the port's name and protocol.
+type NamedPorts<'a> = HashMap<(&'a str, &'static str), BTreeMap<IpAddr, i32>>;
+
 struct Compiler<'a> {
     cluster: &'a Cluster,
     endpoints: BTreeMap<IpAddr, Endpoint<'a>>,
     /// The sources of the other nodes' ingress proxies.
     proxies: Addresses,
+    named_ports: OnceCell<NamedPorts<'a>>,
 }
 
 /// Computes the rules of `node`.
@@ -111,6 +116,7 @@ pub fn compile(cluster: &Cluster, sandboxes: &[Sandbox], node: &str) -> Rules {
         cluster,
         endpoints,
         proxies,
+        named_ports: OnceCell::new(),
     };
     let mut over_limit = BTreeSet::new();
     Rules {
@@ -259,10 +265,11 @@ impl Compiler<'_> {
         if !budget.take_addresses(peers.iter().map(size).sum::<usize>() * ports + of_dns) {
             return Vec::new();
         }
-        let allows = peers
-            .iter()
-            .flat_map(|peer| self.allow(direction, local, peer, rule.1));
-        allows.chain(dns).collect()
+        let allow = |peer| self.allow(direction, local, peer, rule.1, budget);
+        let allows: Option<Vec<_>> = peers.iter().map(allow).collect();
+        allows.map_or_else(Vec::new, |allows| {
+            allows.into_iter().flatten().chain(dns).collect()
+        })
     }
 
     fn peers(&self, direction: Direction, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<Peer> {
@@ -303,41 +310,64 @@ impl Compiler<'_> {
         })
     }
 
+    /// The caller has charged one rule between `local` and `peer` for each port. What the named ports need beyond that is
+    /// charged here, before it is built. `None` if that does not fit.
     fn allow(
         &self,
         direction: Direction,
         local: &Addresses,
         peer: &Peer,
         ports: &[NetworkPolicyPort],
-    ) -> Vec<Allow> {
+        budget: &mut Budget,
+    ) -> Option<Vec<Allow>> {
         let allow = |local: &Addresses, peer: &Peer, ports| Allow {
             local: local.clone(),
             peer: peer.clone(),
             ports,
         };
         if ports.is_empty() {
-            return vec![allow(local, peer, None)];
+            return Some(vec![allow(local, peer, None)]);
+        }
+        let (named, other_end) = match direction {
+            Direction::Ingress => (self.resolve_names(ports, |ip| local.contains(ip)), peer.size()),
+            Direction::Egress => (self.resolve_names(ports, |ip| peer.contains(ip)), local.len()),
+        };
+        let charged = ports.iter().filter_map(port_name).count();
+        let addresses: usize = named.values().map(|found| found.len() + other_end).sum();
+        if !budget.take_rules(named.len().saturating_sub(charged))
+            || !budget.take_addresses(addresses.saturating_sub(charged * (local.len() + peer.size())))
+        {
+            return None;
         }
         let numbered = ports.iter().filter_map(numbered_ports);
         let mut allows: Vec<_> = numbered.map(|ports| allow(local, peer, Some(ports))).collect();
-        // A port name is resolved on each destination pod.
-        let mut named: BTreeMap<Ports, Addresses> = BTreeMap::new();
-        for port in ports.iter().filter(|port| port_name(port).is_some()) {
-            let destinations = self.endpoints.iter().filter(|(ip, _)| match direction {
-                Direction::Ingress => local.contains(ip),
-                Direction::Egress => peer.contains(ip),
-            });
-            for (ip, endpoint) in destinations {
-                if let Some(ports) = endpoint.pod.and_then(|pod| named_port(port, pod)) {
-                    named.entry(ports).or_default().insert(*ip);
-                }
-            }
-        }
         allows.extend(named.into_iter().map(|(ports, destinations)| match direction {
             Direction::Ingress => allow(&destinations, peer, Some(ports)),
             Direction::Egress => allow(local, &Peer::Addresses(destinations), Some(ports)),
         }));
-        allows
+        Some(allows)
+    }
+
+    /// The destination pods, by the number that they give to one of the named `ports`.
+    fn resolve_names(
+        &self,
+        ports: &[NetworkPolicyPort],
+        is_destination: impl Fn(&IpAddr) -> bool,
+    ) -> BTreeMap<Ports, Addresses> {
+        let mut named: BTreeMap<Ports, Addresses> = BTreeMap::new();
+        for port in ports {
+            let Some(key) = port_name(port).zip(parse_protocol(port.protocol.as_deref())) else {
+                continue;
+            };
+            let index = self.named_ports.get_or_init(|| named_ports(&self.endpoints));
+            let declared = index.get(&key).into_iter().flatten();
+            for (ip, &number) in declared.filter(|(ip, _)| is_destination(ip)) {
+                if let Some(ports) = range(port, number, number) {
+                    named.entry(ports).or_default().insert(*ip);
+                }
+            }
+        }
+        named
     }
 
     /// Cluster DNS runs on the nodes. A rule that would admit CoreDNS pods admits the nodes' DNS port, and no other.
@@ -451,18 +481,23 @@ fn numbered_ports(port: &NetworkPolicyPort) -> Option<Ports> {
     }
 }
 
-fn named_port(port: &NetworkPolicyPort, pod: &Pod) -> Option<Ports> {
-    let mut declared = pod
-        .spec
-        .as_ref()?
-        .containers
-        .iter()
-        .flat_map(|container| container.ports.iter().flatten());
-    let found = declared.find(|declared| {
-        declared.name.as_deref() == port_name(port)
-            && parse_protocol(declared.protocol.as_deref()) == parse_protocol(port.protocol.as_deref())
-    })?;
-    range(port, found.container_port, found.container_port)
+/// Of a pod's ports with one name and protocol, the first counts.
+fn named_ports<'a>(endpoints: &BTreeMap<IpAddr, Endpoint<'a>>) -> NamedPorts<'a> {
+    let mut index = NamedPorts::new();
+    for (ip, endpoint) in endpoints {
+        let spec = endpoint.pod.and_then(|pod| pod.spec.as_ref());
+        let containers = spec.into_iter().flat_map(|spec| &spec.containers);
+        for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+            if let Some(key) = port.name.as_deref().zip(parse_protocol(port.protocol.as_deref())) {
+                index
+                    .entry(key)
+                    .or_default()
+                    .entry(*ip)
+                    .or_insert(port.container_port);
+            }
+        }
+    }
+    index
 }
 
 fn range(port: &NetworkPolicyPort, first: i32, last: i32) -> Option<Ports> {
@@ -521,5 +556,51 @@ mod tests {
         };
         assert_eq!([blocks("10.0.0.1"), blocks("10.0.0.2")], [1, 3600]);
         assert_eq!(Vec::from_iter(&rules.over_limit), ["a"]);
+    }
+
+    /// 100 pods on node `one` give different numbers to the port `web`, which each of `rules` names.
+    fn with_named_port(direction: &str, rules: Value) -> Cluster {
+        let pod = |number: u16| {
+            let ports = json!([{"name": "web", "containerPort": number}]);
+            let spec = json!({"nodeName": "one", "containers": [{"name": "c", "ports": ports}]});
+            let status = json!({"podIPs": [{"ip": format!("10.0.0.{number}")}]});
+            Arc::new(
+                from_value(json!({"metadata": {"namespace": "a"}, "spec": spec, "status": status})).unwrap(),
+            )
+        };
+        let spec = json!({"policyTypes": [direction], direction.to_lowercase(): rules});
+        Cluster {
+            policies: vec![Arc::new(
+                from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap(),
+            )],
+            pods: (1..=100).map(pod).collect(),
+            namespaces: [("keelson-ingress".to_owned(), Arc::default())].into(),
+            pod_ranges: [("one".to_owned(), vec!["10.0.0.0/24".parse().unwrap()])].into(),
+            ..Cluster::default()
+        }
+    }
+
+    #[test]
+    fn named_port_counts_once_for_each_number() {
+        let rules = |count| json!(vec![json!({"ports": [{"port": "web"}]}); count]);
+        for (count, over_limit) in [(40, 0), (50, 1)] {
+            let ingress = compile(&with_named_port("Ingress", rules(count)), &[], "one");
+            let egress = compile(&with_named_port("Egress", rules(count)), &[], "one");
+            // The first entry is that of the unrestricted pods.
+            assert_eq!([ingress.ingress.len(), egress.egress.len()], [1 + 40 * 100; 2]);
+            assert_eq!(
+                [ingress.over_limit.len(), egress.over_limit.len()],
+                [over_limit; 2]
+            );
+        }
+    }
+
+    #[test]
+    fn named_port_counts_the_same_for_the_ingress_proxy() {
+        let rule = json!({"from": [{"namespaceSelector": {}}], "ports": [{"port": "web"}]});
+        for (count, expected) in [(40, 40 * 100), (41, 0)] {
+            let cluster = with_named_port("Ingress", json!(vec![&rule; count]));
+            assert_eq!(compile(&cluster, &[], "two").sources.translated.len(), expected);
+        }
     }
 }

@@ -104,7 +104,7 @@ impl Compiler<'_> {
                     let count = ports.len().max(1);
                     let fits =
                         budget.take_rules(count) && budget.take_addresses((pods.len() + peer.size()) * count);
-                    fits.then(|| self.allow(Direction::Ingress, &pods, peer, ports))
+                    fits.then(|| self.allow(Direction::Ingress, &pods, peer, ports, &mut budget))?
                 };
                 let blocks = peers.iter().filter_map(|peer| block(peer.ip_block.as_ref()?));
                 for peer in blocks.chain(peers.is_empty().then_some(Peer::Any)) {
