@@ -2,8 +2,9 @@
 
 use crate::rules::pod;
 use crate::settings::values::ClusterDns;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodDNSConfigOption};
 use keelson_proto::cri::v1::DnsConfig;
+use std::collections::HashMap;
 
 /// Most search domains and their total length that the kernel's resolvers take.
 const MAX_SEARCHES: usize = 32;
@@ -28,13 +29,7 @@ pub fn of_pod(pod: &Pod, cluster: &ClusterDns) -> (DnsConfig, Option<String>) {
     if let Some(own) = &spec.dns_config {
         append(&mut dns.servers, own.nameservers.iter().flatten());
         append(&mut dns.searches, own.searches.iter().flatten());
-        for option in own.options.iter().flatten() {
-            merge_option(
-                &mut dns.options,
-                option.name.as_deref().unwrap_or_default(),
-                option.value.as_deref(),
-            );
-        }
+        merge_options(&mut dns.options, own.options.as_deref().unwrap_or_default());
     }
     let warning = limit(&mut dns);
     (dns, warning)
@@ -66,12 +61,20 @@ fn append<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
     }
 }
 
-fn merge_option(options: &mut Vec<String>, name: &str, value: Option<&str>) {
-    options.retain(|o| o.split(':').next() != Some(name));
-    options.push(match value {
-        Some(value) if !value.is_empty() => format!("{name}:{value}"),
-        _ => name.to_owned(),
-    });
+/// Of the options with one name, the pod's last one stays.
+fn merge_options(options: &mut Vec<String>, own: &[PodDNSConfigOption]) {
+    let names = || {
+        own.iter()
+            .map(|option| option.name.as_deref().unwrap_or_default())
+    };
+    let last: HashMap<&str, usize> = names().zip(0..).collect();
+    options.retain(|option| !last.contains_key(option.split(':').next().unwrap_or_default()));
+    for (index, name) in names().enumerate().filter(|(index, name)| last[name] == *index) {
+        options.push(match own[index].value.as_deref() {
+            Some(value) if !value.is_empty() => format!("{name}:{value}"),
+            _ => name.to_owned(),
+        });
+    }
 }
 
 fn limit(dns: &mut DnsConfig) -> Option<String> {
@@ -150,5 +153,19 @@ mod tests {
             &[],
             &["ndots:2", "edns0"],
         );
+    }
+
+    #[test]
+    fn last_option_of_each_name_stays() {
+        let option = |name: &str, value: usize| PodDNSConfigOption {
+            name: Some(name.into()),
+            value: Some(value.to_string()),
+        };
+        let mut own = Vec::from_iter((0..2000).map(|index| option(&format!("o{}", index % 1000), index)));
+        own.extend([option("a:b", 1), option("ndots", 2), option("a:b", 3)]);
+        let mut options = vec!["ndots:5".to_owned(), "rotate".to_owned()];
+        merge_options(&mut options, &own);
+        assert_eq!(options[..2], ["rotate", "o0:1000"]);
+        assert_eq!(options[1000..], ["o999:1999", "ndots:2", "a:b:3"]);
     }
 }
