@@ -80,9 +80,18 @@ pub mod payload {
         addresses: (&[String], &[String]),
         allocatable: &BTreeMap<String, Quantity>,
     ) -> Result<Payload, String> {
+        let containers = crate::rules::runtime::env::Containers::of(pod);
         let computed = &mut current::Computed::new();
         unbounded(|budget| {
-            current::downward(pod, items, default_mode, addresses, allocatable, computed, budget)
+            current::downward(
+                &containers,
+                items,
+                default_mode,
+                addresses,
+                allocatable,
+                computed,
+                budget,
+            )
         })
     }
 

@@ -147,7 +147,7 @@ pub mod env {
         selector: &ResourceFieldSelector,
         allocatable: &BTreeMap<String, Quantity>,
     ) -> Result<String, String> {
-        current::resource_value(pod, container, selector, allocatable).map_err(text)
+        current::resource_value(&current::Containers::of(pod), container, selector, allocatable).map_err(text)
     }
 }
 

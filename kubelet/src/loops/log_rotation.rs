@@ -133,7 +133,8 @@ async fn rotate(inputs: &Inputs, id: &str, path: &Path) -> Result<(), Error> {
         return Err(status.into());
     }
     for old in surplus(path, inputs.files_max) {
-        std::fs::remove_file(&old)?;
+        // Freeing the blocks of a large file takes long.
+        tokio::fs::remove_file(&old).await?;
     }
     Ok(())
 }

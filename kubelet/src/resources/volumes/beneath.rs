@@ -32,8 +32,8 @@ pub fn open_or_make(base: &Path, relative: &Path, mode: u32) -> io::Result<Owned
 /// `relative` with the links in its existing part resolved; `None` if they lead outside `base`.
 fn without_links(base: &Path, relative: &Path) -> Option<PathBuf> {
     let base = base.canonicalize().ok()?;
-    let resolved = |part| Some((part, base.join(part).canonicalize().ok()?));
-    let (existing, real) = relative.ancestors().find_map(resolved)?;
+    let existing = relative.ancestors().find(|part| base.join(part).exists())?;
+    let real = base.join(existing).canonicalize().ok()?;
     let inside = real.strip_prefix(&base).ok()?.components();
     let missing = relative.strip_prefix(existing).ok()?.components();
     Some(
@@ -57,31 +57,41 @@ pub fn read(base: &Path, relative: &Path, bytes_max: u64) -> io::Result<String> 
     String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
+/// Descends from each directory to the next, so that the work is linear in the depth.
 fn make(base: &OwnedFd, relative: &Path, mode: Mode) -> Result<OwnedFd, Errno> {
     let mut path = PathBuf::from(".");
     let mut parent = resolve(base, &path, OFlag::O_PATH)?;
-    for name in relative.components() {
+    for name in relative.iter().map(Path::new) {
         path.push(name);
-        parent = match resolve(base, &path, OFlag::O_PATH) {
-            Err(Errno::ENOENT) => {
-                match mkdirat(&parent, name.as_os_str(), mode) {
-                    // Past the process' umask. What is opened here is a directory of the volume, whatever came of the path.
-                    Ok(()) => fchmod(resolve(base, &path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?, mode)?,
-                    Err(Errno::EEXIST) => {}
-                    Err(other) => return Err(other),
-                }
-                resolve(base, &path, OFlag::O_PATH)?
+        let child = |flags| resolve_with(&parent, name, flags, ResolveFlag::RESOLVE_NO_SYMLINKS);
+        let mut found = child(OFlag::O_PATH);
+        if matches!(found, Err(Errno::ENOENT)) {
+            match mkdirat(&parent, name, mode) {
+                // The umask has removed bits. What is opened here is a directory in `parent`, even after a swap.
+                Ok(()) => fchmod(child(OFlag::O_RDONLY | OFlag::O_DIRECTORY)?, mode)?,
+                Err(Errno::EEXIST) => {}
+                Err(other) => return Err(other),
             }
+            found = child(OFlag::O_PATH);
+        }
+        parent = match found {
+            // A link may lead above its directory. The kernel follows at most 40 in one path.
+            Err(Errno::ELOOP | Errno::EXDEV) => resolve(base, &path, OFlag::O_PATH)?,
             found => found?,
         };
     }
-    Ok(parent)
+    // A directory on the way may have been moved meanwhile.
+    resolve(base, &path, OFlag::O_PATH)
 }
 
 fn resolve(base: &OwnedFd, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
+    resolve_with(base, path, flags, ResolveFlag::RESOLVE_NO_MAGICLINKS)
+}
+
+fn resolve_with(base: &OwnedFd, path: &Path, flags: OFlag, links: ResolveFlag) -> Result<OwnedFd, Errno> {
     let how = OpenHow::new()
         .flags(flags | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        .resolve(ResolveFlag::RESOLVE_BENEATH | links);
     let mut result = Err(Errno::EAGAIN);
     for _ in 0..TRIES_MAX {
         result = openat2(base, path, how);
@@ -152,5 +162,20 @@ mod tests {
         ] {
             assert_eq!(opened(&base, path).unwrap(), base.join(real), "{path}");
         }
+    }
+
+    #[test]
+    fn creates_a_deep_path_behind_a_link_to_a_higher_directory() {
+        let volume = tempfile::tempdir().unwrap();
+        let base = volume.path().canonicalize().unwrap();
+        fs::create_dir_all(base.join("a/b")).unwrap();
+        symlink("../..", base.join("a/b/top")).unwrap();
+        symlink("missing", base.join("dangling")).unwrap();
+        let deep = ["d"; 200].join("/");
+        assert_eq!(
+            opened(&base, &format!("a/b/top/{deep}")).unwrap(),
+            base.join(deep)
+        );
+        assert!(opened(&base, "dangling/new").is_err() && !base.join("missing").exists());
     }
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_rules::node_affinity;
 use kube::ResourceExt;
+use std::collections::HashSet;
 
 /// Why a pod cannot use a claim.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -159,26 +160,35 @@ pub fn is_block(volume: &PersistentVolume) -> bool {
 
 /// Describes the mistake if the pod mounts a block volume or uses a file system as a device.
 pub fn mode_mismatch(pod: &Pod, name: &str, is_block: bool) -> Option<String> {
-    let is_wrong = pod::members(pod).any(|member| match is_block {
-        true => member
-            .container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .any(|mount| mount.name == name),
-        false => member
-            .container
-            .volume_devices
-            .iter()
-            .flatten()
-            .any(|device| device.name == name),
-    });
+    first_mode_mismatch(pod, [name], is_block)
+}
+
+/// [`mode_mismatch`] for the first of several volumes that has one.
+pub(super) fn first_mode_mismatch<'a>(
+    pod: &Pod,
+    names: impl IntoIterator<Item = &'a str>,
+    is_block: bool,
+) -> Option<String> {
+    let workload = pod::workload_containers(pod).map(|c| (&c.volume_mounts, &c.volume_devices));
+    let ephemeral = pod::ephemeral_containers(pod)
+        .iter()
+        .map(|c| (&c.volume_mounts, &c.volume_devices));
+    let mut wrong = HashSet::new();
+    for (mounts, devices) in workload.chain(ephemeral) {
+        match is_block {
+            true => wrong.extend(mounts.iter().flatten().map(|mount| mount.name.as_str())),
+            false => wrong.extend(devices.iter().flatten().map(|device| device.name.as_str())),
+        }
+    }
+    let name = names.into_iter().find(|name| wrong.contains(name))?;
     let (mode, field) = if is_block {
         ("Block", "volumeMounts")
     } else {
         ("Filesystem", "volumeDevices")
     };
-    is_wrong.then(|| format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
+    Some(format!(
+        "volume {name} has volumeMode {mode}, but is specified in {field}"
+    ))
 }
 
 #[cfg(test)]

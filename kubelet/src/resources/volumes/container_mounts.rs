@@ -96,11 +96,7 @@ pub(crate) fn complete(
     mut mounts: Vec<Mount>,
 ) -> Result<Vec<Mount>, Error> {
     let list = container.volume_mounts.as_deref().unwrap_or_default();
-    let target = container
-        .termination_message_path
-        .as_deref()
-        .unwrap_or("/dev/termination-log");
-    if !target.is_empty() {
+    if let Some(target) = termination_log_target(container) {
         let path = termination_log(inputs.root, pod, container, inputs.restart_count)
             .map_err(|e| Error::File("the termination log".into(), e))?;
         mounts.push(plain(target, &path, false));
@@ -109,17 +105,29 @@ pub(crate) fn complete(
         mounts.iter_mut().for_each(|mount| mount.selinux_relabel = false);
     }
     let volumes = pod::volumes_by_name(pod);
+    // The mount points of the other containers were charged when the volumes were set up.
+    let mut is_checked = pod::ephemeral_containers(pod)
+        .iter()
+        .all(|one| one.name != container.name);
     for nested in mount_points::nested(mounts.iter().map(|mount| mount.container_path.as_str())) {
         let outer = list
             .get(nested.outer)
             .and_then(|wanted| volumes.get(wanted.name.as_str()));
         if let Some(volume) = outer.filter(|volume| is_projection(volume)) {
-            nested
-                .create(&mounts)
-                .map_err(|e| Error::File(format!("the mount points in volume {:?}", volume.name), e))?;
+            let failed = |e| Error::File(format!("the mount points in volume {:?}", volume.name), e);
+            if !std::mem::replace(&mut is_checked, true) {
+                mount_points::check(pod).map_err(failed)?;
+            }
+            nested.create(&mounts).map_err(failed)?;
         }
     }
     Ok(mounts)
+}
+
+/// Where the container has its termination log, if it has one.
+pub(super) fn termination_log_target(container: &Container) -> Option<&str> {
+    let target = container.termination_message_path.as_deref();
+    Some(target.unwrap_or("/dev/termination-log")).filter(|target| !target.is_empty())
 }
 
 /// The raw block devices of the container.

@@ -8,6 +8,7 @@ use crate::resources::objects::Missing;
 use crate::resources::shares::{Exceeded, Owner, Share, Shares};
 use crate::rules::budget::Budget;
 use crate::rules::pod;
+use crate::rules::runtime::env::Containers;
 use crate::settings::pools;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -16,9 +17,9 @@ use k8s_openapi::api::core::v1::{
     VolumeProjection,
 };
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 /// What the volumes of a pod have in common while they are set up or refreshed once.
@@ -28,9 +29,10 @@ pub(super) struct Pass<'a> {
     /// Also counts the files of volumes that then fail, so that it bounds the work of the pass.
     budget: Budget,
     computed: Mutex<Computed>,
+    containers: Containers<'a>,
     privacy: Privacy,
-    tmpfs_bytes: Option<i64>,
-    mount_points: HashMap<String, BTreeSet<PathBuf>>,
+    pub sizes: empty_dir::Sizes,
+    mount_points: HashMap<String, mount_points::Points>,
 }
 
 impl<'a> Pass<'a> {
@@ -38,11 +40,12 @@ impl<'a> Pass<'a> {
         Self {
             pod,
             context,
-            budget: Budget::new("the files of the pod's volumes", pools::VOLUME_BYTES.pod),
+            budget: payload::budget(),
             computed: Mutex::default(),
+            containers: Containers::of(pod),
             privacy: Privacy::of(pod),
-            tmpfs_bytes: empty_dir::memory_bytes(pod, context.allocatable.get("memory")),
-            mount_points: mount_points::directories(pod),
+            sizes: empty_dir::Sizes::of(pod, context.allocatable.get("memory")),
+            mount_points: mount_points::of_pod(pod),
         }
     }
 
@@ -51,7 +54,7 @@ impl<'a> Pass<'a> {
         let addresses = (context.host_ips.as_slice(), context.pod_ips.as_slice());
         let computed = &mut self.computed.lock();
         Ok(payload::downward(
-            self.pod,
+            &self.containers,
             items,
             default_mode,
             addresses,
@@ -113,32 +116,43 @@ impl Volumes {
         volume: &Volume,
         dir: &Path,
     ) -> Result<Option<Timestamp>, Error> {
+        let points = pass.mount_points.get(&volume.name).cloned().unwrap_or_default();
+        pass.budget.charge(points.bytes).map_err(payload::Error::from)?;
         let (files, refresh) = self.contents(pass, volume, dir).await?;
-        let bytes = files.iter().map(|(path, file)| payload::cost(path, file)).sum();
-        self.file_bytes.set(pass.pod, &volume.name, bytes)?;
-        let group = group(pass.pod);
-        let write = || -> io::Result<()> {
+        let bytes: usize = files
+            .iter()
+            .map(|(path, file)| payload::cost(path, file.data.len()))
+            .sum();
+        self.file_bytes
+            .set(pass.pod, &volume.name, bytes + points.bytes)?;
+        let (group, tmpfs_bytes) = (group(pass.pod), pass.sizes.memory_bytes);
+        // Secrets, tokens and pod data never reach a disk.
+        let is_in_memory = volume.config_map.is_none();
+        let mark = layout::ReadyMark::of(&self.root, pod::uid(pass.pod), volume);
+        let target = dir.to_owned();
+        let write = move || -> io::Result<()> {
+            let dir = target.as_path();
             if !dir.exists() {
                 fs::create_dir_all(dir)?;
             }
             let mut mode = if group.is_some() { 0o2777 } else { 0o777 };
-            if volume.config_map.is_none() {
-                // Secrets, tokens and pod data never reach a disk.
-                mount::tmpfs(dir, pass.tmpfs_bytes)?;
+            if is_in_memory {
+                mount::tmpfs(dir, tmpfs_bytes)?;
                 mode |= 0o1000;
             }
             fs::set_permissions(dir, fs::Permissions::from_mode(mode))?;
             chown(dir, None, group)?;
-            layout::mark_ready(&self.root, pod::uid(pass.pod), volume)?;
+            mark.set()?;
             let owner = atomic_writer::Owner {
                 uid: None,
                 gid: group,
             };
             atomic_writer::write(dir, &files, owner, Timestamp::now())?;
-            let mut points = pass.mount_points.get(&volume.name).into_iter().flatten();
-            points.try_for_each(|path| mount_points::create_one(dir, path, false))
+            let mut directories = points.directories.iter();
+            directories.try_for_each(|path| mount_points::create_one(dir, path, false))
         };
-        write().map_err(|error| Error::Path(dir.into(), error))?;
+        let written = self.writers.run(pass.pod, write).await;
+        written.map_err(|error| Error::Path(dir.into(), error))?;
         Ok(refresh)
     }
 
@@ -292,4 +306,36 @@ fn select(items: Option<&[KeyToPath]>, default_mode: u32, optional: Option<bool>
 
 fn mode(mode: Option<i32>) -> u32 {
     mode.unwrap_or(0o644).cast_unsigned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::objects::Objects;
+    use serde_json::{from_value, json};
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn mount_points_count_in_the_budget_of_the_pod() {
+        let root = tempfile::tempdir().unwrap();
+        let silent = |_| std::future::pending::<io::Result<http::Response<kube::client::Body>>>();
+        let client = kube::Client::new(tower::service_fn(silent), "n");
+        let node = keelson_client::informer(kube::Api::all(client.clone()), Default::default());
+        let objects = Arc::new(Objects::new(client.clone(), Arc::new(|_| {})));
+        let volumes = Volumes::new(root.path().into(), "node", &node, client, objects);
+        let deep = ["d"; 2000].join("/");
+        let mounts = ["/v".to_owned(), format!("/v/a/{deep}"), format!("/v/b/{deep}")]
+            .map(|path| json!({"name": "v", "mountPath": path}));
+        let spec = json!({"containers": [{"name": "c", "volumeMounts": mounts}],
+            "volumes": [{"name": "v", "configMap": {"name": "map"}}]});
+        let pod: Pod = from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
+        let errors = volumes.ensure(&pod, &Context::default()).await.unwrap_err();
+        assert!(
+            errors[0]
+                .why
+                .ends_with("would exceed the limit of 100663296 bytes"),
+            "{errors:?}"
+        );
+        assert!(mount_points::check(&pod).is_err());
+    }
 }

@@ -18,43 +18,54 @@ pub(super) enum Medium {
     HugePages { page_bytes: i64 },
 }
 
-/// The size of a tmpfs: the lowest of `limits` and the pod's memory limit.
-pub(super) fn memory_bytes<'a>(pod: &Pod, limits: impl IntoIterator<Item = &'a Quantity>) -> Option<i64> {
-    let limits = limits.into_iter().map(quantity::value);
-    limits
-        .chain(resources::of_pod(pod).memory_bytes)
-        .filter(|bytes| *bytes > 0)
-        .min()
+/// The sizes that follow from a pod's resources.
+pub(super) struct Sizes {
+    /// The size of a tmpfs: the lower of the node's memory and the pod's limit.
+    pub memory_bytes: Option<i64>,
+    huge_page_bytes: BTreeSet<i64>,
+}
+
+impl Sizes {
+    pub(super) fn of(pod: &Pod, node_memory: Option<&Quantity>) -> Self {
+        let totals = resources::totals(pod);
+        let huge_page_bytes = totals
+            .limits()
+            .keys()
+            .filter_map(|name| resources::huge_page_bytes(name))
+            .collect();
+        Self {
+            memory_bytes: lower(node_memory, resources::of_pod(pod).memory_bytes),
+            huge_page_bytes,
+        }
+    }
+}
+
+fn lower(limit: Option<&Quantity>, bytes: Option<i64>) -> Option<i64> {
+    let both = limit.map(quantity::value).into_iter().chain(bytes);
+    both.filter(|bytes| *bytes > 0).min()
 }
 
 impl Medium {
-    pub(super) fn of(
-        pod: &Pod,
-        source: &EmptyDirVolumeSource,
-        node_memory: Option<&Quantity>,
-    ) -> io::Result<Self> {
+    pub(super) fn of(source: &EmptyDirVolumeSource, sizes: &Sizes) -> io::Result<Self> {
         let medium = source.medium.as_deref().unwrap_or_default();
         if medium.is_empty() {
             return Ok(Self::Disk);
         }
         if medium == "Memory" {
-            let size_bytes = memory_bytes(pod, source.size_limit.iter().chain(node_memory));
+            let size_bytes = lower(source.size_limit.as_ref(), sizes.memory_bytes);
             return Ok(Self::Memory { size_bytes });
         }
         let Some(suffix) = medium.strip_prefix("HugePages") else {
             return Err(io::Error::other(format!("unknown storage medium {medium:?}")));
         };
-        let mut sizes: BTreeSet<i64> = resources::totals(pod)
-            .limits()
-            .keys()
-            .filter_map(|name| resources::huge_page_bytes(name))
-            .collect();
-        sizes.retain(|size| {
-            suffix.is_empty() || resources::huge_page_bytes(&format!("hugepages{suffix}")) == Some(*size)
-        });
-        match sizes.pop_first() {
-            Some(page_bytes) if sizes.is_empty() => Ok(Self::HugePages { page_bytes }),
-            _ => Err(io::Error::other(format!(
+        let pages = &sizes.huge_page_bytes;
+        let found = match suffix {
+            "" => pages.first().filter(|_| pages.len() == 1),
+            _ => resources::huge_page_bytes(&format!("hugepages{suffix}")).and_then(|size| pages.get(&size)),
+        };
+        match found {
+            Some(&page_bytes) => Ok(Self::HugePages { page_bytes }),
+            None => Err(io::Error::other(format!(
                 "medium {medium} must match exactly one huge page size that the pod requests"
             ))),
         }
@@ -94,7 +105,7 @@ mod tests {
         use serde_json::{from_value, json};
         let resources = json!({"limits": {"memory": "8Mi", "hugepages-2Mi": "4Mi"}});
         let pod = from_value(json!({"spec": {"containers": [{"resources": resources}]}})).unwrap();
-        let medium = |source| Medium::of(&pod, &from_value(source).unwrap(), None).ok();
+        let medium = |source| Medium::of(&from_value(source).unwrap(), &Sizes::of(&pod, None)).ok();
         let memory = |bytes| {
             Some(Medium::Memory {
                 size_bytes: Some(bytes),

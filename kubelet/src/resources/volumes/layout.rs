@@ -19,24 +19,32 @@ pub(crate) fn create_pod_directories(root: &Path, pod_uid: &str) -> io::Result<(
         .try_for_each(|name| create_private(&directory.join(name)))
 }
 
-/// Marks a volume's directory as prepared. Without the mark, upstream's kubelet prepares it again when it takes over.
-pub(super) fn mark_ready(root: &Path, pod_uid: &str, volume: &Volume) -> io::Result<()> {
-    let directory = marker_dir(root, pod_uid, volume);
-    create_private(&directory)?;
-    File::create(directory.join("ready")).map(drop)
+/// Says that a volume's directory is prepared. Without the mark, upstream's kubelet prepares it again when it takes over.
+pub(super) struct ReadyMark {
+    directory: PathBuf,
 }
 
-pub(super) fn is_ready(root: &Path, pod_uid: &str, volume: &Volume) -> bool {
-    marker_dir(root, pod_uid, volume).join("ready").exists()
-}
+impl ReadyMark {
+    pub(super) fn of(root: &Path, pod_uid: &str, volume: &Volume) -> Self {
+        let prefix = if super::container_mounts::is_projection(volume) {
+            "wrapped_"
+        } else {
+            ""
+        };
+        let relative = format!("plugins/kubernetes.io~empty-dir/{prefix}{}", volume.name);
+        Self {
+            directory: pod_dir(root, pod_uid).join(relative),
+        }
+    }
 
-fn marker_dir(root: &Path, pod_uid: &str, volume: &Volume) -> PathBuf {
-    let prefix = if super::container_mounts::is_projection(volume) {
-        "wrapped_"
-    } else {
-        ""
-    };
-    pod_dir(root, pod_uid).join(format!("plugins/kubernetes.io~empty-dir/{prefix}{}", volume.name))
+    pub(super) fn set(&self) -> io::Result<()> {
+        create_private(&self.directory)?;
+        File::create(self.directory.join("ready")).map(drop)
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.directory.join("ready").exists()
+    }
 }
 
 #[cfg(test)]
@@ -53,7 +61,9 @@ mod tests {
             json!({"name": "a", "emptyDir": {}}),
             json!({"name": "b", "secret": {}}),
         ] {
-            mark_ready(root.path(), "u", &from_value(volume).unwrap()).unwrap();
+            ReadyMark::of(root.path(), "u", &from_value(volume).unwrap())
+                .set()
+                .unwrap();
         }
         let pod = root.path().join("pods/u");
         assert_eq!(pod.join("volumes").metadata().unwrap().mode() & 0o027, 0);

@@ -77,7 +77,7 @@ impl LocalDevices {
         // A task of its own, because the pod's deletion must not interrupt mkfs or fsck.
         let task = tokio::spawn(async move {
             let _guard = lock.lock().await;
-            if mount::mounts_below(&target)?.is_empty() {
+            if !mount::has_mounts_below(&target).await? {
                 if read_only && filesystem::probe(&device.path).await?.is_none() {
                     return Err(filesystem::Error::Unformatted.into());
                 }

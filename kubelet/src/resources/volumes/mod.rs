@@ -30,6 +30,7 @@ mod teardown;
 pub mod tokens;
 mod trust_bundles;
 mod users;
+mod writers;
 
 pub(crate) use error::Error;
 pub(crate) use layout::create_pod_directories;

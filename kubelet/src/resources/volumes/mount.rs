@@ -126,6 +126,12 @@ pub(super) async fn add_bind_options(target: &Path, options: &[String]) -> Resul
     Ok(())
 }
 
+/// Whether anything is mounted on or below `dir`. This reads the whole mount table, whose length pods choose.
+pub(super) async fn has_mounts_below(dir: &Path) -> io::Result<bool> {
+    let dir = dir.to_owned();
+    off_thread(move || Ok(!mounts_below(&dir)?.is_empty())).await
+}
+
 /// Removes the links and former mount points in `dir` without recursion: a mount that completes late makes this fail and loses no data.
 pub(super) fn remove_mount_points(dir: &Path) -> io::Result<()> {
     fs::read_dir(dir)

@@ -34,14 +34,14 @@ pub(super) fn of(pod: &Pod, volumes: &[&str], file_context: &str) -> Result<Stri
     if own.se_linux_change_policy.as_deref() == Some("Recursive") {
         return Ok(String::new());
     }
-    let mut labels = BTreeSet::new();
+    let (volumes, mut labels) = (BTreeSet::from_iter(volumes.iter().copied()), BTreeSet::new());
     for container in pod::workload_containers(pod) {
         let mut mounts = container.volume_mounts.iter().flatten();
         let options = container
             .security_context
             .as_ref()
             .and_then(|it| it.se_linux_options.as_ref());
-        if mounts.any(|mount| volumes.contains(&mount.name.as_str())) {
+        if mounts.any(|mount| volumes.contains(mount.name.as_str())) {
             let options = options.or(own.se_linux_options.as_ref());
             labels.extend(options.and_then(|options| file_label(options, file_context)));
         }

@@ -1,6 +1,7 @@
 //! Creates the mount points of nested mounts inside read-only volumes, where runc cannot create them.
 
-use super::{beneath, claims};
+use super::container_mounts::{is_projection, termination_log_target};
+use super::{beneath, claims, payload};
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use keelson_proto::cri::v1::Mount;
@@ -50,33 +51,48 @@ pub(super) fn nested<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<Nested> {
     found
 }
 
-/// The mount points that are known to be directories before any container is configured, by the outer volume's name.
-pub(super) fn directories(pod: &Pod) -> HashMap<String, BTreeSet<PathBuf>> {
+/// The mount points in one volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Points {
+    /// Those that are known to be directories before any container is configured.
+    pub directories: BTreeSet<PathBuf>,
+    /// What all of them count in the pod's budget: each as much as an empty file.
+    pub bytes: usize,
+}
+
+/// The mount points in the volumes that the kubelet fills, by the outer volume's name.
+pub(super) fn of_pod(pod: &Pod) -> HashMap<String, Points> {
     let volumes = pod::volumes_by_name(pod);
-    let is_directory = |mount: &&VolumeMount| {
+    let source = |mount: &VolumeMount| volumes.get(mount.name.as_str()).copied();
+    let is_directory = |mount: &VolumeMount| {
         let sub_paths = [&mount.sub_path, &mount.sub_path_expr];
-        let source = volumes.get(mount.name.as_str());
         sub_paths.into_iter().flatten().all(String::is_empty)
-            && source.is_some_and(|source| source.host_path.is_none() && claims::name(pod, source).is_none())
+            && source(mount)
+                .is_some_and(|source| source.host_path.is_none() && claims::name(pod, source).is_none())
     };
-    let mut found = HashMap::<String, BTreeSet<PathBuf>>::new();
+    let mut found = HashMap::<String, Points>::new();
     for member in pod::members(pod) {
-        let whole = Vec::from_iter(
-            member
-                .container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .filter(is_directory),
-        );
-        for one in nested(whole.iter().map(|mount| mount.mount_path.as_str())) {
-            found
-                .entry(whole[one.outer].name.clone())
-                .or_default()
-                .insert(one.path);
+        let mounts = member.container.volume_mounts.as_deref().unwrap_or_default();
+        let paths = mounts.iter().map(|mount| mount.mount_path.as_str());
+        for one in nested(paths.chain(termination_log_target(&member.container))) {
+            let outer = mounts.get(one.outer);
+            let Some(outer) = outer.filter(|outer| source(outer).is_some_and(is_projection)) else {
+                continue;
+            };
+            let points = found.entry(outer.name.clone()).or_default();
+            points.bytes += payload::cost(&one.path.to_string_lossy(), 0);
+            if is_directory(outer) && mounts.get(one.inner).is_some_and(is_directory) {
+                points.directories.insert(one.path);
+            }
         }
     }
     found
+}
+
+/// Fails if the mount points alone exceed the pod's budget. An ephemeral container adds some after the volumes were set up.
+pub(super) fn check(pod: &Pod) -> io::Result<()> {
+    let bytes = of_pod(pod).values().map(|points| points.bytes).sum();
+    payload::budget().charge(bytes).map_err(io::Error::other)
 }
 
 /// Creates one mount point in a volume's directory.
@@ -172,7 +188,13 @@ mod tests {
                 {"name": "host", "hostPath": {"path": "/file"}},
             ],
         }}));
-        let expected = HashMap::from([("config".to_owned(), BTreeSet::from(["keys".into()]))]);
-        assert_eq!(directories(&pod.unwrap()), expected);
+        let points = Points {
+            directories: BTreeSet::from(["keys".into()]),
+            bytes: 3 * 4096,
+        };
+        assert_eq!(
+            of_pod(&pod.unwrap()),
+            HashMap::from([("config".to_owned(), points)])
+        );
     }
 }

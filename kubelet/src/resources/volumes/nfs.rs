@@ -52,7 +52,7 @@ impl Export {
         if self.address.starts_with('-') {
             return Err(Error::InvalidServer(self.address.clone()));
         }
-        if !mount::mounts_below(dir)?.is_empty() {
+        if mount::has_mounts_below(dir).await? {
             return Ok(());
         }
         super::layout::create_private(dir)?;

@@ -5,6 +5,7 @@
 use crate::rules::budget::{Budget, TooLarge};
 use crate::rules::pod;
 use crate::rules::runtime::env;
+use crate::settings::pools;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -48,15 +49,21 @@ pub struct Select<'a> {
     pub optional: bool,
 }
 
-/// The bytes that a file counts: whole pages, and an amount for its directories that grows as the work to create them.
-pub(super) fn cost(path: &str, file: &File) -> usize {
+/// The bytes that a file of `length` counts: whole pages, and an amount for its directories that grows as the work to
+/// create them.
+pub(super) fn cost(path: &str, length: usize) -> usize {
     let depth = path.matches('/').count();
-    file.data.len().max(1).next_multiple_of(PAGE_BYTES) + 16 * depth * (depth + 63)
+    length.max(1).next_multiple_of(PAGE_BYTES) + 16 * depth * (depth + 63)
+}
+
+/// What the volumes of one pod may count together.
+pub(super) fn budget() -> Budget {
+    Budget::new("the files of the pod's volumes", pools::VOLUME_BYTES.pod)
 }
 
 /// Adds a file, which replaces an earlier one of that path.
 pub(super) fn add(payload: &mut Payload, path: &str, file: File, budget: &Budget) -> Result<(), Error> {
-    budget.charge(cost(path, &file))?;
+    budget.charge(cost(path, file.data.len()))?;
     payload.insert(clean(path)?, file);
     Ok(())
 }
@@ -137,7 +144,7 @@ pub(crate) type Computed = HashMap<String, Bytes>;
 
 /// Files of the downward API. `addresses` are the host's and the pod's.
 pub(crate) fn downward(
-    pod: &Pod,
+    containers: &env::Containers<'_>,
     items: &[DownwardAPIVolumeFile],
     default_mode: u32,
     addresses: (&[String], &[String]),
@@ -152,14 +159,13 @@ pub(crate) fn downward(
             if !computed.contains_key(path) {
                 computed.insert(
                     path.clone(),
-                    env::field_value(pod, path, addresses.0, addresses.1)?.into(),
+                    env::field_value(containers.pod, path, addresses.0, addresses.1)?.into(),
                 );
             }
             computed[path].clone()
         } else if let Some(resource) = &item.resource_field_ref {
             let name = resource.container_name.as_deref().unwrap_or_default();
-            let member = pod::find(pod, name).ok_or_else(|| env::Error::NoContainer(name.into()))?;
-            env::resource_value(pod, &member.container, resource, allocatable)?.into()
+            env::resource_value(containers, containers.get(name)?, resource, allocatable)?.into()
         } else {
             continue;
         };
@@ -281,7 +287,7 @@ mod tests {
         let items: Vec<_> = serde_json::from_value(json!(items)).unwrap();
         let (budget, mut computed) = (Budget::new("the files", 8192), Computed::new());
         let files = downward(
-            &pod,
+            &env::Containers::of(&pod),
             &items,
             0,
             (&[], &[]),

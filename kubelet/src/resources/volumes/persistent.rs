@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_client::{EventType, path_segment};
 use kube::{Api, Resource, ResourceExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -263,8 +263,8 @@ impl Volumes {
         let volume = Api::<PersistentVolume>::all(self.client.clone())
             .get(&path_segment(bound))
             .await?;
-        let mismatch = |user: &&Volume| claims::mode_mismatch(pod, &user.name, claims::is_block(&volume));
-        if let Some(mismatch) = users.iter().find_map(mismatch) {
+        let names = users.iter().map(|user| user.name.as_str());
+        if let Some(mismatch) = claims::first_mode_mismatch(pod, names, claims::is_block(&volume)) {
             return Err(Error::VolumeMode(mismatch));
         }
         let read_only = users.iter().all(|user| {
@@ -393,9 +393,9 @@ impl Volumes {
             mount::add_bind_options(&target, claims::mount_options(&claim.volume)).await?;
         }
         // A slave does not pass a container's mounts back to the directory.
+        let users: HashSet<_> = claim.users.iter().map(|user| &user.name).collect();
         let is_bidirectional = |mount: &VolumeMount| {
-            mount.mount_propagation.as_deref() == Some("Bidirectional")
-                && claim.users.iter().any(|user| user.name == mount.name)
+            mount.mount_propagation.as_deref() == Some("Bidirectional") && users.contains(&mount.name)
         };
         let propagates = pod::members(pod).any(|member| {
             member

@@ -5,6 +5,7 @@ use super::container_mounts::is_projection;
 use super::contents::{Holdings, Pass};
 use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
+use super::layout::ReadyMark;
 use super::local_device::LocalDevices;
 use super::metrics::Metrics;
 use super::nfs::Export;
@@ -13,6 +14,7 @@ use super::teardown::{unmount_except_csi, unmount_pod};
 use super::tokens::Tokens;
 use super::trust_bundles::TrustBundles;
 use super::users::{self, Users};
+use super::writers::Writers;
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::Objects;
@@ -80,6 +82,7 @@ pub struct Volumes {
     pub(super) certificates: Arc<PodCertificates>,
     pub(super) file_bytes: Arc<Holdings>,
     mounts: Arc<Holdings>,
+    pub(super) writers: Arc<Writers>,
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
     /// The groups that mounted PersistentVolumes ask for, by pod uid and PersistentVolume.
@@ -106,6 +109,7 @@ impl Volumes {
             trust_bundles: Arc::new(TrustBundles::new(client.clone(), changed)),
             file_bytes: Arc::new(Holdings::new(pools::VOLUME_BYTES)),
             mounts: Arc::new(Holdings::new(pools::MOUNTS)),
+            writers: Arc::default(),
             iscsi: Iscsi::new(root.clone()),
             node: node.clone(),
             users: Arc::new(Users::load(&root).into()),
@@ -194,6 +198,7 @@ impl Volumes {
     }
 
     async fn remove_all(&self, pod_uid: &str) -> Result<(), Error> {
+        self.writers.release(pod_uid).await;
         self.certificates.release(pod_uid);
         self.trust_bundles.release(pod_uid);
         let unpublished = self.csi.unpublish_all(pod_uid).await;
@@ -316,13 +321,13 @@ impl Volumes {
             return self.write_contents(pass, volume, &dir).await;
         }
         let source = volume.empty_dir.clone().unwrap_or_default();
-        let is_ready = super::layout::is_ready(&self.root, pod::uid(pod), volume);
-        Medium::of(pod, &source, pass.context.allocatable.get("memory"))?.create(
-            &dir,
-            group(pod),
-            is_ready,
-        )?;
-        super::layout::mark_ready(&self.root, pod::uid(pod), volume)?;
+        let (medium, group) = (Medium::of(&source, &pass.sizes)?, group(pod));
+        let mark = ReadyMark::of(&self.root, pod::uid(pod), volume);
+        let create = move || {
+            medium.create(&dir, group, mark.is_set())?;
+            mark.set()
+        };
+        self.writers.run(pod, create).await?;
         Ok(None)
     }
 

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::OnceLock;
 
 /// Why a variable or a downward API file has no value.
 #[derive(Debug, thiserror::Error)]
@@ -75,9 +76,10 @@ pub(crate) fn of_container(
         env_from(source, from, &mut vars)?;
     }
     let files = index_files(container, from);
+    let containers = Containers::of(pod);
     for var in container.env.iter().flatten() {
         let value = match &var.value_from {
-            Some(source) => value_from(pod, container, source, from, &files)?,
+            Some(source) => value_from(&containers, container, source, from, &files)?,
             None => {
                 let lookup = |name: &str| vars.get(name).or_else(|| services.get(name).map(String::as_str));
                 Some(expand_within(
@@ -217,17 +219,17 @@ fn is_env_name(name: &str) -> bool {
 }
 
 fn value_from(
-    pod: &Pod,
+    containers: &Containers<'_>,
     container: &Container,
     source: &EnvVarSource,
     from: &Sources,
     files: &Files<'_>,
 ) -> Result<Option<String>, Error> {
     if let Some(field) = &source.field_ref {
-        return field_value(pod, &field.field_path, &from.host_ips, &from.pod_ips).map(Some);
+        return field_value(containers.pod, &field.field_path, &from.host_ips, &from.pod_ips).map(Some);
     }
     if let Some(resource) = &source.resource_field_ref {
-        return resource_value(pod, container, resource, &from.allocatable).map(Some);
+        return resource_value(containers, container, resource, &from.allocatable).map(Some);
     }
     if let Some(r) = &source.file_key_ref {
         let file = files.get(&(r.volume_name.as_str(), r.path.as_str()));
@@ -237,7 +239,7 @@ fn value_from(
             Err(error) => Err(Error::File(r.path.clone(), error)),
         };
     }
-    let namespace = pod::namespace(pod);
+    let namespace = pod::namespace(containers.pod);
     if let Some(r) = &source.config_map_key_ref {
         let optional = r.optional.unwrap_or(false);
         let Some(map) = from.config_maps.get(&r.name) else {
@@ -330,19 +332,39 @@ fn format_map(map: &Option<BTreeMap<String, String>>) -> String {
         .join("\n")
 }
 
+/// A pod's containers, for the resource references that name them. The first look-up builds the index.
+pub(crate) struct Containers<'a> {
+    pub pod: &'a Pod,
+    by_name: OnceLock<HashMap<String, pod::Member<'a>>>,
+}
+
+impl<'a> Containers<'a> {
+    pub(crate) fn of(pod: &'a Pod) -> Self {
+        Self {
+            pod,
+            by_name: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Result<&Container, Error> {
+        let named = |member: pod::Member<'a>| (member.container.name.clone(), member);
+        let by_name = self
+            .by_name
+            .get_or_init(|| pod::members(self.pod).map(named).collect());
+        let member = by_name.get(name).ok_or_else(|| Error::NoContainer(name.into()))?;
+        Ok(&member.container)
+    }
+}
+
 /// The value of a resource reference, divided and rounded up.
 pub(crate) fn resource_value(
-    pod: &Pod,
+    containers: &Containers<'_>,
     container: &Container,
     selector: &ResourceFieldSelector,
     allocatable: &BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
 ) -> Result<String, Error> {
-    let named;
     let target = match &selector.container_name {
-        Some(name) if !name.is_empty() => {
-            named = pod::find(pod, name).ok_or_else(|| Error::NoContainer(name.clone()))?;
-            named.container.as_ref()
-        }
+        Some(name) if !name.is_empty() && *name != container.name => containers.get(name)?,
         _ => container,
     };
     let (side, name) = selector
@@ -350,7 +372,9 @@ pub(crate) fn resource_value(
         .split_once('.')
         .ok_or_else(|| Error::Resource(selector.resource.clone()))?;
     let amount = match side {
-        "limits" => super::resources::effective_limit(pod, target, name).or_else(|| allocatable.get(name)),
+        "limits" => {
+            super::resources::effective_limit(containers.pod, target, name).or_else(|| allocatable.get(name))
+        }
         "requests" => target
             .resources
             .as_ref()

@@ -140,7 +140,7 @@ impl Iscsi {
             let Some(filesystem) = &source.filesystem else {
                 return disk::attach(&source, &credentials).await.map(PathBuf::from);
             };
-            if mount::mounts_below(&dir)?.is_empty() {
+            if !mount::has_mounts_below(&dir).await? {
                 let device = disk::attach(&source, &credentials).await?;
                 fs::create_dir_all(&dir)?;
                 filesystem.mount(&device, &dir).await?;

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use std::collections::HashSet;
 
 const DEFAULT_PORT: u16 = 3260;
 
@@ -103,12 +104,12 @@ impl Source {
 
     fn new(source: ISCSIPersistentVolumeSource) -> Self {
         let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-        let mut portals = vec![with_port(&source.target_portal)];
-        for portal in source.portals.iter().flatten().map(|portal| with_port(portal)) {
-            if !portals.contains(&portal) {
-                portals.push(portal);
-            }
-        }
+        let all = std::iter::once(&source.target_portal).chain(source.portals.iter().flatten());
+        let (mut portals, mut seen) = (
+            Vec::from_iter(all.map(|portal| with_port(portal))),
+            HashSet::new(),
+        );
+        portals.retain(|portal| seen.insert(portal.clone()));
         let [discovery_chap, session_chap] =
             [source.chap_auth_discovery, source.chap_auth_session].map(Option::unwrap_or_default);
         Source {
