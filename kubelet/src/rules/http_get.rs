@@ -120,19 +120,20 @@ pub(crate) fn headers<'a>(
     headers.extend(
         Some(("User-Agent", first("User-Agent").unwrap_or(agent))).filter(|(_, agent)| !agent.is_empty()),
     );
+    let keeps_accept = first("Accept") != Some("");
     let mut sorted: Vec<_> = own
         .clone()
         .filter(|(name, _)| match name.to_ascii_lowercase().as_str() {
             // The request has no body for the last three to describe.
             "host" | "user-agent" | "content-length" | "transfer-encoding" | "trailer" => false,
-            "accept" => first("Accept") != Some(""),
+            "accept" => keeps_accept,
             _ => true,
         })
         .collect();
     let is_unset = |(name, _): &(&str, &str)| first(name).is_none();
     sorted.extend(Some(("Accept", "*/*")).filter(is_unset));
     sorted.extend(referer.map(|url| ("Referer", url)).filter(is_unset));
-    sorted.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+    sorted.sort_by_cached_key(|(name, _)| name.to_ascii_lowercase());
     headers.extend(sorted);
     headers.extend(match agent {
         HOOK_AGENT => Some(("Accept-Encoding", "gzip")).filter(is_unset),

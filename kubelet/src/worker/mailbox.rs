@@ -275,10 +275,11 @@ fn gates(pod: &Pod) -> Vec<(&str, &str)> {
         .as_ref()
         .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
-    let wanted = pod::spec(pod).readiness_gates.as_deref().unwrap_or_default();
+    let gates = pod::spec(pod).readiness_gates.iter().flatten();
+    let wanted: HashSet<_> = gates.map(|gate| &gate.condition_type).collect();
     conditions
         .iter()
-        .filter(|c| wanted.iter().any(|g| g.condition_type == c.type_))
+        .filter(|c| wanted.contains(&c.type_))
         .map(|c| (c.type_.as_str(), c.status.as_str()))
         .collect()
 }

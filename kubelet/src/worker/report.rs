@@ -8,6 +8,7 @@ use crate::settings::limits;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use keelson_client::EventType;
+use std::collections::HashMap;
 use std::pin::{Pin, pin};
 use tokio::time::Instant;
 
@@ -210,8 +211,13 @@ impl Worker {
 /// The reported status with the conditions others wrote meanwhile.
 fn merge(api: PodStatus, mut reported: PodStatus) -> PodStatus {
     let own = reported.conditions.get_or_insert_default();
+    let mut places = HashMap::new();
+    for (place, condition) in own.iter().enumerate() {
+        places.entry(condition.type_.clone()).or_insert(place);
+    }
     for condition in api.conditions.into_iter().flatten() {
-        match own.iter_mut().find(|c| c.type_ == condition.type_) {
+        let place = *places.entry(condition.type_.clone()).or_insert(own.len());
+        match own.get_mut(place) {
             None => own.push(condition),
             Some(mine) if !status::patch::is_owned(&mine.type_, mine.reason.as_deref()) => *mine = condition,
             Some(_) => {}

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use keelson_machinery::quantity::Quantity;
 use keelson_rules::resources::PodResources;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Bytes and files.
@@ -203,6 +203,11 @@ pub(crate) const LIMIT_SIGNALS: [&str; 3] = [
 pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Option<(&'static str, String)> {
     let [of_volume, of_pod, of_container] = LIMIT_SIGNALS;
     let pod = &candidate.pod;
+    let volumes: HashMap<_, _> = candidate
+        .volumes
+        .iter()
+        .map(|(name, disk)| (name, disk))
+        .collect();
     for volume in pod::spec(pod).volumes.iter().flatten() {
         let Some(limit) = volume
             .empty_dir
@@ -211,8 +216,8 @@ pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Optio
         else {
             continue;
         };
-        let used = candidate.volumes.iter().find(|(name, _)| *name == volume.name);
-        if used.is_some_and(|(_, disk)| is_beyond(disk.bytes, quantity::value(limit))) {
+        let used = volumes.get(&volume.name);
+        if used.is_some_and(|disk| is_beyond(disk.bytes, quantity::value(limit))) {
             let message = format!(
                 "Usage of EmptyDir volume {:?} exceeds the limit {:?}. ",
                 volume.name, limit.0

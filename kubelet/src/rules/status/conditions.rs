@@ -7,6 +7,7 @@ use crate::rules::plan::{self, Seen, restart};
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+use std::collections::HashMap;
 
 struct Verdict {
     status: bool,
@@ -162,9 +163,11 @@ fn ready(pod: &Pod, containers: &Verdict) -> Verdict {
         .as_ref()
         .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
+    // The first condition of a type counts.
+    let by_type: HashMap<_, _> = conditions.iter().rev().map(|c| (&c.type_, c)).collect();
     let mut missing = Vec::new();
     for gate in pod::spec(pod).readiness_gates.iter().flatten() {
-        match conditions.iter().find(|c| c.type_ == gate.condition_type) {
+        match by_type.get(&gate.condition_type) {
             None => missing.push(format!(
                 "corresponding condition of pod readiness gate \"{}\" does not exist.",
                 gate.condition_type

@@ -5,6 +5,7 @@
 
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
+use std::collections::{HashMap, HashSet};
 
 /// Condition types the kubelet owns.
 const OWNED: [&str; 6] = [
@@ -123,13 +124,15 @@ fn object(status: &PodStatus) -> Map<String, Value> {
 fn conditions(old: Option<&Value>, new: &Value) -> Option<Value> {
     let empty = vec![];
     let old = old.and_then(Value::as_array).unwrap_or(&empty);
+    // The first condition of a type counts.
+    let by_type: HashMap<_, _> = old.iter().rev().map(|c| (c["type"].as_str(), c)).collect();
     let mut out = Vec::new();
     for condition in new.as_array()? {
         let type_ = condition["type"].as_str().unwrap_or_default();
         if !is_owned(type_, condition["reason"].as_str()) {
             continue;
         }
-        let before = old.iter().find(|c| c["type"] == condition["type"]);
+        let before = by_type.get(&Some(type_)).copied();
         if before == Some(condition) {
             continue;
         }
@@ -141,13 +144,10 @@ fn conditions(old: Option<&Value>, new: &Value) -> Option<Value> {
         }
         out.push(condition);
     }
-    let is_new = |type_: &Value| {
-        new.as_array()
-            .is_some_and(|all| all.iter().any(|c| c["type"] == *type_))
-    };
-    for before in old.iter().filter(|before| !is_new(&before["type"])) {
-        if RESIZE_CONDITIONS.iter().any(|type_| before["type"] == *type_) {
-            out.push(json!({"$patch": "delete", "type": before["type"]}));
+    let kept: HashSet<_> = new.as_array()?.iter().map(|c| c["type"].as_str()).collect();
+    for type_ in old.iter().filter_map(|before| before["type"].as_str()) {
+        if RESIZE_CONDITIONS.contains(&type_) && !kept.contains(&Some(type_)) {
+            out.push(json!({"$patch": "delete", "type": type_}));
         }
     }
     (!out.is_empty()).then_some(Value::Array(out))
