@@ -1,9 +1,10 @@
-//! `/containerLogs`: a container's log file, without the runtime's own prefixes; followed by inotify.
+//! `/containerLogs`: a container's log file, without the runtime's own prefixes.
 //!
 //! CRI's format is `TIME STREAM TAG MESSAGE`; `P` marks a part of a line whose rest follows. Rotation is followed by
 //! looking at the path again when its directory changes.
 
 mod unit;
+mod watch;
 
 use super::streams::Query;
 use super::{Answer, Body, Server, text};
@@ -16,15 +17,13 @@ use hyper::body::Frame;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use keelson_proto::cri::v1::ContainerState;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::unix::pipe::Receiver;
 use tokio::sync::mpsc;
+use watch::Watch;
 
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Chunks on their way to a slow reader.
@@ -152,7 +151,7 @@ fn first_output_wait(started_at_ns: i64, now: Timestamp) -> Option<std::time::Du
 }
 
 async fn first_output(path: &Path, file: &File) -> std::io::Result<()> {
-    let watch = Watch::new(path)?;
+    let mut watch = Watch::new(path);
     while is_empty(file) {
         watch.changed().await?;
     }
@@ -288,13 +287,9 @@ struct Reader {
 impl Reader {
     async fn run(mut self, follow: bool, server: &Server, id: &str) -> std::io::Result<()> {
         // Watched before the first read, so that nothing written in between is missed.
-        let watch = if follow {
-            Some(Watch::new(&self.path)?)
-        } else {
-            None
-        };
+        let mut watch = follow.then(|| Watch::new(&self.path));
         if let Some(lines) = self.options.tail {
-            let at = tail_offset(&mut self.file, lines)?;
+            let at = tail_offset(&mut self.file, lines).await?;
             self.file.seek(SeekFrom::Start(at))?;
         }
         let mut last_read = false;
@@ -302,7 +297,7 @@ impl Reader {
             if !self.drain().await? {
                 return Ok(());
             }
-            let Some(watch) = &watch else { return Ok(()) };
+            let Some(watch) = &mut watch else { return Ok(()) };
             if self.rotated() {
                 // The runtime may have written to the old file since the last read.
                 if !self.drain().await? {
@@ -333,6 +328,11 @@ impl Reader {
             let read = self.file.read(&mut buffer)?;
             if read == 0 {
                 return Ok(true);
+            }
+            // A filter may leave nothing to send, and so nothing else to wait for.
+            tokio::task::yield_now().await;
+            if self.sender.is_closed() {
+                return Ok(false);
             }
             self.rest.extend_from_slice(&buffer[..read]);
             let Some(end) = self.rest.iter().rposition(|b| *b == b'\n') else {
@@ -406,7 +406,7 @@ fn push_time(time: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Where the last `lines` lines begin.
-fn tail_offset(file: &mut File, lines: usize) -> std::io::Result<u64> {
+async fn tail_offset(file: &mut File, lines: usize) -> std::io::Result<u64> {
     let length = file.metadata()?.len();
     if lines == 0 {
         return Ok(length);
@@ -428,31 +428,9 @@ fn tail_offset(file: &mut File, lines: usize) -> std::io::Result<u64> {
                 }
             }
         }
+        tokio::task::yield_now().await;
     }
     Ok(0)
-}
-
-/// Changes in the log's directory: growth, and rotation. An inotify descriptor reads like a pipe.
-struct Watch(Receiver);
-
-impl Watch {
-    fn new(path: &Path) -> std::io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        let dir = path.parent().unwrap_or(Path::new("/"));
-        inotify.add_watch(
-            dir,
-            AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO,
-        )?;
-        Receiver::from_owned_fd_unchecked(OwnedFd::from(inotify)).map(Watch)
-    }
-
-    async fn changed(&self) -> std::io::Result<()> {
-        self.0.readable().await?;
-        // Which change it was does not matter: the file is read either way.
-        let mut events = [0; 4096];
-        while self.0.try_read(&mut events).is_ok_and(|n| n > 0) {}
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -521,12 +499,12 @@ mod tests {
         waiting.await.unwrap();
     }
 
-    #[test]
-    fn tails_begin_at_lines() {
+    #[tokio::test]
+    async fn tails_begin_at_lines() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(b"a\nbb\nccc\n").unwrap();
         for (lines, want) in [(0, 9), (1, 5), (2, 2), (3, 0), (9, 0)] {
-            assert_eq!(tail_offset(&mut file, lines).unwrap(), want, "{lines}");
+            assert_eq!(tail_offset(&mut file, lines).await.unwrap(), want, "{lines}");
         }
     }
 
@@ -571,5 +549,31 @@ mod tests {
             String::from_utf8(out).unwrap(),
             "2026-01-01T00:00:01.250000000Z ab\n2026-01-01T00:00:03.100000000+02:00 c\n"
         );
+    }
+
+    #[tokio::test]
+    async fn filtered_read_yields_and_ends_with_its_client() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&b"2026-01-01T00:00:01Z stdout F one\n".repeat(10_000))
+            .unwrap();
+        assert!(futures::poll!(Box::pin(tail_offset(&mut file, usize::MAX))).is_pending());
+        file.rewind().unwrap();
+        let (sender, receiver) = mpsc::channel(1);
+        let mut reader = Reader {
+            path: PathBuf::new(),
+            file,
+            options: Options {
+                since: Some(Timestamp::MAX),
+                ..Options::default()
+            },
+            rest: Vec::new(),
+            is_mid_line: false,
+            sent: 0,
+            sender,
+        };
+        let mut draining = std::pin::pin!(reader.drain());
+        assert!(futures::poll!(&mut draining).is_pending());
+        drop(receiver);
+        assert!(!draining.await.unwrap());
     }
 }

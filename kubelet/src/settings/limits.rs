@@ -16,6 +16,10 @@ pub const REMOVALS_MAX: usize = 2;
 /// How many removals are held back while pods start or stop, and for how long.
 pub const REMOVALS_HELD_MAX: usize = 64;
 pub const REMOVALS_HELD_LONGEST: Duration = Duration::from_secs(10);
+/// The inotify instances of followed logs. Linux gives all of root's programs 128 by default.
+pub(crate) const LOG_INOTIFY_INSTANCES_MAX: usize = 32;
+/// How often a followed log without an inotify instance is checked.
+pub(crate) const LOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest answer of CRI: lists of all containers of a full node.
 pub const CRI_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Deadline of ordinary CRI calls (`runtimeRequestTimeout`).
