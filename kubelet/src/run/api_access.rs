@@ -37,7 +37,7 @@ impl<'a> ApiAccess<'a> {
         if let Some(files) = client::needed_bootstrap(config)? {
             return Ok((Self::Bootstrap(slot, files), waiting));
         }
-        match keelson_client::connect(config.kubeconfig.as_deref(), USER_AGENT).await {
+        match connect(config.kubeconfig.as_deref()).await {
             Err(ConnectError::InCluster(_)) if config.bootstrap_kubeconfig.is_none() => {
                 Ok((Self::Standalone { _slot: slot }, waiting))
             }
@@ -52,11 +52,16 @@ impl<'a> ApiAccess<'a> {
     pub(super) async fn authenticate(&self, config: &Config) -> anyhow::Result<()> {
         if let Self::Bootstrap(slot, files) = self {
             client::run_bootstrap(config, *files).await?;
-            let connected = keelson_client::connect(config.kubeconfig.as_deref(), USER_AGENT).await;
+            let connected = connect(config.kubeconfig.as_deref()).await;
             slot.send_replace(Some(connected.context("cannot connect to the API server")?));
         }
         Ok(())
     }
+}
+
+/// A client with a connection of its own, which its first request opens.
+pub(super) async fn connect(kubeconfig: Option<&Path>) -> Result<kube::Client, ConnectError> {
+    keelson_client::connect(kubeconfig, USER_AGENT).await
 }
 
 /// A client whose requests fail at once.

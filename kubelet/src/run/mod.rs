@@ -159,7 +159,7 @@ async fn join_cluster(
             registry,
         ));
     }
-    report_node(config, host, pods, facts).await;
+    report_node(config, host, pods, facts).await?;
     let watched = feed(host, pods).await;
     tokio::spawn(volume_expansion::run(host.as_ref().into(), pods.clone()));
     let (node, drivers) = (config.node_name.clone(), host.claims.reachable());
@@ -168,7 +168,7 @@ async fn join_cluster(
 }
 
 /// Registers the node, and starts to keep its status and lease.
-async fn report_node(config: &Config, host: &Host, pods: &Pods, facts: object::Facts) {
+async fn report_node(config: &Config, host: &Host, pods: &Pods, facts: object::Facts) -> anyhow::Result<()> {
     let name = config.node_name.clone();
     host.event(
         crate::loops::this_node(&host.node, &name),
@@ -190,12 +190,10 @@ async fn report_node(config: &Config, host: &Host, pods: &Pods, facts: object::F
         ..host.into()
     };
     tokio::spawn(node_status::keep(inputs, facts, schedule));
-    tokio::spawn(lease::keep(
-        host.client.clone(),
-        host.node.clone(),
-        name,
-        config.lease_duration_s,
-    ));
+    let holder = lease::Holder::new(host.node.clone(), name, config.lease_duration_s);
+    let kubeconfig = config.kubeconfig.clone();
+    let connect = async move || api_access::connect(kubeconfig.as_deref()).await;
+    lease::start(holder, host.client.clone(), connect).context("cannot start the thread of the node lease")
 }
 
 /// Creates the directories that plugins mount. Those that hold Secrets and volumes are closed to other users.

@@ -72,6 +72,8 @@ pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 pub(crate) const INVALID_MANIFEST_GRACE: Duration = Duration::from_secs(15);
 /// The deadline of a request for the Node or its Lease. The next attempt may reach a healthy API server.
 pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The Lease is renewed for this long while the async thread runs no task. It equals the timeout of the unit's watchdog.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(180);
 /// The pause between two requests to the pod resources socket, and how many may come without one.
 pub(crate) const POD_RESOURCES_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const POD_RESOURCES_BURST: u32 = 10;
