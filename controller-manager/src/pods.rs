@@ -168,6 +168,14 @@ fn age_magnitude(since: Option<Timestamp>, now: Timestamp) -> i64 {
 
 /// A pod as a template describes it, with a generated name and one owner.
 pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
+    Pod {
+        spec: template.spec.clone(),
+        ..without_spec(template, namespace, owner)
+    }
+}
+
+/// Like [`from_template`], without the spec, whose copy can take a hundred times the memory of its text.
+pub(crate) fn without_spec(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
     let meta = template.metadata.as_ref();
     Pod {
         metadata: ObjectMeta {
@@ -179,7 +187,7 @@ pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerRe
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.clone(),
+        spec: None,
         status: None,
     }
 }

@@ -120,11 +120,7 @@ impl Sets {
             },
             now,
         );
-        let status = plan.status.map(|status| {
-            let mut updated = set.clone();
-            updated.status = Some(status);
-            packed::update_status(&updated)
-        });
+        let status = plan.status.map(|status| packed::replace_status(set, &status));
         Plan {
             actions: plan.actions,
             status,
@@ -201,8 +197,8 @@ fn replicas_actions(
             return Vec::new();
         };
         let namespace = seen.set.metadata.namespace.as_deref().unwrap_or_default();
-        let pod = pods::from_template(template, namespace, seen.owner.clone());
-        let create = packed::create(&pod)
+        let pod = pods::without_spec(template, namespace, seen.owner.clone());
+        let create = packed::with_member(packed::create(&pod), "spec", &template.spec)
             .on_success(note(
                 seen,
                 EventType::Normal,

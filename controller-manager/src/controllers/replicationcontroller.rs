@@ -98,11 +98,7 @@ fn reconcile(
     let wanted = decided.status.map(own_status);
     let status = wanted
         .filter(|s| controller.status.as_ref() != Some(s))
-        .map(|status| {
-            let mut updated = controller.clone();
-            updated.status = Some(status);
-            packed::update_status(&updated)
-        });
+        .map(|status| packed::replace_status(controller, &status));
     Plan {
         actions: decided.actions,
         status,

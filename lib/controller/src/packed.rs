@@ -4,6 +4,7 @@
 //! of [`Action`], except that a large member `name` of the object stays text, in the member `$name` of the body. The
 //! metadata is always a value.
 
+use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Deserializer, Map, Value};
 
@@ -29,10 +30,41 @@ pub fn update_status<K: Kind>(object: &K) -> Action {
     update(object).to_subresource("status")
 }
 
+/// Like [`update_status`], for `object` with another status. The object is not copied.
+pub fn replace_status<K: Kind>(object: &K, status: &impl Serialize) -> Action {
+    with_member(update_status(object), "status", status)
+}
+
+/// Sets a member of the object that a creation or update sends, so that `value` need not be copied into the object.
+pub fn with_member(mut action: Action, name: &str, value: &impl Serialize) -> Action {
+    if let Some(members) = action.body.as_object_mut() {
+        members.remove(name);
+        members.remove(&format!("{MARK}{name}"));
+        insert(members, name.to_owned(), &text_of(value));
+    }
+    action
+}
+
+fn text_of(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("k8s-openapi objects have string keys and finite numbers")
+}
+
 fn pack<K: Kind>(object: &K) -> Value {
-    let text =
-        serde_json::to_string(object).expect("k8s-openapi objects have string keys and finite numbers");
-    pack_text(&text)
+    pack_text(&text_of(object))
+}
+
+fn insert(members: &mut Map<String, Value>, name: String, text: &str) {
+    match text.len() > UNPACKED_BYTES_MAX && name != "metadata" {
+        true => members.insert(format!("{MARK}{name}"), text.into()),
+        false => members.insert(name, read(text).0),
+    };
+}
+
+/// Whether a member of the action's object is large.
+pub(crate) fn is_packed(action: &Action) -> bool {
+    // The directives of a patch begin with the same character.
+    let mut names = action.body.as_object().into_iter().flat_map(Map::keys);
+    matches!(action.verb, Verb::Create | Verb::Update) && names.any(|name| name.starts_with(MARK))
 }
 
 /// `text` is an object without whitespace, so one byte precedes each name and each value.
@@ -45,11 +77,7 @@ fn pack_text(text: &str) -> Value {
         let (name, after_name) = read::<String>(&rest[1..]);
         let value = &after_name[1..];
         rest = read::<IgnoredAny>(value).1;
-        let value = &value[..value.len() - rest.len()];
-        match value.len() > UNPACKED_BYTES_MAX && name != "metadata" {
-            true => members.insert(format!("{MARK}{name}"), value.into()),
-            false => members.insert(name, read(value).0),
-        };
+        insert(&mut members, name, &value[..value.len() - rest.len()]);
     }
     Value::Object(members)
 }
@@ -65,11 +93,7 @@ fn read<T: DeserializeOwned>(text: &str) -> (T, &str) {
 
 /// The request body of an action, whether or not it is packed.
 pub(crate) fn encode(action: &Action) -> serde_json::Result<Vec<u8>> {
-    // The directives of a patch begin with the same character.
-    let is_whole = matches!(action.verb, Verb::Create | Verb::Update);
-    let is_packed =
-        |members: &&Map<_, _>| is_whole && members.keys().any(|name: &String| name.starts_with(MARK));
-    let Some(members) = action.body.as_object().filter(is_packed) else {
+    let Some(members) = action.body.as_object().filter(|_| is_packed(action)) else {
         return serde_json::to_vec(&action.body);
     };
     let mut bytes = Vec::new();
@@ -122,5 +146,14 @@ mod tests {
     fn directive_of_a_patch_is_sent_as_it_is() {
         let action = Action::patch(Verb::StrategicPatch, &revision(1), json!({"$patch": "replace"}));
         assert_eq!(encode(&action).unwrap(), action.body.to_string().into_bytes());
+    }
+
+    #[test]
+    fn member_is_replaced_whether_or_not_it_is_packed() {
+        for (old, new) in [(1, UNPACKED_BYTES_MAX), (UNPACKED_BYTES_MAX, 1)] {
+            let (old, data) = (revision(old), revision(new).data);
+            let action = with_member(update(&old), "data", &data);
+            assert_eq!(action, update(&ControllerRevision { data, ..old }));
+        }
     }
 }

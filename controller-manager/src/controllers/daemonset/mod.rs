@@ -406,9 +406,7 @@ fn plan_status(
     status.number_available = some(available);
     status.number_unavailable = some(desired - available);
     if seen.set.status.as_ref() != Some(&status) {
-        let mut changed = seen.set.clone();
-        changed.status = Some(status);
-        plan.status = Some(packed::update_status(&changed));
+        plan.status = Some(packed::replace_status(seen.set, &status));
     }
     plan
 }

@@ -79,7 +79,7 @@ pub(super) fn spec_with_tolerations(spec: &DaemonSetSpec) -> PodSpec {
 /// A daemon pod for a node.
 pub(super) fn pod_for(set: &DaemonSet, spec: &DaemonSetSpec, node: &str, hash: &str) -> Pod {
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
-    let mut pod = pods::from_template(&spec.template, namespace, owner::reference(set));
+    let mut pod = pods::without_spec(&spec.template, namespace, owner::reference(set));
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(HASH_LABEL.to_owned(), hash.to_owned());
     if let Some(generation) = template_generation(set) {

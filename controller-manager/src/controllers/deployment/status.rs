@@ -189,9 +189,7 @@ pub(super) fn status_update(deployment: &Deployment, status: DeploymentStatus) -
     if deployment.status.as_ref() == Some(&status) {
         return None;
     }
-    let mut updated = deployment.clone();
-    updated.status = Some(status);
-    Some(packed::update_status(&updated))
+    Some(packed::replace_status(deployment, &status))
 }
 
 fn progress(

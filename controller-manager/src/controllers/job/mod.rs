@@ -218,13 +218,9 @@ fn reconcile(
         plan.again_after(Duration::from_secs(left_s.max(1).unsigned_abs()));
     }
     if job.status.as_ref() != Some(&status) {
-        let updated = Job {
-            status: Some(status),
-            ..job.clone()
-        };
         plan.status = Some(Action {
             on_success: event,
-            ..packed::update_status(&updated)
+            ..packed::replace_status(job, &status)
         });
     }
     plans.push(plan);

@@ -323,9 +323,7 @@ fn plan_status(
         status.current_revision.clone_from(&status.update_revision);
     }
     if set.status.as_ref() != Some(&status) {
-        let mut updated = set.clone();
-        updated.status = Some(status);
-        plan.status = Some(packed::update_status(&updated));
+        plan.status = Some(packed::replace_status(set, &status));
     }
     plan
 }
