@@ -52,11 +52,14 @@ impl<'a> Refusals<'a> {
     /// Plans for the writes that `build` makes of the first `items` that fit into a round. If those are refused, the
     /// next round begins elsewhere.
     pub(crate) fn separate_within_budget<T>(self, items: &[T], build: impl Fn(&T) -> Action) -> Vec<Plan> {
-        let mut actions = Budget::default().take(items.iter().map(&build));
-        if self.any() && actions.len() < items.len() {
-            actions.clear();
-            let (before, after) = items.split_at(self.turn % items.len());
-            actions = Budget::default().take(after.iter().chain(before).map(&build));
+        let start = match self.any() {
+            true => self.turn % items.len().max(1),
+            false => 0,
+        };
+        let (before, after) = items.split_at(start);
+        let mut actions = Budget::default().take(after.iter().chain(before).map(build));
+        if actions.len() == items.len() {
+            actions.rotate_right(start);
         }
         self.separate(actions.into_iter().map(|action| vec![action]).collect())
     }
@@ -78,8 +81,10 @@ impl<'a> Refusals<'a> {
             // The first chain keeps its place if there is room, because it has the lowest index or ordinal.
             self.rotate(&mut chains[usize::from(count > 1)..]);
         }
-        let groups = chains.chunks(chains.len().div_ceil(count));
-        groups.map(|group| Plan::of(group.concat())).collect()
+        let (length, mut chains) = (chains.len().div_ceil(count), chains.into_iter());
+        let next =
+            || Some(Vec::from_iter(chains.by_ref().take(length).flatten())).filter(|group| !group.is_empty());
+        std::iter::from_fn(next).map(Plan::of).collect()
     }
 }
 

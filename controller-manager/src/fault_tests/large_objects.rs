@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::mock::{Mock, Request, count};
+use super::mock::{Mock, Request, count, failure};
 use super::{cluster_object, object, pod};
 use crate::context::Context;
 use crate::controllers::{
@@ -86,6 +86,19 @@ async fn daemon_set_creates_few_large_pods_in_one_round() {
 async fn stateful_set_creates_few_large_pods_in_one_round() {
     let spec = json!({"replicas": WANTED, "podManagementPolicy": "Parallel"});
     assert_few_whole_pods(&[workload("apps/v1", "StatefulSet", spec)], statefulset::start).await;
+}
+
+#[tokio::test]
+async fn indexed_job_retries_one_large_pod_in_a_round() {
+    let spec = json!({"parallelism": WANTED, "completions": WANTED, "completionMode": "Indexed"});
+    let creation = "POST /api/v1/namespaces/n/pods";
+    let refuse = move |request: &Request| (request.line == creation).then(|| failure(403));
+    let mut api = Mock::new(&[workload("batch/v1", "Job", spec)], &[], refuse).running(job::start);
+    // The mock does not store the status, so each round ends by writing it.
+    for _ in 0..2 {
+        let round = api.until(|request| request.line.ends_with("/web/status")).await;
+        assert_eq!(count(&round, creation), 1);
+    }
 }
 
 /// Each claim gets the labels of the selector.

@@ -17,6 +17,12 @@ pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
 pub const REQUESTS_MAX: usize = 64;
 /// The memory of the request bodies that one round of planning builds for an owner, not counting the last one.
 pub const ROUND_BYTES_MAX: usize = 8 << 20;
+/// The same for the rounds of all workers of one controller together.
+pub const CONTROLLER_BYTES_MAX: usize = 32 << 20;
+/// What a round may build however much the other workers hold.
+pub const ROUND_BYTES_MIN: usize = 256 << 10;
+/// After a refused creation, a packed body counts this many times. Most would be built in vain, for every retry.
+pub const REFUSED_WEIGHT: usize = 16;
 /// A larger member of a packed body stays JSON text.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 10;
 /// How long one request may take. It exceeds the API server's own minute, within which that may give up on a webhook.

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::action::Verb;
 use crate::brake::Brake;
+use crate::budget::Pool;
 use crate::clock::Now;
 use crate::executor::{Executor, Failure};
 use crate::metrics::Metrics;
@@ -49,13 +50,13 @@ pub async fn run_planner(
     // Guards what is kept of keys; one entry per key that fails, waits or has just created something.
     let memories: Arc<Mutex<HashMap<Key, Memory>>> = Arc::default();
     let name = planner.name();
-    let timers = queue.clone();
+    let (timers, pool) = (queue.clone(), Pool::default());
     let work = move |key: Key| {
-        let timers = timers.clone();
+        let (timers, pool) = (timers.clone(), pool.clone());
         let (planner, executor, memories) = (planner.clone(), executor.clone(), memories.clone());
         async move {
             let mut memory = memories.lock().remove(&key).unwrap_or_default();
-            let outcome = work_on(planner.as_ref(), &executor, &timers, &key, &mut memory).await;
+            let outcome = work_on(planner.as_ref(), &executor, &timers, &pool, &key, &mut memory).await;
             if !memory.failures.is_empty() || !memory.unseen.is_empty() || memory.brake.is_some() {
                 memories.lock().insert(key, memory);
             }
@@ -79,6 +80,7 @@ async fn work_on(
     planner: &dyn Planner,
     executor: &Executor,
     queue: &Queue<Key>,
+    pool: &Pool,
     key: &Key,
     memory: &mut Memory,
 ) -> Result<Option<Duration>, WorkError> {
@@ -90,7 +92,7 @@ async fn work_on(
         return Ok(Some(limits::UNSEEN_CHECK_PERIOD));
     }
     let now = Now::read();
-    let mut plans = planner.plans(key, now, &memory.failures);
+    let (mut plans, held) = pool.plan(&memory.failures, || planner.plans(key, now, &memory.failures));
     memory
         .brake
         .take_if(|brake| brake.time_left(now.monotonic).is_none());
@@ -112,6 +114,7 @@ async fn work_on(
         }
     }
     memory.failures = executor.carry_out(plans, &mut memory.unseen).await;
+    drop(held);
     if let Some(brake) = &mut memory.brake {
         let now = Now::monotonic();
         for write in memory.unseen.iter().filter(|write| write.is_creation) {
