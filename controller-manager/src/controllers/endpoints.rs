@@ -143,8 +143,7 @@ fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&En
     if !endpointslice::has_selector(service) {
         return Plan::nothing();
     }
-    let mut subsets = subsets(service, selected);
-    let truncated = truncate(&mut subsets);
+    let (subsets, truncated) = subsets(service, selected);
     let mut wanted = current.cloned().unwrap_or_default();
     wanted.metadata = wanted_meta(service, current, truncated);
     wanted.subsets = (!subsets.is_empty()).then_some(subsets);
@@ -209,8 +208,8 @@ fn wanted_meta(service: &Service, current: Option<&Endpoints>, truncated: bool) 
     meta
 }
 
-/// One subset for each group of ports that the same pods serve, in canonical order.
-fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> Vec<EndpointSubset> {
+/// One subset for each group of ports that the same pods serve, in canonical order, and whether they are truncated.
+fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> (Vec<EndpointSubset>, bool) {
     let spec = service.spec.as_ref();
     let publish_unready = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
     let family = spec
@@ -234,25 +233,40 @@ fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> Vec<EndpointSubset
     if !has_ports && endpointslice::is_headless(service) && !backends.is_empty() {
         groups.insert((0..backends.len()).collect(), None);
     }
-    let subset = |(positions, ports): (Vec<usize>, _)| {
-        let mut subset = EndpointSubset {
-            ports,
-            ..EndpointSubset::default()
-        };
-        for (ip, pod) in positions.into_iter().map(|position| &backends[position]) {
-            let is_ready = publish_unready || pods::is_ready(pod);
-            let side = if is_ready {
-                &mut subset.addresses
-            } else {
-                &mut subset.not_ready_addresses
-            };
-            side.get_or_insert_default()
-                .push(address(service, pod, ip.clone()));
-        }
-        subset
+    let is_ready = Vec::from_iter(
+        backends
+            .iter()
+            .map(|(_, pod)| publish_unready || pods::is_ready(pod)),
+    );
+    let split = |(positions, ports): (Vec<usize>, _)| {
+        let (ready, unready) = positions.into_iter().partition(|&position| is_ready[position]);
+        ([ready, unready], ports)
     };
-    groups.into_iter().map(subset).collect()
+    let (mut members, ports): (Vec<Members>, Vec<_>) = groups.into_iter().map(split).unzip();
+    let truncated = truncate(&mut members);
+    let addresses = |positions: Vec<usize>| {
+        let listed = positions.iter().map(|&position| &backends[position]);
+        (!positions.is_empty()).then(|| {
+            listed
+                .map(|(ip, pod)| address(service, pod, ip.clone()))
+                .collect()
+        })
+    };
+    let subset = |([ready, unready], ports): (Members, _)| {
+        (!ready.is_empty() || !unready.is_empty()).then(|| EndpointSubset {
+            addresses: addresses(ready),
+            not_ready_addresses: addresses(unready),
+            ports,
+        })
+    };
+    (
+        members.into_iter().zip(ports).filter_map(subset).collect(),
+        truncated,
+    )
 }
+
+/// The positions of a subset's ready pods, and of its unready ones.
+type Members = [Vec<usize>; 2];
 
 /// The ports that the same pods serve, by the positions of those pods.
 fn by_shared_ports<'a>(
@@ -318,29 +332,18 @@ fn address(service: &Service, pod: &CachedPod, ip: String) -> EndpointAddress {
 
 /// Drops the addresses beyond the limit, unready ones first, and from each subset in proportion to its size. Returns
 /// whether any were dropped.
-fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
-    let mut left = ENDPOINTS_ADDRESSES_MAX;
-    let mut cut = false;
-    let mut limit = |sides: Vec<&mut Option<Vec<EndpointAddress>>>| {
-        let mut total: usize = sides.iter().flat_map(|side| side.iter()).map(Vec::len).sum();
+fn truncate(subsets: &mut [Members]) -> bool {
+    let (mut left, mut cut) = (ENDPOINTS_ADDRESSES_MAX, false);
+    for side in 0..2 {
+        let mut total: usize = subsets.iter().map(|members| members[side].len()).sum();
         cut |= total > left;
-        for side in sides {
-            let mut addresses = side.take().unwrap_or_default();
-            let share = (addresses.len() * left).div_ceil(total.max(1));
-            total -= addresses.len();
-            addresses.truncate(share);
-            left -= addresses.len();
-            *side = (!addresses.is_empty()).then_some(addresses);
+        for pods in subsets.iter_mut().map(|members| &mut members[side]) {
+            let share = (pods.len() * left).div_ceil(total.max(1));
+            total -= pods.len();
+            pods.truncate(share);
+            left -= pods.len();
         }
-    };
-    limit(subsets.iter_mut().map(|subset| &mut subset.addresses).collect());
-    limit(
-        subsets
-            .iter_mut()
-            .map(|subset| &mut subset.not_ready_addresses)
-            .collect(),
-    );
-    subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
+    }
     cut
 }
 
@@ -465,10 +468,7 @@ mod tests {
 
     #[test]
     fn truncation_leaves_each_subset_its_share() {
-        let subset = |count| EndpointSubset {
-            addresses: Some(vec![EndpointAddress::default(); count]),
-            ..EndpointSubset::default()
-        };
+        let subset = |count| [vec![0; count], Vec::new()];
         let mut subsets = vec![subset(1500), subset(500)];
         assert!(truncate(&mut subsets));
         assert_eq!(subsets, [subset(750), subset(250)]);
@@ -488,6 +488,7 @@ mod tests {
             (ports, subset.addresses.unwrap().len())
         };
         let found: Vec<_> = subsets(&service, &[pod(1, true), cached(admin)])
+            .0
             .into_iter()
             .map(shape)
             .collect();
