@@ -2,7 +2,9 @@
 //!
 //! References to claims and Secrets must stay: both are protected from deletion while a pod uses them.
 
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, EnvVar, Pod, Volume};
+use std::collections::HashMap;
+
+use k8s_openapi::api::core::v1::{ContainerStatus, EnvVar, Pod, ResourceRequirements, Volume};
 use keelson_client::projection::{CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projection};
 
 const UNREAD_SPEC_FIELDS: &[&str] = &[
@@ -58,8 +60,12 @@ pub fn trim(pod: &mut Pod) {
         status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
         status.container_statuses.iter_mut().for_each(Vec::shrink_to_fit);
         let containers = pod.spec.as_ref().map_or(&[][..], |spec| &spec.containers);
+        let desired = containers
+            .iter()
+            .filter_map(|one| Some((&one.name, one.resources.as_ref()?)));
+        let desired: HashMap<_, _> = desired.collect();
         for container in status.container_statuses.iter_mut().flatten() {
-            drop_unchanged_resources(container, containers);
+            drop_unchanged_resources(container, desired.get(&container.name).copied());
         }
         status
             .init_container_statuses
@@ -69,9 +75,8 @@ pub fn trim(pod: &mut Pod) {
 }
 
 /// Outside a resize, a container's status repeats the resources of its spec.
-fn drop_unchanged_resources(status: &mut ContainerStatus, containers: &[Container]) {
-    let spec = containers.iter().find(|container| container.name == status.name);
-    if let Some(desired) = spec.and_then(|container| container.resources.as_ref())
+fn drop_unchanged_resources(status: &mut ContainerStatus, desired: Option<&ResourceRequirements>) {
+    if let Some(desired) = desired
         && status.resources.as_ref() == Some(desired)
         && status.allocated_resources == desired.requests
     {

@@ -224,13 +224,24 @@ pub fn is_terminal_phase(phase: &str) -> bool {
 
 /// The status the API server has for one container.
 pub fn api_container_status<'a>(pod: &'a Pod, kind: Kind, name: &str) -> Option<&'a ContainerStatus> {
-    let status = pod.status.as_ref()?;
+    let list = api_container_statuses(pod, kind);
+    // Kubelets sort all but the init containers by name.
+    let sorted = list.binary_search_by(|status| status.name.as_str().cmp(name));
+    sorted
+        .ok()
+        .map(|at| &list[at])
+        .or_else(|| list.iter().find(|status| status.name == name))
+}
+
+/// The statuses the API server has for one list of containers.
+pub(crate) fn api_container_statuses(pod: &Pod, kind: Kind) -> &[ContainerStatus] {
+    let Some(status) = &pod.status else { return &[] };
     let list = match kind {
         Kind::Init => &status.init_container_statuses,
         Kind::Regular => &status.container_statuses,
         Kind::Ephemeral => &status.ephemeral_container_statuses,
     };
-    list.as_deref()?.iter().find(|s| s.name == name)
+    list.as_deref().unwrap_or_default()
 }
 
 /// A static pod (from a file), which the API server only mirrors.

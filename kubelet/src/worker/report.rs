@@ -111,11 +111,12 @@ impl Worker {
     /// The last report stays once the devices are released, because it may explain a failure.
     fn add_device_health(&self, basis: &Pod, status: &mut PodStatus) {
         let (host, pod) = (&self.host, &*self.pod);
+        let users = pod::containers(pod)
+            .iter()
+            .filter(|container| pod::may_have_devices(container));
+        let users: HashMap<_, _> = users.map(|container| (&container.name, container)).collect();
         for one in status.container_statuses.iter_mut().flatten() {
-            let container = pod::containers(pod)
-                .iter()
-                .find(|container| container.name == one.name);
-            let Some(container) = container.filter(|container| pod::may_have_devices(container)) else {
+            let Some(container) = users.get(&one.name) else {
                 continue;
             };
             // An unreadable checkpoint is reported when the container starts.

@@ -59,7 +59,7 @@ impl Worker {
         };
         let outcome = self.try_start(start, &container).await;
         self.count_start(start, &container, outcome.as_ref().err());
-        let count = pod::workload_containers(&self.pod).count() + pod::ephemeral_containers(&self.pod).len();
+        let count = self.container_count();
         match outcome {
             Ok(()) => {
                 self.known.waiting.remove(&start.name);
@@ -81,12 +81,20 @@ impl Worker {
         if let Some(backoff) = start.backoff {
             self.seen.restarts.insert(start.name.clone(), backoff);
         }
-        // Both steps take time for every container. The next sync, or a slow step before it, makes up for them.
-        if count <= limits::CONTAINERS_REPORTED_SINGLY_MAX || self.reported_at.elapsed() >= limits::SLOW_STEP
-        {
+        if self.reports_now() {
             self.probes.reconcile(&self.pod, &self.seen);
             self.report();
         }
+    }
+
+    fn container_count(&self) -> usize {
+        pod::workload_containers(&self.pod).count() + pod::ephemeral_containers(&self.pod).len()
+    }
+
+    /// A report takes time for every container. The next sync, or a slow step before it, makes up for a skipped one.
+    fn reports_now(&self) -> bool {
+        self.container_count() <= limits::CONTAINERS_REPORTED_SINGLY_MAX
+            || self.reported_at.elapsed() >= limits::SLOW_STEP
     }
 
     /// Without an earlier instance the logs continue the count, so that no two instances share a file.
@@ -149,7 +157,9 @@ impl Worker {
             // Before the pull, so that the status shows their health meanwhile.
             let assigned = host.devices.assign(&self.pod, container).await;
             assigned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
-            self.report();
+            if self.reports_now() {
+                self.report();
+            }
         }
         let volume_images = self.pull_volume_images(start, container).await?;
         let image = self.ensure_image(start, container).await?;

@@ -11,8 +11,8 @@ use crate::rules::runtime::container_hash;
 use crate::rules::runtime::state::{ContainerSeen, ContainerState, PodSeen};
 use crate::settings::values::{Bounds, DEFAULT_BACKOFF};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
-use std::collections::BTreeMap;
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
+use std::collections::{BTreeMap, HashSet};
 
 /// The latest probe results of a container instance; `None` before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -218,12 +218,7 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         now,
         plan: PodPlan::default(),
     };
-    let has_failed = |c: &Container| {
-        seen.runtime.latest(&c.name).is_none()
-            && restart::has_failed_unseen(pod, c)
-            && !is_init_passed(pod, seen, c)
-    };
-    if pod::init_containers(pod).iter().any(has_failed) {
+    if has_lost_failed_init(pod, seen) {
         out.plan.finished = true;
         return out.plan;
     }
@@ -245,15 +240,38 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
     out.plan
 }
 
-/// Whether this is an init container that must have succeeded, because the runtime knows a later container.
-pub(crate) fn is_init_passed(pod: &Pod, seen: &Seen, container: &Container) -> bool {
+/// The names of the init containers that must have succeeded, because the runtime knows a later container.
+pub(crate) fn passed_inits<'a>(pod: &'a Pod, seen: &Seen) -> HashSet<&'a str> {
     let inits = pod::init_containers(pod);
-    let position = inits
-        .iter()
-        .position(|c| c.name == container.name && !pod::is_sidecar(c));
-    position.is_some_and(|at| {
-        let mut later = inits[at + 1..].iter().chain(pod::containers(pod));
-        later.any(|c| seen.runtime.latest(&c.name).is_some())
+    if inits.is_empty() {
+        return HashSet::new();
+    }
+    let known: HashSet<_> = seen.runtime.containers.iter().map(|c| &c.name).collect();
+    let is_known = |c: &Container| known.contains(&c.name);
+    let reached = match pod::containers(pod).iter().any(is_known) {
+        true => inits.len(),
+        false => inits.iter().rposition(is_known).unwrap_or(0),
+    };
+    let passed = inits[..reached].iter().filter(|c| !pod::is_sidecar(c));
+    passed.map(|c| c.name.as_str()).collect()
+}
+
+/// Whether an init container that the runtime no longer knows has failed the pod.
+fn has_lost_failed_init(pod: &Pod, seen: &Seen) -> bool {
+    let reported = pod::api_container_statuses(pod, Kind::Init).iter();
+    let has_run = |status: &&ContainerStatus| {
+        status
+            .state
+            .iter()
+            .any(|state| state.running.is_some() || state.terminated.is_some())
+    };
+    let begun: HashSet<_> = reported.filter(has_run).map(|status| &status.name).collect();
+    let passed = passed_inits(pod, seen);
+    pod::init_containers(pod).iter().any(|c| {
+        begun.contains(&c.name)
+            && !passed.contains(c.name.as_str())
+            && seen.runtime.latest(&c.name).is_none()
+            && restart::has_failed_unseen(pod, c)
     })
 }
 

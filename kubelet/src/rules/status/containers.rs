@@ -1,7 +1,7 @@
 //! Statuses of the containers: state, last state, readiness, restart counts.
 
 use super::generate::Known;
-use crate::rules::plan::actions::{Seen, is_init_passed};
+use crate::rules::plan::actions::{Seen, passed_inits};
 use crate::rules::plan::restart;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::state::{ContainerSeen, ContainerState as State};
@@ -10,13 +10,24 @@ use k8s_openapi::api::core::v1::{
     ContainerStatus, ContainerUser, LinuxContainerUser, Pod, PodStatus, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use std::collections::{HashMap, HashSet};
+
+/// What the status of each init container depends on, found once for them all.
+struct Inits<'a> {
+    reported: HashMap<&'a str, &'a ContainerStatus>,
+    passed: HashSet<&'a str>,
+}
 
 /// A status that holds only the container lists.
 pub(super) fn statuses(pod: &Pod, seen: &Seen, known: &Known) -> PodStatus {
     let mut status = PodStatus::default();
-    let has_init = !pod::init_containers(pod).is_empty();
+    let reported = pod::api_container_statuses(pod, Kind::Init).iter().rev();
+    let inits = Inits {
+        reported: reported.map(|status| (status.name.as_str(), status)).collect(),
+        passed: passed_inits(pod, seen),
+    };
     for member in pod::members(pod) {
-        let one = of_container(pod, &member.container, member.kind, seen, known, has_init);
+        let one = of_container(pod, &member.container, member.kind, seen, known, &inits);
         let list = match member.kind {
             Kind::Init => &mut status.init_container_statuses,
             Kind::Regular => &mut status.container_statuses,
@@ -131,13 +142,16 @@ fn of_container(
     kind: Kind,
     seen: &Seen,
     known: &Known,
-    has_init: bool,
+    inits: &Inits,
 ) -> ContainerStatus {
     let latest = seen.runtime.latest(&c.name);
-    let old = pod::api_container_status(pod, kind, &c.name);
+    let old = match kind {
+        Kind::Init => inits.reported.get(c.name.as_str()).copied(),
+        _ => pod::api_container_status(pod, kind, &c.name),
+    };
     let mut status = match latest {
         Some(latest) => from_runtime(latest, c, known),
-        None => unseen(pod, c, kind, old, seen, known, has_init),
+        None => unseen(pod, c, kind, old, known, inits),
     };
     if let Some(latest) = latest {
         let previous = seen.runtime.previous(&c.name);
@@ -195,8 +209,8 @@ fn exit_code(status: &ContainerStatus) -> Option<i32> {
 fn is_final(pod: &Pod, c: &Container, kind: Kind, reported: &ContainerStatus) -> bool {
     kind == Kind::Init
         && restart::policy(pod, c) != "Always"
-        && !restart::has_restart_all_rule(pod)
         && exit_code(reported).is_some_and(|code| !restart::restarts_after(pod, c, kind, code))
+        && !restart::has_restart_all_rule(pod)
 }
 
 /// Keeps reported termination messages, whose files are removed with the pod's volumes.
@@ -257,9 +271,8 @@ fn unseen(
     c: &Container,
     kind: Kind,
     old: Option<&ContainerStatus>,
-    seen: &Seen,
     known: &Known,
-    has_init: bool,
+    inits: &Inits,
 ) -> ContainerStatus {
     let mut status = ContainerStatus {
         name: c.name.clone(),
@@ -277,7 +290,7 @@ fn unseen(
         status.container_id = old.container_id.clone();
         status.image_id = old.image_id.clone();
         if old.state.as_ref().is_some_and(|s| s.running.is_some()) {
-            if is_init_passed(pod, seen, c) {
+            if inits.passed.contains(c.name.as_str()) {
                 status.state = Some(completed());
                 return status;
             }
@@ -293,8 +306,8 @@ fn unseen(
     }
     status.state = Some(match known.waiting.get(&c.name) {
         Some(w) => waiting(&w.reason, &w.message),
-        None if is_init_passed(pod, seen, c) => completed(),
-        None if has_init => waiting("PodInitializing", ""),
+        None if inits.passed.contains(c.name.as_str()) => completed(),
+        None if !pod::init_containers(pod).is_empty() => waiting("PodInitializing", ""),
         None => waiting("ContainerCreating", ""),
     });
     status

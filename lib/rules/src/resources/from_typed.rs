@@ -1,6 +1,6 @@
 //! Reads a pod's resource fields from `k8s-openapi` types.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use k8s_openapi::api::core::v1::{
     self as api, ContainerStatus, Pod, PodSpec, PodStatus, ResourceRequirements,
@@ -25,11 +25,14 @@ fn amounts(resources: &ResourceRequirements) -> Amounts {
     }
 }
 
-fn container(spec: &api::Container, statuses: Option<&[ContainerStatus]>, is_init: bool) -> Container {
-    let status = statuses
-        .into_iter()
-        .flatten()
-        .find(|status| status.name == spec.name);
+/// Of several statuses with one name, the first counts.
+fn by_name(statuses: Option<&[ContainerStatus]>) -> HashMap<&str, &ContainerStatus> {
+    let last_first = statuses.unwrap_or_default().iter().rev();
+    last_first.map(|status| (status.name.as_str(), status)).collect()
+}
+
+fn container(spec: &api::Container, statuses: &HashMap<&str, &ContainerStatus>, is_init: bool) -> Container {
+    let status = statuses.get(spec.name.as_str());
     Container {
         long_running: !is_init || spec.restart_policy.as_deref() == Some("Always"),
         desired: spec.resources.as_ref().map(amounts).unwrap_or_default(),
@@ -54,12 +57,11 @@ impl PodResources {
     }
 
     fn read_typed(spec: &PodSpec, status: &PodStatus) -> Self {
+        let of_init = by_name(status.init_container_statuses.as_deref());
+        let of_regular = by_name(status.container_statuses.as_deref());
         let init = spec.init_containers.iter().flatten();
-        let init = init.map(|c| container(c, status.init_container_statuses.as_deref(), true));
-        let regular = spec
-            .containers
-            .iter()
-            .map(|c| container(c, status.container_statuses.as_deref(), false));
+        let init = init.map(|c| container(c, &of_init, true));
+        let regular = spec.containers.iter().map(|c| container(c, &of_regular, false));
         let mut conditions = status.conditions.iter().flatten();
         Self {
             containers: init.chain(regular).collect(),
