@@ -13,13 +13,16 @@ use std::path::PathBuf;
 
 /// The proof of a pull without credentials or with the node's own. Every pod has it.
 pub const ANY_POD: &str = "*";
-/// Proofs kept per image; the oldest is dropped.
+/// Proofs kept per image; beyond that, the namespace with the most loses its oldest.
 const PROOFS_MAX: usize = 100;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Records {
     /// Proofs by image id.
     images: BTreeMap<String, VecDeque<String>>,
+    /// The namespace that first recorded each proof, by image id. The others count as the node's.
+    #[serde(default)]
+    namespaces: BTreeMap<String, BTreeMap<String, String>>,
     /// Unfinished pulls by repository. After a crash their images must not pass for preloaded.
     pulling: BTreeMap<String, u32>,
     /// Earlier records were unreadable, so no image is known to be preloaded.
@@ -105,18 +108,36 @@ Records { incomplete: true, ..Records::default() }
 
     /// Records a successful pull.
     pub fn record(&self, image_id: &str, proofs: &[String]) -> io::Result<()> {
+        self.record_for("", image_id, proofs)
+    }
+
+    /// Like [`Self::record`], for a pod of `namespace`.
+    pub(crate) fn record_for(&self, namespace: &str, image_id: &str, proofs: &[String]) -> io::Result<()> {
         self.update(|records| {
             let known = records.images.entry(image_id.into()).or_default();
+            let owners = records.namespaces.entry(image_id.into()).or_default();
+            for new in proofs
+                .iter()
+                .filter(|proof| *proof != ANY_POD && !known.contains(proof))
+            {
+                owners.insert(new.clone(), namespace.into());
+            }
             known.retain(|proof| !proofs.contains(proof));
             known.extend(proofs.iter().cloned());
-            known.drain(..known.len().saturating_sub(PROOFS_MAX));
+            while known.len() > PROOFS_MAX
+                && let Some(dropped) = oldest_of_largest(known, owners).and_then(|at| known.remove(at))
+            {
+                owners.remove(&dropped);
+            }
         })
     }
 
     /// Drops the record of a removed image.
     pub fn forget(&self, image_id: &str) {
         // A stale record on disk is harmless, so it waits for the next write.
-        self.records.lock().images.remove(image_id);
+        let mut records = self.records.lock();
+        records.images.remove(image_id);
+        records.namespaces.remove(image_id);
     }
 
     fn update(&self, change: impl FnOnce(&mut Records)) -> io::Result<()> {
@@ -124,6 +145,18 @@ Records { incomplete: true, ..Records::default() }
         change(&mut records);
         checkpoint::write(&self.path, &*records)
     }
+}
+
+/// The position of the oldest proof of the namespace that has the most.
+fn oldest_of_largest(proofs: &VecDeque<String>, owners: &BTreeMap<String, String>) -> Option<usize> {
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    for proof in proofs {
+        *counts.entry(owners.get(proof)).or_default() += 1;
+    }
+    let most = counts.values().max()?;
+    proofs
+        .iter()
+        .position(|proof| counts[&owners.get(proof)] == *most)
 }
 
 #[cfg(test)]
@@ -171,5 +204,24 @@ mod tests {
             of("a", "b"),
             "59b271ae1bbcb1d31d41929817f4b16fb439eb4f31520b5ad1d5ce98920a7138"
         );
+    }
+
+    #[test]
+    fn namespace_with_many_logins_displaces_only_its_own_proofs() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pulls.json");
+        let earlier = r#"{"images": {"id": ["old"]}, "pulling": {}, "incomplete": false}"#;
+        std::fs::write(&path, earlier).unwrap();
+        let restarted = || Access::load(path.clone(), PullVerification::ExemptPreloaded);
+        restarted().record_for("a", "id", &["shared".into()]).unwrap();
+        restarted().record_for("b", "id", &["shared".into()]).unwrap();
+        let many = Vec::from_iter((0..PROOFS_MAX).map(|number| number.to_string()));
+        restarted().record_for("b", "id", &many).unwrap();
+        let image = Image {
+            id: "id".into(),
+            ..Image::default()
+        };
+        let allows = ["old", "shared", "1", "2"].map(|proof| restarted().allows(&image, &[proof.into()]));
+        assert_eq!(allows, [true, true, false, true]);
     }
 }

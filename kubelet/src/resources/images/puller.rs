@@ -285,7 +285,8 @@ impl Images {
                 let found = self.cri.image_status(&reference).await?;
                 let found = found
                     .ok_or_else(|| tonic::Status::not_found("the image was removed right after the pull"))?;
-                self.access.record(&found.id, &login.proofs)?;
+                let namespace = sandbox.metadata.as_ref().map_or("", |pod| &pod.namespace);
+                self.access.record_for(namespace, &found.id, &login.proofs)?;
                 self.last_used.lock().insert(found.id.clone(), Instant::now());
                 Ok(found)
             }
