@@ -16,6 +16,7 @@ use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::final_statuses;
 use crate::resources::placement::Placements;
 use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
+use crate::resources::threads;
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
 use crate::rules::node::object;
@@ -221,8 +222,8 @@ impl Pods {
         let fresh = !self.adopted.contains(pod::uid(pod))
             && !pod::is_static(pod)
             && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
-        let (pods, pod) = (self.clone(), pod.clone());
-        tokio::spawn(async move {
+        let (pods, namespace, pod) = (self.clone(), pod::namespace(pod), pod.clone());
+        tokio::spawn(threads::for_namespace(namespace, async move {
             // A victim that is slow to stop must not hold a critical pod back for long.
             let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
             let attempt = |is_first| {
@@ -240,7 +241,7 @@ impl Pods {
             };
             supervision::until_done(limits::WORKER_PANIC_PAUSE, attempt, || pods.report_panic(&pod)).await;
             Box::pin(pods.finish(&pod)).await;
-        });
+        }));
         self.rebalance(workers);
     }
 

@@ -23,6 +23,7 @@ pub(crate) mod placement;
 pub mod release;
 pub mod runtime_events;
 pub(crate) mod shares;
+pub(crate) mod threads;
 pub mod throttle;
 pub(crate) mod units;
 pub mod user_namespaces;

@@ -62,3 +62,19 @@ pub(crate) const STREAMS: Pool = Pool::slots(
     "log, exec, attach and port-forward streams",
     limits::SERVER_CONNECTIONS_MAX - 32,
 );
+/// Of the process's 64 blocking threads, some must remain for the node's own work.
+pub(crate) const THREADS: Pool = Pool {
+    what: "blocking threads",
+    pod: 32,
+    namespace: 32,
+    node: 48,
+    assured: 1,
+};
+/// Measurements of volumes. Their threads count in [`THREADS`], of which a namespace's pods need the rest.
+pub(crate) const MEASUREMENTS: Pool = Pool {
+    what: "measurements of volumes",
+    pod: 4,
+    namespace: 4,
+    node: 8,
+    assured: 1,
+};

@@ -4,6 +4,7 @@ use super::Worker;
 use crate::resources::images::Ensured;
 use crate::resources::objects::Missing;
 use crate::resources::placement;
+use crate::resources::threads;
 use crate::resources::volumes::container_mounts::{self, MountInputs};
 use crate::rules::plan::Start;
 use crate::rules::pod::{self, Kind};
@@ -48,6 +49,15 @@ impl Worker {
             .cri
             .features()
             .handler(self.seen.runtime.sandbox().map_or("", |s| &s.runtime_handler))
+    }
+
+    /// Makes the pod's teardown wait for `call`.
+    fn tracked<T, F: FnOnce() -> T>(&self, call: F) -> impl FnOnce() -> T + use<T, F> {
+        let in_flight = self.in_flight.token();
+        move || {
+            let _in_flight = in_flight;
+            call()
+        }
     }
 
     /// The container's configuration.
@@ -113,7 +123,7 @@ impl Worker {
             std::fs::create_dir_all(&logs).map_err(|e| Error::LogDirectory(logs, e))?;
             Ok(config)
         };
-        let mut config = self.in_flight.spawn_blocking(build).await??;
+        let mut config = threads::run(self.tracked(build)).await??;
         config.cdi_devices = claimed;
         for response in devices {
             crate::resources::devices::assignment::apply(response, &mut config);

@@ -1,6 +1,7 @@
 //! Refreshes the volumes of a running pod in the background, so that a slow driver or API server delays no restart.
 
 use super::Worker;
+use crate::resources::threads;
 use crate::resources::volumes::MountError;
 use crate::rules::pod;
 use jiff::Timestamp;
@@ -36,7 +37,7 @@ impl Worker {
     fn start_refresh(&mut self, is_due: bool) {
         let (host, pod, context) = (self.host.clone(), self.pod.clone(), self.volume_context());
         let (mailbox, (sender, outcome)) = (self.mailbox.clone(), oneshot::channel());
-        let task = tokio::spawn(async move {
+        let refresh = async move {
             let mut outcome = None;
             if is_due {
                 outcome = Some(host.volumes.ensure(&pod, &context).await);
@@ -46,7 +47,8 @@ impl Worker {
             if sender.send(outcome).is_ok() {
                 mailbox.wake();
             }
-        });
+        };
+        let task = tokio::spawn(threads::for_namespace(pod::namespace(&self.pod), refresh));
         self.refresh = Some(Refresh {
             task: AbortOnDropHandle::new(task),
             outcome,

@@ -1,5 +1,6 @@
 //! tmpfs and bind mounts of volumes, and their removal.
 
+use crate::resources::threads;
 use crate::system::program;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
@@ -13,7 +14,7 @@ const REMOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn off_thread<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(call).await?
+    threads::run(call).await?
 }
 
 /// Creates a directory in an existing parent. Unlike `create_dir_all`, it does not inspect what is mounted there.

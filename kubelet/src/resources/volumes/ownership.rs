@@ -2,6 +2,7 @@
 //!
 //! Other pods may write meanwhile, so each file is opened without following links and changed through its descriptor.
 
+use crate::resources::threads;
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::Pod;
 use keelson_base::untrusted;
@@ -20,7 +21,7 @@ pub(crate) async fn apply_for_pod(pod: &Pod, root: PathBuf, group: u32) -> io::R
     let context = pod::spec(pod).security_context.as_ref();
     let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
     let on_mismatch = policy == Some("OnRootMismatch");
-    let applied = tokio::task::spawn_blocking(move || apply(&root, group, on_mismatch));
+    let applied = threads::run(move || apply(&root, group, on_mismatch));
     applied.await.map_err(io::Error::other)?
 }
 

@@ -8,6 +8,7 @@ use super::local_device::LocalDevice;
 use super::setup::{check_host_path_off_thread, group};
 use super::users::Request;
 use super::{Error, MountError, Volumes, iscsi, mount, mount_label, nfs, ownership, selinux};
+use crate::resources::threads;
 use crate::rules::pod;
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -295,7 +296,7 @@ impl Volumes {
                 .local_paths(&uid)
                 .any(|path| fs::metadata(path).is_ok_and(|own| own.dev() == number))
         };
-        let is_shared = tokio::task::spawn_blocking(inspect).await;
+        let is_shared = threads::run(inspect).await;
         let is_shared = is_shared.map_err(|error| claim.failed("MountDevice", error))?;
         let mounted = self
             .local_devices
@@ -374,7 +375,7 @@ impl Volumes {
                 let meta = fs::metadata(&directory)?;
                 io::Result::Ok((meta.gid(), volumes.is_in_use(&directory, &meta)))
             };
-            let (root_group, is_in_use) = tokio::task::spawn_blocking(inspect).await??;
+            let (root_group, is_in_use) = threads::run(inspect).await??;
             let is_done = root_group == group && applies_group_once(pod, &claim.volume);
             // As upstream, only the first mount applies `fsGroup`.
             if !is_in_use && !is_done {
@@ -385,7 +386,7 @@ impl Volumes {
             }
         }
         let (from, to) = (source.clone(), target.clone());
-        let bound = tokio::task::spawn_blocking(move || mount::ensure_bound_as_slave(&from, &to)).await?;
+        let bound = threads::run(move || mount::ensure_bound_as_slave(&from, &to)).await?;
         let is_new = bound.map_err(|error| Error::Path(target.clone(), error))?;
         // The link is made last. A running pod's mount is left as it is, unless it had to be made again.
         let is_linked = |user: &&Volume| claim_paths::link(&self.root, pod, &user.name).is_symlink();

@@ -18,6 +18,7 @@ use super::writers::Writers;
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::Objects;
+use crate::resources::threads;
 use crate::resources::volumes::csi::Csi;
 use crate::resources::volumes::csi::source::Source;
 use crate::rules::pod;
@@ -363,7 +364,7 @@ fn unsupported(volume: &Volume) -> Error {
 /// The path may be on a hung network mount.
 pub(super) async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), Error> {
     let source = source.clone();
-    tokio::task::spawn_blocking(move || check_host_path(&source)).await?
+    threads::run(move || check_host_path(&source)).await?
 }
 
 /// The type check of a hostPath, with upstream's messages.

@@ -4,21 +4,28 @@
 
 use crate::loops::eviction::usage;
 use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::shares::{Owner, Shares};
+use crate::resources::threads;
 use crate::resources::volumes;
 use crate::resources::volumes::csi::{self, Drivers, usage::Reported};
 use crate::rules::pod;
+use crate::settings::pools;
 use crate::system::machine::{self, FsFigures};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 const LIFETIME: SignedDuration = SignedDuration::from_secs(60);
 /// How long a request waits for the measurements that it started.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Walks of directories on the node's disk. They have their own pool, because a `statfs` can hang with its server.
+static WALKS: LazyLock<Shares> = LazyLock::new(|| Shares::new(pools::MEASUREMENTS));
+static STATFS_CALLS: LazyLock<Shares> = LazyLock::new(|| Shares::new(pools::MEASUREMENTS));
 
 /// The usage of a file system, or of a directory in one.
 #[derive(Clone, Copy)]
@@ -106,6 +113,7 @@ impl Cache {
     pub async fn get(&self, root: &Path, pods: &[Arc<Pod>]) -> Vec<VolumeStats> {
         let (mut wanted, mut started) = (Vec::new(), Vec::new());
         for pod in pods.iter().filter(|pod| pod::phase(pod) == "Running") {
+            let namespace = pod::namespace(pod);
             for volume in pod::spec(pod)
                 .volumes
                 .iter()
@@ -117,7 +125,14 @@ impl Cache {
                 };
                 let is_local = usage::is_on_disk(volume) || volume.config_map.is_some();
                 let entry = self.entries.lock().entry(path.clone()).or_default().clone();
-                started.extend(refresh(entry.clone(), path, is_local, self.drivers.clone()));
+                let due = refresh(
+                    entry.clone(),
+                    path,
+                    is_local,
+                    self.drivers.clone(),
+                    Owner::namespace(namespace),
+                );
+                started.extend(due.map(|task| tokio::spawn(threads::for_namespace(namespace, task))));
                 wanted.push((pod, volume, is_local, entry));
             }
         }
@@ -142,12 +157,14 @@ impl Cache {
     }
 }
 
+/// The measurement of a volume, if one is due.
 fn refresh(
     entry: Arc<Mutex<Entry>>,
     path: PathBuf,
     is_local: bool,
     drivers: Option<Arc<Drivers>>,
-) -> Option<tokio::task::JoinHandle<()>> {
+    owner: Owner,
+) -> Option<impl Future<Output = ()>> {
     {
         let mut entry = entry.lock();
         let measured = entry.usage.map(|usage| usage.time).or(entry.failed_at);
@@ -156,7 +173,7 @@ fn refresh(
             return None;
         }
     }
-    Some(tokio::spawn(async move {
+    Some(async move {
         let started = std::time::Instant::now();
         let report = match &drivers {
             Some(drivers) => csi::usage::ask(drivers, &path).await,
@@ -178,7 +195,9 @@ fn refresh(
                     true => ("du", DiskUsage::of_directory),
                     false => ("statfs", DiskUsage::of_filesystem),
                 };
-                let usage = tokio::task::spawn_blocking(move || path.is_dir().then(|| measure(&path)));
+                let pool = if is_local { &WALKS } else { &STATFS_CALLS };
+                let _share = pool.wait(owner, 1).await;
+                let usage = threads::run(move || path.is_dir().then(|| measure(&path)));
                 next.usage = usage.await.ok().flatten();
                 source
             }
@@ -189,5 +208,5 @@ fn refresh(
             started,
         );
         *entry.lock() = next;
-    }))
+    })
 }
