@@ -1,7 +1,7 @@
 //! The event recorder: core/v1 Events, written in the background.
 //!
-//! `Recorder::event` never waits and never fails: when more events wait than `limits::EVENTS_QUEUED_MAX`, new ones
-//! are dropped, as upstream does. Counting and combining is [`crate::correlator`].
+//! `Recorder::event` never waits and never fails: when more events wait than `limits::EVENTS_QUEUED_MAX`, the namespace
+//! with the most loses its newest. Counting and combining is [`crate::correlator`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource};
-use tokio::sync::mpsc;
 
 use crate::correlator::{Correlator, Verdict};
-use crate::limits::{EVENT_ATTEMPTS_MAX, EVENT_RETRY_STEP, EVENTS_QUEUED_MAX};
+use crate::fair_queue;
+use crate::limits::{EVENT_ATTEMPTS_MAX, EVENT_PLACE_BYTES, EVENT_RETRY_STEP, EVENTS_QUEUED_MAX};
 use crate::path::path_segment;
 
 /// How serious an event is.
@@ -41,14 +41,14 @@ impl EventType {
 #[derive(Clone)]
 pub struct Recorder {
     source: Arc<EventSource>,
-    queue: mpsc::Sender<Event>,
+    queue: fair_queue::Sender<Box<Event>>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Recorder {
     /// A recorder for a component ("kubelet"), on a host where that matters (kubelet, kube-proxy).
     pub fn new(client: Client, component: &str, host: Option<&str>) -> Self {
-        let (queue, waiting) = mpsc::channel(EVENTS_QUEUED_MAX);
+        let (queue, waiting) = fair_queue::channel(EVENTS_QUEUED_MAX);
         tokio::spawn(write_all(client, waiting));
         Self {
             source: Arc::new(source(component, host)),
@@ -98,11 +98,13 @@ impl Recorder {
         message: impl Into<String>,
         annotations: BTreeMap<String, String>,
     ) {
-        let mut event = self.make(object, type_, reason, message.into(), Timestamp::now());
+        let message = message.into();
+        let places = message.len().div_ceil(EVENT_PLACE_BYTES);
+        let mut event = self.make(object, type_, reason, message, Timestamp::now());
         event.metadata.annotations = (!annotations.is_empty()).then_some(annotations);
-        if self.queue.try_send(event).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
+        let namespace = event.metadata.namespace.clone().unwrap_or_default();
+        let dropped = self.queue.send(&namespace, Box::new(event), places);
+        self.dropped.fetch_add(dropped as u64, Ordering::Relaxed);
     }
 
     fn make(
@@ -157,12 +159,12 @@ fn source(component: &str, host: Option<&str>) -> EventSource {
     }
 }
 
-async fn write_all(client: Client, mut waiting: mpsc::Receiver<Event>) {
+async fn write_all(client: Client, mut waiting: fair_queue::Receiver<Box<Event>>) {
     let mut correlator = Correlator::default();
     while let Some(event) = waiting.recv().await {
         let namespace = event.metadata.namespace.clone().unwrap_or_default();
         let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
-        let outcome = match correlator.decide(event, Timestamp::now()) {
+        let outcome = match correlator.decide(*event, Timestamp::now()) {
             Verdict::Drop => continue,
             Verdict::Create(event) => create(&api, &event).await,
             Verdict::Patch { name, patch, instead } => {

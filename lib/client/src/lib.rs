@@ -17,6 +17,7 @@ mod decoding_thread;
 mod distant_times;
 pub mod election;
 pub mod events;
+pub mod fair_queue;
 pub mod informer;
 mod limits;
 mod managed_fields;

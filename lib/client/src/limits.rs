@@ -18,6 +18,8 @@ pub const WATCH_REFUSED_PATIENCE: Duration = Duration::from_secs(30);
 pub const WATCH_BACKOFF_REFUSED: Duration = Duration::from_secs(10);
 /// Events waiting to be written; more are dropped (client-go's broadcaster: 1000).
 pub const EVENTS_QUEUED_MAX: usize = 1000;
+/// A waiting event counts once for each such part of its message.
+pub(crate) const EVENT_PLACE_BYTES: usize = 16 << 10;
 /// Attempts to write an event while the API server is unavailable (client-go: 12).
 pub const EVENT_ATTEMPTS_MAX: u32 = 12;
 /// The pause between those attempts grows by this much.

@@ -7,9 +7,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use keelson_client::fair_queue;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
-use tokio::sync::mpsc;
 
 use crate::limits::{RECORDED_MAX, SERIES_AGE, SERIES_MAX};
 use crate::model::pod::Pod;
@@ -68,27 +68,28 @@ fn shortened(mut note: String) -> String {
 /// Hands occurrences to the task that writes them.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    sender: mpsc::Sender<Occurrence>,
+    sender: fair_queue::Sender<Occurrence>,
 }
 
 impl Recorder {
     /// Starts the writing task; it ends with the last recorder.
     pub fn start(client: Client, host: String) -> Self {
-        let (sender, receiver) = mpsc::channel(RECORDED_MAX);
+        let (sender, receiver) = fair_queue::channel(RECORDED_MAX);
         tokio::spawn(write_all(client, host, receiver));
         Self { sender }
     }
 
     /// A recorder that writes nothing, and what it is given.
     #[cfg(test)]
-    pub(super) fn unconnected() -> (Self, mpsc::Receiver<Occurrence>) {
-        let (sender, receiver) = mpsc::channel(RECORDED_MAX);
+    pub(super) fn unconnected() -> (Self, fair_queue::Receiver<Occurrence>) {
+        let (sender, receiver) = fair_queue::channel(RECORDED_MAX);
         (Self { sender }, receiver)
     }
 
-    /// Records an occurrence; dropped when too many wait.
+    /// Records an occurrence; when too many wait, the namespace with the most loses its newest.
     pub fn record(&self, occurrence: Occurrence) {
-        if self.sender.try_send(occurrence).is_err() {
+        let namespace = occurrence.namespace.clone();
+        if self.sender.send(&namespace, occurrence, 1) > 0 {
             tracing::debug!("the event queue is full; dropped an event");
         }
     }
@@ -124,7 +125,7 @@ impl Series {
     }
 }
 
-async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Occurrence>) {
+async fn write_all(client: Client, host: String, mut receiver: fair_queue::Receiver<Occurrence>) {
     let mut series: HashMap<Occurrence, Series> = HashMap::new();
     let mut swept = Instant::now();
     while let Some(occurrence) = receiver.recv().await {

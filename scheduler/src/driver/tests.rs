@@ -16,7 +16,7 @@ struct Refusing {
     context: Context,
     /// The path and body of each request.
     requests: Arc<Mutex<Vec<(String, Value)>>>,
-    events: mpsc::Receiver<Occurrence>,
+    events: keelson_client::fair_queue::Receiver<Occurrence>,
 }
 
 impl Refusing {
@@ -71,11 +71,11 @@ impl Refusing {
 async fn slow_pass_with_the_same_refusal_makes_no_request() {
     let api = Refusing::new().await;
     api.refuse("no room", Cause::SlowPass).await;
-    assert_eq!((api.requests.lock().len(), api.events.len()), (0, 0));
+    assert_eq!((api.requests.lock().len(), api.events.taken()), (0, 0));
     api.refuse("no room", Cause::Event).await;
-    assert_eq!((api.requests.lock().len(), api.events.len()), (0, 1));
+    assert_eq!((api.requests.lock().len(), api.events.taken()), (0, 1));
     api.refuse("no nodes", Cause::SlowPass).await;
-    assert_eq!((api.requests.lock().len(), api.events.len()), (1, 2));
+    assert_eq!((api.requests.lock().len(), api.events.taken()), (1, 2));
 }
 
 #[tokio::test]
