@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use keelson_rules::quantity::Quantity;
 use keelson_rules::volumes::{self, SELECTED_NODE};
 
 use crate::cache::details::Details;
@@ -29,16 +30,77 @@ pub struct VolumeChoice {
     pub volume: Option<Box<str>>,
 }
 
+type NamedVolume<'a> = (&'a str, &'a BoundVolume);
+
 struct Unbound<'a> {
     claim: &'a Arc<PersistentVolumeClaim>,
+    size: Quantity,
     /// Chosen for another pod, or in an earlier attempt.
     selected_node: Option<&'a str>,
-    /// Smallest first.
-    volumes: Vec<(&'a str, &'a BoundVolume)>,
+    /// The volumes that name the claim, or were chosen for it. If there are any, no others count.
+    reserved: Vec<NamedVolume<'a>>,
+    /// Shared by the claims of one class, of which a pod can have thousands.
+    supply: Arc<Supply<'a>>,
+    /// One bit for each of the supply's volumes, which is set if that satisfies the claim.
+    suitable: Vec<u64>,
     /// The class, if a volume may be provisioned.
     provisioning: Option<&'a Class>,
-    /// The topology segments with room for the claim, if its driver reports capacity.
-    segments: Option<Vec<(&'a ObjectKey, &'a Capacity)>>,
+    /// The claim needs a segment with room.
+    checks_capacity: bool,
+}
+
+/// What a storage class offers.
+#[derive(Default)]
+struct Supply<'a> {
+    /// The available ones, smallest first.
+    volumes: Vec<NamedVolume<'a>>,
+    segments: Vec<(&'a ObjectKey, &'a Capacity)>,
+}
+
+/// The unbound volumes and the capacities, indexed once for all claims of a pod.
+struct Storage<'a> {
+    by_class: HashMap<&'a str, Arc<Supply<'a>>>,
+    /// By the name of the claim that they refer to.
+    by_claim: HashMap<&'a str, Vec<NamedVolume<'a>>>,
+}
+
+impl<'a> Storage<'a> {
+    fn new(objects: &'a Objects, claims: &[&'a Arc<PersistentVolumeClaim>], in_flight: &InFlight) -> Self {
+        let classes = claims.iter().map(|&claim| volumes::claim_class(claim));
+        let mut by_class: HashMap<_, _> = classes.map(|class| (class, Supply::default())).collect();
+        let mut by_claim: HashMap<_, Vec<_>> = HashMap::new();
+        for (name, volume) in &objects.volumes {
+            let Some(object) = &volume.unbound else { continue };
+            if let Some(claim) = object.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) {
+                let claim = claim.name.as_deref().unwrap_or_default();
+                by_claim.entry(claim).or_default().push((&**name, volume));
+            } else if let Some(supply) = by_class.get_mut(volumes::volume_class(object))
+                && volumes::is_available(object)
+                && !in_flight.volumes.contains(&**name)
+            {
+                supply.volumes.push((name, volume));
+            }
+        }
+        for (key, segment) in &objects.capacities {
+            if let Some(supply) = by_class.get_mut(&*segment.class) {
+                supply.segments.push((key, segment));
+            }
+        }
+        let by_class = by_class.into_iter().map(|(class, mut supply)| {
+            supply
+                .volumes
+                .sort_by_cached_key(|(name, volume)| (capacity(volume), *name));
+            (class, Arc::new(supply))
+        });
+        Self {
+            by_class: by_class.collect(),
+            by_claim,
+        }
+    }
+}
+
+fn capacity(volume: &BoundVolume) -> Option<Quantity> {
+    volumes::capacity(volume.unbound.as_ref()?.spec.as_ref()?)
 }
 
 /// The choices of the pods whose binding is under way.
@@ -79,11 +141,12 @@ impl<'a> UnboundClaims<'a> {
         }
         let (mut names, in_flight) = (BTreeSet::new(), InFlight::new(objects));
         claims.retain(|claim| names.insert(claim.metadata.name.clone()));
-        claims.sort_by_key(|claim| volumes::requested(claim));
+        claims.sort_by_cached_key(|claim| volumes::requested(claim));
+        let storage = Storage::new(objects, &claims, &in_flight);
         Self(
             claims
                 .into_iter()
-                .map(|claim| Unbound::new(objects, claim, &in_flight))
+                .map(|claim| Unbound::new(objects, &storage, claim, &in_flight))
                 .collect(),
         )
     }
@@ -99,7 +162,7 @@ impl<'a> UnboundClaims<'a> {
             {
                 return Err(NoStorage::Volume);
             }
-            let volume = unbound.volumes.iter().find(|(name, volume)| {
+            let volume = unbound.volumes().find(|(name, volume)| {
                 !chosen.contains(name) && volume.is_reachable(&node.name, &node.labels)
             });
             chosen.extend(volume.map(|(name, _)| *name));
@@ -132,7 +195,7 @@ impl<'a> UnboundClaims<'a> {
             };
             if let Some(bytes) = bytes.map(i128::from) {
                 let (requested, capacity) = classes.entry(volumes::claim_class(unbound.claim)).or_default();
-                *requested += i128::from(volumes::requested(unbound.claim).value());
+                *requested += i128::from(unbound.size.value());
                 *capacity = if binds { *capacity + bytes } else { bytes };
             }
         }
@@ -144,7 +207,12 @@ impl<'a> UnboundClaims<'a> {
 }
 
 impl<'a> Unbound<'a> {
-    fn new(objects: &'a Objects, claim: &'a Arc<PersistentVolumeClaim>, in_flight: &InFlight<'a>) -> Self {
+    fn new(
+        objects: &'a Objects,
+        storage: &Storage<'a>,
+        claim: &'a Arc<PersistentVolumeClaim>,
+        in_flight: &InFlight<'a>,
+    ) -> Self {
         let own = in_flight.by_claim.get(&claim.metadata.uid).copied();
         let annotated = claim
             .metadata
@@ -152,31 +220,21 @@ impl<'a> Unbound<'a> {
             .as_ref()
             .and_then(|all| all.get(SELECTED_NODE));
         let selected_node = annotated.map(String::as_str).or(own.map(|(node, _)| node));
-        let (mut reserved, mut free) = (Vec::new(), Vec::new());
-        for (name, volume) in &objects.volumes {
-            let Some(object) = &volume.unbound else { continue };
-            let is_picked = |(_, choice): (&str, &VolumeChoice)| choice.volume.as_ref() == Some(name);
-            if own.is_some_and(is_picked)
-                || volumes::best(claim, std::slice::from_ref(object), true).is_some()
-            {
-                reserved.push((&**name, volume));
-            } else if selected_node.is_none()
-                && volumes::is_available_for(object, claim)
-                && !in_flight.volumes.contains(&**name)
-            {
-                free.push((&**name, volume));
-            }
-        }
-        free.sort_by_cached_key(|(name, volume)| {
-            (
-                volume
-                    .unbound
-                    .as_ref()
-                    .and_then(|object| volumes::capacity(object.spec.as_ref()?)),
-                *name,
-            )
-        });
-        let (class_name, size) = (volumes::claim_class(claim), volumes::requested(claim));
+        let claim_name = claim.metadata.name.as_deref().unwrap_or_default();
+        let is_reserved =
+            |(_, volume): &NamedVolume| volumes::best(claim, volume.unbound.as_slice(), true).is_some();
+        let naming = storage.by_claim.get(claim_name).into_iter().flatten().copied();
+        let picked = own.and_then(|(_, choice)| objects.volumes.get_key_value(choice.volume.as_ref()?));
+        let picked = picked
+            .filter(|(_, volume)| volume.unbound.is_some())
+            .map(|(name, volume)| (&**name, volume));
+        let reserved = Vec::from_iter(picked.into_iter().chain(naming.filter(is_reserved)));
+        let class_name = volumes::claim_class(claim);
+        let supply = storage.by_class[class_name].clone();
+        let suitable = match selected_node.is_none() && reserved.is_empty() {
+            true => suitable(&supply.volumes, claim),
+            false => Vec::new(),
+        };
         let provisioning = objects
             .storage_classes
             .get(class_name)
@@ -185,28 +243,43 @@ impl<'a> Unbound<'a> {
         let checks_capacity = selected_node.is_none()
             && provisioning
                 .is_some_and(|class| objects.reports_capacity.get(&class.provisioner) == Some(&true));
-        let roomy = objects
-            .capacities
-            .iter()
-            .filter(|(_, segment)| *segment.class == *class_name && segment.largest_volume >= Some(size));
         Self {
             claim,
+            size: volumes::requested(claim),
             selected_node,
+            reserved,
+            supply,
+            suitable,
             provisioning,
-            segments: checks_capacity.then(|| roomy.collect()),
-            volumes: if reserved.is_empty() { free } else { reserved },
+            checks_capacity,
         }
     }
 
+    /// The volumes that the claim can use, best first.
+    fn volumes(&self) -> impl Iterator<Item = &NamedVolume<'a>> {
+        let words = self.supply.volumes.chunks(64).zip(&self.suitable);
+        let free = words.filter(|(_, word)| **word != 0).flat_map(|(volumes, word)| {
+            let bits = volumes.iter().enumerate();
+            bits.filter_map(move |(bit, volume)| ((word >> bit) & 1 == 1).then_some(volume))
+        });
+        self.reserved.iter().chain(free)
+    }
+
+    /// The topology segments of the node that have room for the claim, if its driver reports capacity.
+    fn segments(&self, node: &Node) -> impl Iterator<Item = &(&'a ObjectKey, &'a Capacity)> {
+        let all = self.supply.segments.iter().take_while(|_| self.checks_capacity);
+        all.filter(|(_, segment)| {
+            segment.nodes.matches(&node.labels) && segment.largest_volume >= Some(self.size)
+        })
+    }
+
     fn volume_bytes(&self, name: &str) -> Option<i64> {
-        let (_, volume) = self.volumes.iter().find(|(candidate, _)| *candidate == name)?;
-        Some(volumes::capacity(volume.unbound.as_ref()?.spec.as_ref()?)?.value())
+        let (_, volume) = self.volumes().find(|(candidate, _)| *candidate == name)?;
+        Some(capacity(volume)?.value())
     }
 
     fn free_bytes(&self, node: &Node, details: &Details) -> Option<i64> {
-        let segments = self.segments.iter().flatten();
-        let reachable = segments.filter(|(_, segment)| segment.nodes.matches(&node.labels));
-        reachable
+        self.segments(node)
             .filter_map(|(key, _)| details.free_storage_bytes.get(*key))
             .max()
             .copied()
@@ -216,11 +289,21 @@ impl<'a> Unbound<'a> {
         if !self.provisioning.is_some_and(|class| class.allows(&node.labels)) {
             return Err(NoStorage::Volume);
         }
-        let has_room = self.segments.as_ref().is_none_or(|segments| {
-            segments
-                .iter()
-                .any(|(_, segment)| segment.nodes.matches(&node.labels))
-        });
+        let has_room = !self.checks_capacity || self.segments(node).next().is_some();
         has_room.then_some(()).ok_or(NoStorage::Capacity)
     }
+}
+
+fn suitable(offered: &[NamedVolume], claim: &PersistentVolumeClaim) -> Vec<u64> {
+    let satisfies = |volume: &BoundVolume| {
+        volume
+            .unbound
+            .as_ref()
+            .is_some_and(|object| volumes::is_available_for(object, claim))
+    };
+    let word = |volumes: &[NamedVolume]| {
+        let last_first = volumes.iter().rev();
+        last_first.fold(0, |word, (_, volume)| (word << 1) | u64::from(satisfies(volume)))
+    };
+    offered.chunks(64).map(word).collect()
 }

@@ -238,3 +238,29 @@ fn attachment_without_a_pod_takes_a_slot_until_it_is_deleted() {
     attach(&mut world, None);
     assert_eq!(world.decide().unwrap(), "n");
 }
+
+#[test]
+fn claims_of_one_class_take_the_smallest_of_many_volumes_that_are_large_enough() {
+    let mut world = World::with_class(json!({"provisioner": "kubernetes.io/no-provisioner"}));
+    for number in 0..200 {
+        let spec =
+            json!({"storageClassName": "s", "capacity": {"storage": format!("{}Mi", 16 * (number + 1))}});
+        world.volume(
+            &format!("v{number}"),
+            json!({"spec": spec, "status": {"phase": "Available"}}),
+        );
+    }
+    let volumes = ["first", "second"].map(|name| {
+        world.claim(name, json!({}), "");
+        json!({"persistentVolumeClaim": {"claimName": name}})
+    });
+    world.pod("p", json!({}), with(cpu("1"), "volumes", json!(volumes)));
+    world.decide().unwrap();
+    let chosen = &world.scheduler.cluster.objects.reservations[&Uid("p".into())].volumes;
+    assert!(
+        chosen
+            .iter()
+            .map(|choice| choice.volume.as_deref())
+            .eq([Some("v127"), Some("v128")])
+    );
+}
