@@ -13,7 +13,7 @@ pub const WRITES_MAX: usize = 64;
 /// Pods whose volumes or devices are written or read at once, in addition to `WRITES_MAX`. A pod that only waits for them
 /// is not counted.
 pub const VOLUME_WAITS_MAX: usize = 32;
-/// Events waiting to be written; the newest are dropped beyond that.
+/// Events waiting to be written; beyond that, the namespace with the most loses its newest.
 pub const RECORDED_MAX: usize = 4096;
 /// Event series remembered for counting.
 pub const SERIES_MAX: usize = 1024;
@@ -52,5 +52,7 @@ pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const EXTENDER_RESPONSE_MAX: usize = 256 << 20;
 /// Decoded specs of new pods that are kept for their next events.
 pub(crate) const RECENT_SPECS_MAX: usize = 256;
+/// The estimated memory of one of those. A larger spec is decoded for each event.
+pub(crate) const RECENT_SPEC_BYTES_MAX: usize = 128 << 10;
 /// Extended resources that are named as lacking on one node. A pod can request any number of them.
 pub(crate) const LACKING_RESOURCES_MAX: usize = 32;

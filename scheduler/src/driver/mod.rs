@@ -5,6 +5,7 @@
 //! minutes, so they are not counted as writes: `Context::volume_waits` limits their requests.
 
 pub mod metrics;
+mod owner_fields;
 mod pod_fields;
 pub mod prebind;
 pub mod recorder;

@@ -8,7 +8,11 @@ use keelson_client::projection::{CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNT
 use keelson_client::recent_specs::{RecentSpecs, decode_pod};
 use serde::{Deserialize, Deserializer};
 
-use crate::limits::RECENT_SPECS_MAX;
+use crate::limits::{RECENT_SPEC_BYTES_MAX, RECENT_SPECS_MAX};
+use crate::model::volume::Volume;
+
+/// About the most memory that a byte of JSON takes in the small items of a spec, such as tolerations.
+const DECODED_BYTES_PER_BYTE: usize = 32;
 
 static RECENT: RecentSpecs<Box<api::PodSpec>> = RecentSpecs::new(RECENT_SPECS_MAX);
 
@@ -44,14 +48,38 @@ impl Projection for SchedulingFields {
                     ..*known
                 };
             }
-            // A pending pod's binding and first statuses follow soon. Other pods rarely change.
-            (Some(spec), None) if spec.node_name.is_none() => {
-                RECENT.insert(&pod.metadata, Box::new(spec.clone()), now)
+            (Some(spec), None) => {
+                drop_unread_volumes(spec);
+                // A pending pod's binding and first statuses follow soon. Other pods rarely change.
+                if spec.node_name.is_none() && is_small(spec) {
+                    RECENT.insert(&pod.metadata, Box::new(spec.clone()), now);
+                }
             }
             _ => {}
         }
         Ok(pod)
     }
+}
+
+/// A volume takes kilobytes even if it is empty, and the pod may wait in the loop's channel.
+fn drop_unread_volumes(spec: &mut api::PodSpec) {
+    if let Some(volumes) = &mut spec.volumes {
+        volumes.retain(|volume| Volume::new(volume, "").is_some());
+        volumes.shrink_to_fit();
+    }
+}
+
+fn is_small(spec: &api::PodSpec) -> bool {
+    fn bytes<T>(items: Option<&Vec<T>>) -> usize {
+        items.map_or(0, |items| size_of_val(items.as_slice()))
+    }
+    let large_items = bytes(spec.volumes.as_ref())
+        + bytes(Some(&spec.containers))
+        + bytes(spec.init_containers.as_ref())
+        + bytes(spec.ephemeral_containers.as_ref());
+    let mut text = [0; RECENT_SPEC_BYTES_MAX / DECODED_BYTES_PER_BYTE];
+    let room = RECENT_SPEC_BYTES_MAX.saturating_sub(large_items) / DECODED_BYTES_PER_BYTE;
+    serde_json::to_writer(&mut text[..room], spec).is_ok()
 }
 
 /// What is read again of a known spec.
@@ -78,7 +106,11 @@ mod tests {
     use super::*;
 
     fn decode(generation: i64, spec: &Value) -> Value {
-        let pod = json!({"metadata": {"uid": "decoded-once", "generation": generation}, "spec": spec});
+        decode_as("decoded-once", generation, spec)
+    }
+
+    fn decode_as(uid: &str, generation: i64, spec: &Value) -> Value {
+        let pod = json!({"metadata": {"uid": uid, "generation": generation}, "spec": spec});
         let pod: Projected<SchedulingFields> = serde_json::from_str(&pod.to_string()).unwrap();
         json!(pod.0.spec)
     }
@@ -94,5 +126,25 @@ mod tests {
             decode(2, &json!({"containers": "unread", "nodeName": "one"})),
             spec
         );
+    }
+
+    #[test]
+    fn does_not_keep_a_large_spec() {
+        let small = json!({"containers": [{"name": "a"}]});
+        let claim = json!({"name": "", "persistentVolumeClaim": {"claimName": ""}});
+        for (field, items) in [
+            ("volumes", vec![claim; 60]),
+            ("tolerations", vec![json!({}); 2000]),
+        ] {
+            decode_as(field, 1, &json!({field: items}));
+            assert_eq!(decode_as(field, 1, &small), small);
+        }
+    }
+
+    #[test]
+    fn keeps_only_the_volumes_that_affect_scheduling() {
+        let claim = json!({"name": "b", "persistentVolumeClaim": {"claimName": "c"}});
+        let spec = json!({"volumes": [{"name": "a", "emptyDir": {}}, claim]});
+        assert_eq!(decode_as("with-volumes", 1, &spec)["volumes"], json!([claim]));
     }
 }

@@ -16,6 +16,7 @@ use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
 
+use super::owner_fields::SelectorFields;
 use super::pod_fields::SchedulingFields;
 use crate::cache::details::{Attachment, Detail};
 use crate::cache::devices::DeviceChange;
@@ -276,8 +277,8 @@ fn selectors<K>(
 ) where
     K: keelson_client::Object,
 {
-    objects::<K>(client, sender, move |key, object| {
-        ObjectChange::Selector(kind, key, object.map(selector))
+    objects::<Projected<SelectorFields<K>>>(client, sender, move |key, object| {
+        ObjectChange::Selector(kind, key, object.map(|object| selector(&object.0)))
     });
 }
 
