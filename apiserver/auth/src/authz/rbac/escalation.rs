@@ -5,7 +5,8 @@
 use keelson_machinery::{GroupResource, Status};
 use serde_json::{Value, json};
 
-use super::rule::{Rule, covers, go_strings};
+use super::held::{COMPARED_MIB_MAX, Held};
+use super::rule::{self, Rule, go_strings};
 use super::{CLUSTER_ROLES, GROUP, ROLES, Rbac, join_errors};
 use crate::authz::{Attributes, Authorizer, Decision};
 use crate::user::{MASTERS, UserInfo};
@@ -40,16 +41,13 @@ pub fn check(
 
 /// Finalizers and owner references may always be changed: deletion must not depend on rights.
 fn only_garbage_collection_changed(object: &Value, old: &Value) -> bool {
-    let strip = |value: &Value| {
-        let mut value = value.clone();
-        if let Some(metadata) = value["metadata"].as_object_mut() {
-            for field in ["finalizers", "ownerReferences", "managedFields"] {
-                metadata.remove(field);
-            }
-        }
-        value
-    };
-    strip(object) == strip(old)
+    fn others<'a>(value: &'a Value, left_out: &'a [&str]) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        let fields = value.as_object().into_iter().flatten();
+        fields.filter(|(name, _)| !left_out.contains(&name.as_str()))
+    }
+    let free = ["finalizers", "ownerReferences", "managedFields"];
+    others(&object["metadata"], &free).eq(others(&old["metadata"], &free))
+        && others(object, &["metadata"]).eq(others(old, &["metadata"]))
 }
 
 fn special(request: &Attributes, verb: &'static str, resource: &'static str, name: &str) -> Attributes {
@@ -153,26 +151,30 @@ fn check_binding(
 }
 
 fn confirm(rbac: &Rbac, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Result<(), String> {
-    let (held, errors) = rbac.rules_for(user, namespace);
+    let (roles, errors) = rbac.roles_for(user, namespace);
+    let mut held = Held::new(roles.iter().flat_map(|rules| rules.iter()));
+    let within_limit = |held: &Held| match held.has_passed_limit() {
+        true => Err(format!(
+            "more than {COMPARED_MIB_MAX} MiB of rules must be compared with the user's own, which is too much to check"
+        )),
+        false => Ok(()),
+    };
     // Rules held as they stand need not be taken apart, which can give very many.
-    let held_whole = |rule: &&Rule| held.iter().any(|own| own.covers(rule));
-    let wanted: Vec<Rule> = wanted.iter().filter(|rule| !held_whole(rule)).cloned().collect();
-    if wanted.iter().map(Rule::rights).fold(0, usize::saturating_add) > RIGHTS_MAX {
+    let wanted: Vec<&Rule> = wanted.iter().filter(|rule| !held.covers(rule)).collect();
+    within_limit(&held)?;
+    let total = |of: fn(&Rule) -> usize| wanted.iter().copied().map(of).fold(0, usize::saturating_add);
+    if total(Rule::rights) > RIGHTS_MAX {
         return Err(format!(
             "the rules expand to more than {RIGHTS_MAX} permissions, which is too many to check"
         ));
     }
-    if wanted
-        .iter()
-        .map(Rule::expanded_bytes)
-        .fold(0, usize::saturating_add)
-        > RIGHTS_MIB_MAX << 20
-    {
+    if total(Rule::expanded_bytes) > RIGHTS_MIB_MAX << 20 {
         return Err(format!(
             "the rules expand to more than {RIGHTS_MIB_MAX} MiB, which is too much to check"
         ));
     }
-    let missing = covers(&held, &wanted);
+    let missing = rule::missing(wanted, |part| held.covers(part));
+    within_limit(&held)?;
     if missing.is_empty() {
         return Ok(());
     }

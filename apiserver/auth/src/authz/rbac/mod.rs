@@ -4,10 +4,12 @@
 //! after a change. Rules only allow: any other request is `NoOpinion`, with dangling bindings as the reason.
 
 pub mod escalation;
+mod held;
 pub mod rule;
 pub mod snapshot;
 
 use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use keelson_machinery::{GroupResource, ObjectReader};
@@ -86,60 +88,66 @@ impl Rbac {
         Arc::new(Snapshot::compile(self.reader.as_ref()))
     }
 
-    /// Visits the user's cluster-wide grants, then those in the namespace, until `visit` returns a value.
+    /// Visits the user's cluster-wide grants, then those in the namespace, until `visit` returns a value. Without one, it
+    /// returns why some grants have no rules.
+    ///
+    /// A large role is visited once, however many bindings grant it.
     fn visit<T>(
         &self,
         user: &UserInfo,
         namespace: &str,
-        mut visit: impl FnMut(&Grant) -> Option<T>,
-    ) -> Option<T> {
+        mut visit: impl FnMut(&Grant, &Arc<[Rule]>) -> Option<T>,
+    ) -> Result<T, Vec<String>> {
+        let (mut errors, mut seen_errors, mut seen_roles) = (Vec::new(), HashSet::new(), HashSet::new());
+        let mut visit_new = |grant: &Grant| match &grant.rules {
+            Ok(rules) if grant.is_large && !seen_roles.insert(rules.as_ptr()) => None,
+            Ok(rules) => visit(grant, rules),
+            Err(error) => {
+                errors.extend(seen_errors.insert(error.clone()).then(|| error.clone()));
+                None
+            }
+        };
         let reader = self.reader.as_ref();
-        let found = self.cluster.get(reader, "").visit(user, "", &mut visit);
-        if found.is_some() || namespace.is_empty() {
-            return found;
+        // This snapshot outlives the other, so no role there has the address of one here.
+        let cluster = self.cluster.get(reader, "");
+        let mut found = cluster.visit(user, "", &mut visit_new);
+        if found.is_none() && !namespace.is_empty() {
+            found = self
+                .namespaces
+                .get(reader, namespace)
+                .visit(user, namespace, visit_new);
         }
-        self.namespaces
-            .get(reader, namespace)
-            .visit(user, namespace, visit)
+        found.ok_or(errors)
+    }
+
+    /// The rules of each role that the user holds in the namespace, and what could not be resolved.
+    fn roles_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Arc<[Rule]>>, Vec<String>) {
+        // A binding may name the user several times, for example also through a group.
+        let (mut roles, mut bindings) = (Vec::new(), HashSet::new());
+        let Err(errors) = self.visit(user, namespace, |grant, rules| {
+            roles.extend(bindings.insert(grant.binding.clone()).then(|| rules.clone()));
+            None::<Infallible>
+        });
+        (roles, errors)
     }
 
     /// Every rule the user holds in the namespace (empty: cluster-wide only), and what could not be resolved.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        let mut rules = Vec::new();
-        let mut errors = Vec::new();
-        // A binding may name the user several times, for example also through a group.
-        let mut bindings = HashSet::new();
-        self.visit(user, namespace, |grant| {
-            match &grant.rules {
-                Ok(own) if bindings.insert(grant.binding.clone()) => rules.extend(own.iter().cloned()),
-                Err(error) if !errors.contains(error) => errors.push(error.clone()),
-                _ => {}
-            }
-            None::<()>
-        });
-        (rules, errors)
+        let (roles, errors) = self.roles_for(user, namespace);
+        (roles.concat(), errors)
     }
 }
 
 impl Authorizer for Rbac {
     fn authorize(&self, request: &Attributes) -> (Decision, String) {
-        let mut errors: Vec<String> = Vec::new();
-        let allowed = self.visit(&request.user, &request.namespace, |grant| match &grant.rules {
-            Ok(rules) => rules
-                .iter()
-                .any(|rule| rule.allows(request))
-                .then(|| grant.to_string()),
-            Err(error) => {
-                if !errors.contains(error) {
-                    errors.push(error.clone());
-                }
-                None
-            }
+        let allowed = self.visit(&request.user, &request.namespace, |grant, rules| {
+            let allows = rules.iter().any(|rule| rule.allows(request));
+            allows.then(|| format!("RBAC: allowed by {grant}"))
         });
-        match (allowed, errors.as_slice()) {
-            (Some(by), _) => (Decision::Allow, format!("RBAC: allowed by {by}")),
-            (None, []) => (Decision::NoOpinion, String::new()),
-            (None, all) => (Decision::NoOpinion, format!("RBAC: {}", join_errors(all))),
+        match allowed {
+            Ok(reason) => (Decision::Allow, reason),
+            Err(errors) if errors.is_empty() => (Decision::NoOpinion, String::new()),
+            Err(errors) => (Decision::NoOpinion, format!("RBAC: {}", join_errors(&errors))),
         }
     }
 }
@@ -276,6 +284,61 @@ mod tests {
                 "{request:?}"
             );
         }
+    }
+
+    /// Ann has 100 bindings to one role, and each names her 100 times.
+    fn often_bound(rules: Option<Value>, name: &str) -> Rbac {
+        let bindings = (0..100).map(|number| {
+            let ann = json!({"kind": "User", "name": "ann"});
+            let mut binding = binding(Some("dev"), &number.to_string(), ("Role", name), Value::Null);
+            binding["subjects"] = vec![ann; 100].into();
+            (GROUP, "rolebindings", binding)
+        });
+        let role = rules.map(|rules| (GROUP, "roles", role("Role", Some("dev"), name, rules)));
+        Rbac::new(Arc::new(Objects::new(bindings.chain(role))))
+    }
+
+    fn named_rules(names: std::ops::Range<usize>) -> Value {
+        let rule = |name: usize| {
+            let names = [name.to_string()];
+            json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": names})
+        };
+        names.map(rule).collect()
+    }
+
+    #[test]
+    fn repeated_grants_do_not_multiply_a_large_role() {
+        let ann = UserInfo::new("ann", &[]);
+        for (rules, visits) in [(1, 100), (1_000, 1)] {
+            let rbac = often_bound(Some(named_rules(0..rules)), "a");
+            let mut count = 0;
+            _ = rbac.visit(&ann, "dev", |_, _| {
+                count += 1;
+                None::<()>
+            });
+            assert_eq!(count, visits);
+            assert_eq!(rbac.rules_for(&ann, "dev").0.len(), rules * visits);
+        }
+        let (_, errors) = often_bound(None, &"é".repeat(8_000)).rules_for(&ann, "dev");
+        assert!(matches!(&errors[..], [one] if one.len() < 1_000));
+    }
+
+    #[test]
+    fn escalation_check_names_its_limit_of_work() {
+        let rbac = often_bound(Some(named_rules(0..2_000)), "a");
+        let mut write = request("ann", &[], "create", "dev", "roles");
+        write.group = GROUP.into();
+        let check = |names| {
+            let wanted = role("Role", Some("dev"), "new", named_rules(names));
+            escalation::check(&rbac, &rbac, &write, &wanted, None)
+        };
+        assert_eq!(check(0..2_000), Ok(()));
+        let refusal = check(2_000..4_000).unwrap_err();
+        assert!(
+            refusal.message.contains("more than 256 MiB of rules"),
+            "{}",
+            refusal.code
+        );
     }
 
     #[test]

@@ -6,8 +6,11 @@ use serde_json::{Map, Value};
 
 use crate::authz::Attributes;
 
+/// Scanning a list this many times is cheaper than hashing it.
+const SCANS_MAX: usize = 8;
+
 /// `rbac/v1 PolicyRule`, read from its JSON.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rule {
     pub verbs: Vec<String>,
     pub groups: Vec<String>,
@@ -38,8 +41,8 @@ fn has_all(list: &[String], items: &[String]) -> bool {
 }
 
 fn includes(list: &[String], items: &[String]) -> bool {
-    if let [item] = items {
-        return has(list, item);
+    if items.len() <= SCANS_MAX {
+        return items.iter().all(|item| has(list, item));
     }
     let list: HashSet<&String> = list.iter().collect();
     items.iter().all(|item| list.contains(item))
@@ -153,16 +156,27 @@ impl Rule {
         on_objects.saturating_add(self.urls.len().saturating_mul(self.verbs.len()))
     }
 
-    /// The most bytes that the strings of `parts` have together.
-    pub(super) fn expanded_bytes(&self) -> usize {
-        let lists = [
+    fn lists(&self) -> [&Vec<String>; 5] {
+        [
             &self.verbs,
             &self.groups,
             &self.resources,
             &self.names,
             &self.urls,
-        ];
-        let longest = lists.map(|list| list.iter().map(String::len).max().unwrap_or(0));
+        ]
+    }
+
+    /// The bytes that the rule's strings take in memory.
+    pub(super) fn size(&self) -> usize {
+        let strings = self.lists().into_iter().flatten();
+        strings.map(|text| size_of::<String>() + text.len()).sum()
+    }
+
+    /// The most bytes that the strings of `parts` have together.
+    pub(super) fn expanded_bytes(&self) -> usize {
+        let longest = self
+            .lists()
+            .map(|list| list.iter().map(String::len).max().unwrap_or(0));
         self.rights().saturating_mul(longest.iter().sum())
     }
 
@@ -229,11 +243,20 @@ pub(crate) fn url_matches(pattern: &str, path: &str) -> bool {
 
 /// What of `wanted` the holder of `held` does not hold, joined where only verbs differ.
 pub fn covers(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    let missing = wanted
-        .iter()
-        .flat_map(Rule::parts)
-        .filter(|part| !held.iter().any(|own| own.covers(part)));
-    compact(missing)
+    missing(wanted, |part| held.iter().any(|own| own.covers(part)))
+}
+
+/// As [`covers`], where `is_held` decides about one verb on one resource.
+pub(super) fn missing<'a>(
+    wanted: impl IntoIterator<Item = &'a Rule>,
+    mut is_held: impl FnMut(&Rule) -> bool,
+) -> Vec<Rule> {
+    compact(
+        wanted
+            .into_iter()
+            .flat_map(Rule::parts)
+            .filter(|part| !is_held(part)),
+    )
 }
 
 /// Joins rules on the same resource (and name) into one with all their verbs.

@@ -11,6 +11,11 @@ use super::rule::Rule;
 use super::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES};
 use crate::user::{UserInfo, service_account_user};
 
+/// The rules of a larger role are not repeated for each binding. Those of `admin` are smaller.
+const SMALL_ROLE_BYTES_MAX: usize = 64 << 10;
+/// Each subject of a binding has a copy of the error that names a missing role.
+const SHOWN_NAME_BYTES_MAX: usize = 253;
+
 /// What one binding gives one subject.
 #[derive(Clone, Debug)]
 pub struct Grant {
@@ -20,6 +25,7 @@ pub struct Grant {
     subject: String,
     /// The role's rules, or why there are none.
     pub rules: Result<Arc<[Rule]>, String>,
+    pub(super) is_large: bool,
 }
 
 impl fmt::Display for Grant {
@@ -112,11 +118,14 @@ impl Snapshot {
 /// Compiles each referenced role once.
 struct Roles<'a> {
     reader: &'a dyn ObjectReader,
-    compiled: HashMap<(Option<String>, String), Arc<[Rule]>>,
+    compiled: HashMap<(Option<String>, String), Role>,
 }
 
+/// A role's rules, and whether they are large.
+type Role = (Arc<[Rule]>, bool);
+
 impl Roles<'_> {
-    fn find(&mut self, kind: &str, name: &str, namespace: &str) -> Result<Arc<[Rule]>, String> {
+    fn find(&mut self, kind: &str, name: &str, namespace: &str) -> Result<Role, String> {
         let (resource, namespace) = match kind {
             "Role" => (ROLES, Some(namespace)),
             "ClusterRole" => (CLUSTER_ROLES, None),
@@ -129,13 +138,15 @@ impl Roles<'_> {
         let role = self.reader.get(&resource, namespace, name);
         let role = role.ok_or_else(|| {
             format!(
-                "{}.rbac.authorization.k8s.io {name:?} not found",
-                kind.to_lowercase()
+                "{}.rbac.authorization.k8s.io {:?} not found",
+                kind.to_lowercase(),
+                &name[..name.floor_char_boundary(SHOWN_NAME_BYTES_MAX)]
             )
         })?;
         let rules: Arc<[Rule]> = Rule::list(&role["rules"]).into();
-        self.compiled.insert(key, rules.clone());
-        Ok(rules)
+        let is_large = rules.iter().map(Rule::size).sum::<usize>() > SMALL_ROLE_BYTES_MAX;
+        self.compiled.insert(key, (rules.clone(), is_large));
+        Ok((rules, is_large))
     }
 }
 
@@ -145,7 +156,9 @@ impl Scope {
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         let reference = &binding["roleRef"];
         let (kind, role) = (text(&reference["kind"]), text(&reference["name"]));
-        let rules = roles.find(&kind, &role, namespace);
+        let found = roles.find(&kind, &role, namespace);
+        let is_large = matches!(found, Ok((_, true)));
+        let rules = found.map(|(rules, _)| rules);
         let name = text(&binding["metadata"]["name"]);
         let described: Arc<str> = match namespace.is_empty() {
             true => format!("ClusterRoleBinding {name:?} of {kind} {role:?} to ").into(),
@@ -170,10 +183,18 @@ impl Scope {
                 }
                 _ => continue,
             };
-            map.entry(key).or_default().push(Grant {
+            let grants = map.entry(key).or_default();
+            if grants
+                .last()
+                .is_some_and(|last| Arc::ptr_eq(&last.binding, &described))
+            {
+                continue;
+            }
+            grants.push(Grant {
                 binding: described.clone(),
                 subject: format!("{kind} {shown:?}"),
                 rules: rules.clone(),
+                is_large,
             });
         }
     }
