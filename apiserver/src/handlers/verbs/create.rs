@@ -5,6 +5,7 @@ use keelson_admission::Operation;
 use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
+use super::attempts::Attempts;
 use super::{Target, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::authorization::may_create;
@@ -95,10 +96,9 @@ pub async fn store_new(
         meta::name(&value).clone_into(&mut target.name);
         return attempt_once(api, context, &target, value, dry_run).await;
     }
-    // Retries are rare, and text is cheaper to keep than a copy.
-    let text = serde_json::to_vec(&value).map_err(|error| Status::internal(error.to_string()))?;
-    let (mut object, mut attempt) = (value, 0);
+    let (mut attempts, mut attempt) = (Attempts::new(value)?, 0);
     loop {
+        let mut object = attempts.object()?;
         let name = rules::generate_name(meta::generate_name(&object), &mut rand::rng());
         meta::set_str(&mut object, "name", &name);
         target.name = name;
@@ -112,7 +112,6 @@ pub async fn store_new(
             }
             other => return other,
         }
-        object = serde_json::from_slice(&text).map_err(|error| Status::internal(error.to_string()))?;
     }
 }
 
@@ -184,7 +183,7 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
     let served = &target.served;
     let mut errors = served.validate(object, None);
     if !api.options.allow_privileged {
-        privileged::refuse(&mut errors, object, &served.hub.def);
+        privileged::refuse(&mut errors, object, &Value::Null, &served.hub.def);
     }
     // Most kinds have a lower limit, and report it themselves.
     if errors.is_empty() && meta::name(object).len() > NAME_BYTES_MAX {

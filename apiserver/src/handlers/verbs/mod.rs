@@ -2,6 +2,7 @@
 
 pub mod admit;
 mod applied_nulls;
+mod attempts;
 pub mod continue_token;
 pub mod create;
 pub mod decode;

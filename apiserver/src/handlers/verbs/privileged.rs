@@ -6,10 +6,10 @@ use keelson_schema::types::{FieldDef, Shape, TypeDef};
 /// The security context of a container; a pod's own has nothing to refuse.
 const CONTEXT: &str = "io.k8s.api.core.v1.SecurityContext";
 
-/// Refuses every privileged container within the object.
-pub fn refuse(errors: &mut FieldErrors, object: &Value, definition: &TypeDef) {
+/// Refuses every privileged container within the object, except those that the `stored` object has unchanged at the same place.
+pub fn refuse(errors: &mut FieldErrors, object: &Value, stored: &Value, definition: &TypeDef) {
     if mentions_privileged(object) {
-        walk(errors, &Cursor::root(object), definition);
+        walk(errors, &Cursor::root(object), stored, definition);
     }
 }
 
@@ -25,7 +25,7 @@ fn mentions_privileged(value: &Value) -> bool {
     }
 }
 
-fn walk(errors: &mut FieldErrors, at: &Cursor, definition: &TypeDef) {
+fn walk(errors: &mut FieldErrors, at: &Cursor, stored: &Value, definition: &TypeDef) {
     if definition.name == CONTEXT {
         let privileged = at.child("privileged");
         if privileged.bool() == Some(true) {
@@ -35,12 +35,16 @@ fn walk(errors: &mut FieldErrors, at: &Cursor, definition: &TypeDef) {
     }
     let is_set = |field: &&FieldDef| field.shape.object().is_some() && !at.value()[&*field.name].is_null();
     for field in definition.fields.iter().filter(is_set) {
-        let value = at.child(&field.name);
+        let (value, stored) = (at.child(&field.name), &stored[&*field.name]);
         match &field.shape {
-            Shape::Object(inner) => walk(errors, &value, inner),
+            Shape::Object(inner) => walk(errors, &value, stored, inner),
             Shape::List(item) => {
                 if let Shape::Object(inner) = &**item {
-                    value.items().for_each(|item| walk(errors, &item, inner));
+                    // Containers are items of lists. One with another image or command is a new privileged program.
+                    let items = value.items().enumerate();
+                    for (index, item) in items.filter(|(index, item)| *item.value() != stored[index]) {
+                        walk(errors, &item, &stored[index], inner);
+                    }
                 }
             }
             _ => {}
@@ -73,11 +77,34 @@ mod tests {
             ),
         ] {
             let mut errors = FieldErrors::default();
-            refuse(&mut errors, &object, types::of(group, "v1", kind).unwrap());
+            refuse(
+                &mut errors,
+                &object,
+                &Value::Null,
+                types::of(group, "v1", kind).unwrap(),
+            );
             let fields: Vec<&str> = errors.0.iter().map(|error| &*error.field).collect();
             let wanted = ["initContainers[1]", "containers[0]"]
                 .map(|container| format!("{at}.{container}.securityContext.privileged"));
             assert_eq!(fields, wanted, "{kind}");
+        }
+    }
+
+    #[test]
+    fn only_an_unchanged_stored_container_may_stay() {
+        let pod = |image: &str, label: &str| {
+            let container = json!({"name": "c", "image": image, "securityContext": {"privileged": true}});
+            json!({"metadata": {"labels": {"a": label}}, "spec": {"containers": [container]}})
+        };
+        for (new, count) in [(pod("old", "new"), 0), (pod("new", "old"), 1)] {
+            let mut errors = FieldErrors::default();
+            refuse(
+                &mut errors,
+                &new,
+                &pod("old", "old"),
+                types::of("", "v1", "Pod").unwrap(),
+            );
+            assert_eq!(errors.0.len(), count, "{new}");
         }
     }
 }

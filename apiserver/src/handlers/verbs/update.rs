@@ -5,6 +5,7 @@ use keelson_admission::Operation;
 use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
+use super::attempts::Attempts;
 use super::unchanged_spec::Stop;
 use super::{Target, create, decode, held_back, owners, privileged, rules};
 use crate::handlers::Api;
@@ -20,13 +21,15 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     rules::check_identity(&mut value, target)?;
     rules::normalize(context, target, &mut value);
     let dry_run = context.dry_run()?;
+    let uid = meta::uid(&value).to_owned();
+    let mut attempts = Attempts::new(value)?;
     let mut transaction = Transaction::begin(api, &served.hub, target.key());
     loop {
         let decided = match transaction.current() {
             None if served.kind.create_on_update() && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
-                    check_uid(api, target, &value, "")?;
-                    match Box::pin(create::from_defaulted(api, context, target, value.clone())).await {
+                    check_uid(api, target, &uid, "")?;
+                    match Box::pin(create::from_defaulted(api, context, target, attempts.object()?)).await {
                         // Another request created it first: update that object.
                         Err(status) if status.reason == "AlreadyExists" => {
                             transaction = Transaction::begin(api, &served.hub, target.key());
@@ -44,8 +47,8 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                     dry_run,
                     admitted: false,
                 };
-                match check_uid(api, target, &value, meta::uid(&current.value)) {
-                    Ok(()) => change.decide(api, context, current, value.clone()).await,
+                match check_uid(api, target, &uid, meta::uid(&current.value)) {
+                    Ok(()) => change.decide(api, context, current, attempts.object()?).await,
                     Err(status) => Err(status),
                 }
             }
@@ -66,8 +69,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
 }
 
 /// A UID in the body of a PUT is a precondition. `stored` is empty for an absent object.
-fn check_uid(api: &Api, target: &Target, value: &Value, stored: &str) -> Result<(), Status> {
-    let uid = meta::uid(value);
+fn check_uid(api: &Api, target: &Target, uid: &str, stored: &str) -> Result<(), Status> {
     if uid.is_empty() || uid == stored {
         return Ok(());
     }
@@ -242,7 +244,7 @@ impl Change<'_> {
         }
         let changes_containers = matches!(&*self.target.subresource, "" | "ephemeralcontainers");
         if !api.options.allow_privileged && changes_containers {
-            privileged::refuse(&mut errors, new, &served.hub.def);
+            privileged::refuse(&mut errors, new, old, &served.hub.def);
         }
         if !errors.is_empty() {
             let write = Write::new(self.target, Operation::Update, Some(old), self.dry_run);
