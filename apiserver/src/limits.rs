@@ -140,6 +140,9 @@ pub const GZIP_BYTES_MIN: usize = 128 * 1024;
 pub const WEBHOOKS_AT_ONCE: usize = 64;
 /// Bytes of a webhook's answer: a patch may hold a whole object, in base64.
 pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 2 * REQUEST_BODY_BYTES_MAX;
+/// Bytes of the head of a response to the server's own request, as in Go. A larger head is a failed call, which a failure policy may
+/// ignore, so no header that repeats a client's object may reach this.
+pub(crate) const RESPONSE_HEAD_BYTES_MAX: u32 = 10 << 20;
 
 /// How often a webhook that answers with `Retry-After` is asked again, within its timeout.
 pub(crate) const WEBHOOK_RETRIES_MAX: usize = 10;

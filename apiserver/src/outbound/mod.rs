@@ -21,9 +21,9 @@ use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
+use keelson_base::listener::HEADERS_MAX;
 
-use crate::limits::{WEBHOOK_IDLE_CONNECTIONS, WEBHOOK_IDLE_TIME};
+use crate::limits::{RESPONSE_HEAD_BYTES_MAX, WEBHOOK_IDLE_CONNECTIONS, WEBHOOK_IDLE_TIME};
 use dial::Dial;
 use proxy::ExternalDial;
 
@@ -68,7 +68,8 @@ impl Client {
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
             .http1_max_headers(HEADERS_MAX)
-            .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
+            .http1_max_buf_size(RESPONSE_HEAD_BYTES_MAX as usize)
+            .http2_max_header_list_size(RESPONSE_HEAD_BYTES_MAX)
             .pool_max_idle_per_host(WEBHOOK_IDLE_CONNECTIONS)
             .pool_idle_timeout(WEBHOOK_IDLE_TIME)
             .http2_keep_alive_interval(PING_INTERVAL)
@@ -170,5 +171,32 @@ fn reason(error: &dyn std::error::Error) -> String {
     match known.iter().find(|(ours, _)| text.contains(ours)) {
         Some((_, theirs)) => format!("tls: failed to verify certificate: x509: {theirs}"),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::limits::REQUEST_BODY_BYTES_MAX;
+
+    #[tokio::test]
+    async fn response_head_may_repeat_a_whole_object() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let request = Request::get(format!("http://{}", listener.local_addr().unwrap()));
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            _ = stream.read(&mut [0; 1024]).await;
+            let object = "a".repeat(REQUEST_BODY_BYTES_MAX);
+            _ = stream
+                .write_all(format!("HTTP/1.1 200 OK\r\nobject: {object}\r\n\r\nok").as_bytes())
+                .await;
+        };
+        let key = rcgen::generate_simple_self_signed(Vec::new()).unwrap();
+        let tls = trust::config(key.cert.pem().as_bytes()).unwrap();
+        let client = Client::new(HttpsConnector::from((Dial { services: None }, tls)));
+        let fetch = client.fetch(request.body(Bytes::new()).unwrap(), Duration::from_secs(600), 2);
+        assert_eq!(tokio::join!(fetch, serve).0.unwrap().body(), "ok");
     }
 }
