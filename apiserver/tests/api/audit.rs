@@ -257,3 +257,31 @@ async fn logs_lists_in_every_encoding_up_to_a_limit() {
         });
     assert_eq!(Vec::from_iter(logged), expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_a_body_with_too_many_objects() {
+    let (store, directory) = (Store::start().await, tempfile::tempdir().unwrap());
+    let [policy, log] = ["policy", "log"].map(|name| directory.path().join(name));
+    let rules = "[{level: Request, verbs: [patch, delete], resources: [{resources: [configmaps]}]}]";
+    let head = "apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived]";
+    std::fs::write(&policy, format!("{{{head}, rules: {rules}}}")).unwrap();
+    let flags = [
+        format!("--audit-policy-file={}", policy.display()),
+        format!("--audit-log-path={}", log.display()),
+    ];
+    let server = Server::start_with(&store, "127.0.0.1", &flags).await;
+    let client = server.client().await;
+    let (path, body) = (format!("{MAPS}/a"), json!({"padding": vec![json!({}); 100_000]}));
+    for (method, media_type) in [
+        (Method::PATCH, "application/merge-patch+json"),
+        (Method::DELETE, "application/json"),
+    ] {
+        let headers = [("content-type", media_type)];
+        let refusal = client.send(method, &path, &headers, body.to_string()).await;
+        assert_eq!(refusal.status(), StatusCode::PAYLOAD_TOO_LARGE);
+    }
+    server.stop().await;
+    let text = std::fs::read_to_string(&log).unwrap();
+    let has_body = |line| serde_json::from_str::<Value>(line).unwrap()["requestObject"] == body;
+    assert_eq!(Vec::from_iter(text.lines().map(has_body)), [true, true]);
+}

@@ -7,10 +7,12 @@
 pub(crate) mod bytes;
 mod invalid;
 mod prune;
+pub(crate) mod size;
 mod syntax;
 mod text;
 mod walk;
 
+pub use size::check_object_count;
 pub(crate) use text::lossy_utf8;
 pub use walk::prune;
 pub(crate) use walk::{fill, go_kind, is_empty, zero};
@@ -64,7 +66,7 @@ impl Encoding {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BodyError {
-    /// A value does not fit its field. The stored object may excuse it.
+    /// A value does not fit its field, or there are too many objects. The stored object may excuse it.
     #[error(transparent)]
     Misfit(Status),
     /// The body cannot be parsed, or has unknown or duplicate fields.
@@ -143,6 +145,7 @@ fn from_json(
         let (value, duplicates) = text::parse(bytes).map_err(syntax)?;
         return fitted(value, duplicates, def, strictness, allowed);
     }
+    check_size(size::in_json(bytes), def, &allowed)?;
     let (mut value, mut strict) = text::parse_struct(bytes, &[]).map_err(syntax)?;
     if !value.is_object() {
         let found = walk::go_kind(&value);
@@ -175,6 +178,7 @@ fn from_yaml(
 ) -> Result<Decoded, BodyError> {
     let (parsed, mut duplicates) =
         crate::yaml::to_value_noting_duplicates(bytes).map_err(|why| unreadable(bytes, def, &why))?;
+    check_size(size::in_value(&parsed), def, &allowed)?;
     if !duplicates.is_empty() {
         duplicates = crate::yaml::repeated_keys(bytes);
         if strictness == Strictness::Strict {
@@ -194,6 +198,7 @@ fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<De
     let def = types::of_kind(&kind)
         .filter(|named| named.has_kind)
         .unwrap_or(def);
+    check_size(size::in_message(raw, def), def, &allowed)?;
     let refuse = |why: &str| unhandled(&Value::Null, def, why);
     let value = protobuf::decode_typed(raw, &kind, def).map_err(|error| refuse(&error.to_string()))?;
     // The messages and the JSON within them each have a limit, but only their sum says whether the result can be parsed.
@@ -201,6 +206,14 @@ fn from_protobuf(bytes: &[u8], def: &TypeDef, allowed: Allowed<'_>) -> Result<De
         return Err(refuse("exceeded max depth").into());
     }
     fitted(value, Vec::new(), def, Strictness::Ignore, allowed)
+}
+
+fn check_size(count: usize, def: &TypeDef, allowed: &Allowed<'_>) -> Result<(), BodyError> {
+    let stored = match allowed {
+        Allowed::Stored(stored, _) => Some(*stored),
+        _ => None,
+    };
+    size::check(count, def, stored).map_err(|error| BodyError::Misfit(error.into()))
 }
 
 /// Whether objects and lists are nested more than `limit` levels deep. It descends no further than that.
@@ -269,8 +282,9 @@ pub fn fit_noting_unknown(value: &mut Value, def: &TypeDef) -> Result<Vec<String
 /// As [`fit_noting_unknown`] for a new version, which may keep the invalid values of the `stored` one.
 ///
 /// # Errors
-/// The first value of a wrong type.
+/// The first value of a wrong type, or too many objects.
 pub fn fit_update(value: &mut Value, stored: Option<&Value>, def: &TypeDef) -> Result<Vec<String>, FitError> {
+    size::check(size::in_value(value), def, stored).map_err(|error| FitError(error.to_string()))?;
     let mut strict = Vec::new();
     walk::fit(value, def, stored.into(), &mut strict).map_err(FitError)?;
     Ok(strict.iter().map(|path| unknown_field(path)).collect())

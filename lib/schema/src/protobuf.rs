@@ -4,11 +4,13 @@
 //! `meta.v1.WatchEvent` whose object is framed. Bytes are upstream's to the last: scalars that are no pointer are
 //! always written, maps by key, fields by number.
 
+mod count;
 mod message;
 mod reader;
 mod sparse;
 mod wire;
 
+pub(crate) use count::count_objects;
 pub use sparse::{LEFT_OUT, Sparse, encode_sparse, metadata_len};
 
 use keelson_machinery::gvk::{GroupVersion, GroupVersionKind};

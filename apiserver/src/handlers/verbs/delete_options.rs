@@ -38,6 +38,7 @@ impl DeleteOptions {
     pub async fn read(context: &mut Context) -> Result<Self, Status> {
         let encoding = body_encoding(&context.parts.headers);
         let body = read_body(context).await?;
+        decode::check_object_count(&body)?;
         let mut value = if body.is_empty() {
             from_query(context)?
         } else {

@@ -137,6 +137,10 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
     let form = Form::of(context.header("content-type"), target.served.def.custom.is_some())?;
     let strictness = strictness(context)?;
     let text: Bytes = read_body(context).await?;
+    // An apply may repeat a larger stored object.
+    if form != Form::Apply && target.served.def.custom.is_none() {
+        schema_decode::check_object_count(&text)?;
+    }
     let (mut body, mut duplicates) = match form {
         Form::Apply => yaml::to_value_noting_duplicates(&text)
             .map_err(|error| Status::bad_request(format!("error decoding YAML: {error}")))?,

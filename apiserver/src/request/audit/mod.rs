@@ -311,6 +311,11 @@ impl Record {
         if body.is_empty() || !(is_logged || matches!(&*self.about.verb, "create" | "update")) {
             return;
         }
+        // Decoding gives each of these objects all its fields. Only an update of a stored object as large can succeed.
+        if protobuf::is_framed(body) && keelson_schema::decode::check_object_count(body).is_err() {
+            self.about.annotations.insert(TRUNCATED.into(), "true".to_owned());
+            return;
+        }
         let Some(object) = self.object(body) else { return };
         if let Some(reference) = &mut self.about.object {
             reference.complete(&object);
