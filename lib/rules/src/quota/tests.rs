@@ -43,6 +43,20 @@ fn claim_is_in_scope_of_its_desired_current_and_target_class() {
 }
 
 #[test]
+fn claim_is_charged_in_whole_bytes() {
+    for (size, charged) in [("1.1Gi", "1181116007"), ("1500m", "2"), ("3Gi", "3Gi")] {
+        let claim = json!({"spec": {"storageClassName": "a", "resources": {"requests": {"storage": size}}}});
+        let used = usage(&CLAIMS, &claim);
+        for name in [
+            "requests.storage",
+            "a.storageclass.storage.k8s.io/requests.storage",
+        ] {
+            assert_eq!(used[name].to_string(), charged);
+        }
+    }
+}
+
+#[test]
 fn pod_stuck_past_its_grace_period_is_not_charged() {
     let pod =
         json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30}});

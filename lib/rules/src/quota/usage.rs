@@ -133,7 +133,8 @@ fn claim(usage: &mut ResourceList, claim: &Value) {
     let storage = sizes
         .into_iter()
         .filter_map(|list| list_from_json(list).remove("storage"))
-        .max();
+        .max()
+        .map(whole_bytes);
     if !class.is_empty() {
         usage.insert(
             format!("{class}{CLASS_SUFFIX}persistentvolumeclaims"),
@@ -146,6 +147,12 @@ fn claim(usage: &mut ResourceList, claim: &Value) {
             usage.insert(format!("{class}{CLASS_SUFFIX}requests.storage"), storage);
         }
     }
+}
+
+/// A size rounded up. A quota's status refuses a fraction for the storage of a class.
+fn whole_bytes(size: Quantity) -> Quantity {
+    // Of two equal sizes this is the second, which has the claim's format.
+    Quantity::from_i64(size.value()).max(size)
 }
 
 /// Whether objects of this resource can use what the quota names.
