@@ -1,7 +1,8 @@
 //! Validation ratcheting: an update may keep a value that today's rules forbid.
 //!
 //! All rules run on the update. An error is then excused if the stored object has the same error at the same path, and
-//! the update does not change the value that it is about. A valid update costs nothing extra.
+//! the update does not change the value that it is about. A string may move within its list. A valid update costs nothing
+//! extra.
 //!
 //! A rule must therefore not stop at an error and skip the checks of other fields: the error may be excused.
 
@@ -43,12 +44,12 @@ pub fn introduced(
     // Each stored error excuses one: several items can have the same error at their list's path.
     let mut excuses: HashMap<String, usize> = HashMap::new();
     for error in stored_errors().0 {
-        *excuses.entry(error.to_string()).or_default() += 1;
+        *excuses.entry(identity(&error)).or_default() += 1;
     }
     let mut kept = kept.into_iter();
     errors
         .0
-        .retain(|error| match (kept.next(), excuses.get_mut(&error.to_string())) {
+        .retain(|error| match (kept.next(), excuses.get_mut(&identity(error))) {
             (Some(true), Some(count @ 1..)) => {
                 *count -= 1;
                 false
@@ -56,6 +57,20 @@ pub fn introduced(
             _ => true,
         });
     errors
+}
+
+/// An error's text, without the position in a list of the string that it shows.
+fn identity(error: &FieldError) -> String {
+    let item = error
+        .field
+        .strip_suffix(']')
+        .and_then(|rest| rest.rsplit_once('['));
+    match (item, &error.value) {
+        (Some((list, index)), Some(Value::String(_))) if index.parse::<usize>().is_ok() => {
+            format!("{list}[]: {}", error.body())
+        }
+        _ => error.to_string(),
+    }
 }
 
 /// The errors of an update that the stored object does not have too.
@@ -92,6 +107,10 @@ impl Update<'_> {
                     return true;
                 }
                 // Some of upstream's paths name no field. The value is then somewhere below this one.
+                break;
+            }
+            // A string in a list is known by its text, as the comparison of the lists below finds it.
+            if new.is_array() && now.is_string() && now != before && error.value.as_ref() == Some(now) {
                 break;
             }
             let is_another_item = new.is_array() && now["name"] != before["name"];

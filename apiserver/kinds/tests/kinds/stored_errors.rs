@@ -111,6 +111,16 @@ fn finalizer_is_removed_from_before_an_invalid_one() {
 }
 
 #[test]
+fn invalid_string_may_move_within_its_list() {
+    let (list, legacy) = ("/spec/externalIPs", "192.0.2.07");
+    let stored = Stored::new("services", list, json!(["192.0.2.1", legacy]));
+    stored.accepts(list, json!([legacy]));
+    stored.accepts(list, json!(["192.0.2.1", "192.0.2.2", legacy]));
+    stored.refuses(list, json!([legacy, legacy]), legacy);
+    stored.refuses(list, json!(["192.0.2.08"]), "192.0.2.08");
+}
+
+#[test]
 fn changed_invalid_value_is_refused() {
     let zone = Stored::new("cronjobs", "/spec/timeZone", json!("Not/There"));
     zone.accepts("/spec/suspend", json!(true));
