@@ -101,7 +101,7 @@ pub trait Kind: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Those warnings that a create gets even if it is refused.
+    /// Warnings that a create gets even if it is refused, about the object before [`Kind::prepare_create`].
     fn warnings_if_invalid(&self, _new: &Value) -> Vec<String> {
         Vec::new()
     }

@@ -34,6 +34,7 @@ mod flowcontrol;
 mod kind;
 mod networking;
 mod node;
+mod obsolete;
 mod pod;
 mod policy;
 mod quantities;

@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use super::template;
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, pod, rolling, set};
+use crate::{cells, check, equal, obsolete, pod, rolling, set};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -69,6 +69,7 @@ impl Kind for Deployment {
         template::selector(&mut e, &spec.child("selector"), "deployment");
         template::template(&mut e, &spec, "ReplicaSet");
         rollout(&mut e, &spec);
+        obsolete::deployment(&mut e, new);
         if let Some(old) = old {
             template::immutable_selector(&mut e, &spec, &Cursor::root(old).child("spec"));
         }

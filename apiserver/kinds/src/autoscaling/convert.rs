@@ -16,6 +16,7 @@ const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 /// The v1 form of a v2 object.
 pub fn to_v1(v2: &Value) -> Value {
     let mut v1 = v2.clone();
+    drop_annotations(&mut v1);
     set::put(&mut v1, "apiVersion", "autoscaling/v1");
     let spec = set::object(&mut v1, "spec");
     let metrics = set::remove(spec, "metrics").unwrap_or(Value::Null);
@@ -144,7 +145,8 @@ fn annotate(obj: &mut Value, key: &str, value: &Value) {
     meta::set_annotation(obj, key, &text);
 }
 
-fn drop_annotations(obj: &mut Value) {
+/// Removes the annotations that stand for fields of v2.
+pub(super) fn drop_annotations(obj: &mut Value) {
     let metadata = set::object(obj, "metadata");
     let Some(annotations) = set::some(metadata, "annotations") else {
         return;

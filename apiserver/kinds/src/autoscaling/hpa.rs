@@ -47,6 +47,7 @@ impl Kind for HorizontalPodAutoscaler {
     resource!("autoscaling", "v2", "horizontalpodautoscalers");
 
     fn set_defaults(&self, obj: &mut Value) {
+        convert::drop_annotations(obj);
         let spec = set::object(obj, "spec");
         set::absent(spec, "minReplicas", 1);
         if set::is_zero(&spec["metrics"]) {

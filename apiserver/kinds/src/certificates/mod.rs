@@ -24,6 +24,7 @@ const EXPIRATION_S_MIN: i64 = 600;
 /// Who signed requests of the first versions, whatever they were for.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const SIGNER_BYTES_MAX: usize = 571;
+const SIGNER_DOMAIN_BYTES_MAX: usize = 253;
 
 const USAGES: &[&str] = &[
     "any",
@@ -201,6 +202,9 @@ pub fn signer_name(e: &mut FieldErrors, c: &Cursor) {
         );
         return;
     };
+    if domain.len() > SIGNER_DOMAIN_BYTES_MAX {
+        e.too_long(c.path(), SIGNER_DOMAIN_BYTES_MAX);
+    }
     for (text, rule) in [
         (*domain, names::is_dns1123_label as check::NameRule),
         (*path, names::is_dns1123_subdomain),

@@ -22,7 +22,7 @@ const COLUMNS: &[Column] = &[
     cells::text("NodeName", "The node that the pod runs on."),
     cells::text("SignerName", "The requested signer."),
     cells::text("State", "Pending, Issued, Denied or Failed."),
-    cells::wide(
+    cells::text(
         "UnverifiedUserAnnotations",
         "What the pod's author passes to the signer.",
     ),

@@ -9,7 +9,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::{resources, tolerations};
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, quantities, set, warnings};
+use crate::{cells, check, equal, obsolete, quantities, set, warnings};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE: &str = "kubernetes.io/role";
@@ -61,7 +61,12 @@ impl Kind for Node {
             swap_capacity(&mut e, new);
         }
         let node = Cursor::root(new);
-        taints(&mut e, &node.child("spec").child("taints"));
+        obsolete::node(&mut e, new, taints);
+        // Upstream reports taints under `metadata.taints`.
+        taints(
+            &mut e,
+            &Cursor::at(&new["spec"]["taints"], Path::new("metadata").child("taints")),
+        );
         status(&mut e, &node);
         pod_cidrs(&mut e, &node.child("spec").child("podCIDRs"));
         if let Some(old) = old {
@@ -185,9 +190,7 @@ fn address(node: &Value, kind: &str) -> String {
         .to_owned()
 }
 
-/// Upstream reports taints under `metadata.taints`.
 fn taints(e: &mut FieldErrors, list: &Cursor) {
-    let list = Cursor::at(list.value(), Path::new("metadata").child("taints"));
     let mut seen = HashSet::new();
     for taint in list.items() {
         check::label_name(e, &taint.child("key"));

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::volume;
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::{defaults, drivers};
-use crate::{cells, check, quantities, set, strategy, warnings};
+use crate::{cells, check, obsolete, quantities, set, strategy, warnings};
 
 /// When the phase began.
 const SINCE: &str = "lastPhaseTransitionTime";
@@ -18,7 +18,7 @@ pub const CLASS_ANNOTATION: (&str, &str) = (
     "deprecated since v1.8; use \"storageClassName\" attribute instead",
 );
 const MOUNT_ANNOTATION: (&str, &str) = (
-    "volume.beta.kubernetes.io/mount-options",
+    obsolete::MOUNT_OPTIONS,
     "deprecated since v1.31; use \"mountOptions\" attribute instead",
 );
 
@@ -88,6 +88,7 @@ impl Kind for PersistentVolume {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
         volume::spec(&mut e, &spec);
+        obsolete::persistent_volume(&mut e, new);
         let iscsi = spec.child("iscsi");
         let portal = Cursor::at(&iscsi.value()["targetPortal"], iscsi.path().child("targetportal"));
         drivers::iscsi_interface(&mut e, &iscsi, meta::name(new), &portal);

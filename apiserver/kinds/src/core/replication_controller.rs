@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::apps::replicas;
 use crate::kind::{Column, Kind, Name, Subresource, resource};
-use crate::{cells, check, pod, set, strategy};
+use crate::{cells, check, obsolete, pod, set, strategy};
 
 pub struct ReplicationController;
 
@@ -44,6 +44,9 @@ impl Kind for ReplicationController {
         check::required(&mut e, &spec.child("selector"));
         check::non_negative(&mut e, &spec.child("replicas"));
         template(&mut e, &spec);
+        if let Some(old) = old {
+            obsolete::replication_controller(&mut e, &spec, old);
+        }
         e
     }
 

@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use super::mandatory;
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, set};
+use crate::{cells, check, obsolete, set};
 
 const QUEUES_MAX: i64 = 10_000_000;
 const HASH_BITS: f64 = 60.0;
@@ -77,6 +77,7 @@ impl Kind for PriorityLevelConfiguration {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
+        obsolete::priority_level(&mut e, new);
         let level = Cursor::root(new);
         let spec = level.child("spec");
         let name = level.child("metadata").child("name").str();

@@ -39,11 +39,7 @@ impl Kind for RuntimeClass {
         let scheduling = class.child("scheduling");
         check::labels(&mut e, &scheduling.child("nodeSelector"));
         let list = scheduling.child("tolerations");
-        // Upstream's path repeats the name.
-        tolerations::list(
-            &mut e,
-            &Cursor::at(list.value(), list.path().child("tolerations")),
-        );
+        tolerations::list(&mut e, &list);
         let stored = old.is_some_and(|old| old["scheduling"]["tolerations"] == *list.value());
         let mut seen = std::collections::HashSet::new();
         for toleration in list.items().filter(|_| !stored) {

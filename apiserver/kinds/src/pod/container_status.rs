@@ -9,6 +9,7 @@ use crate::{cells, check};
 const ID_MAX: i64 = i32::MAX as i64;
 /// Runtimes report any user Linux knows, also those a spec may not ask for.
 const UID_MAX: i64 = u32::MAX as i64;
+const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The containers of a pod's spec by name.
 type Containers<'a> = HashMap<&'a str, &'a Value>;
@@ -166,6 +167,12 @@ fn belongs(e: &mut FieldErrors, resource: &Cursor, container: &Value, claims: &C
 fn health(e: &mut FieldErrors, list: &Cursor) {
     for resource in list.items() {
         check::supported(e, &resource.child("health"), &["Healthy", "Unhealthy", "Unknown"]);
+        let message = resource.child("message");
+        if message.value() == "" {
+            e.required(message.path(), "must be non-empty if specified");
+        } else if message.str().len() > HEALTH_MESSAGE_BYTES_MAX {
+            e.too_long(message.path(), HEALTH_MESSAGE_BYTES_MAX);
+        }
     }
     check::unique(e, list, "resourceID");
 }

@@ -222,14 +222,11 @@ fn restart_rules(e: &mut FieldErrors, c: &Cursor) {
         );
     }
     if rules.len() > RULES_MAX {
-        e.too_long(rules.path(), RULES_MAX);
+        e.too_many(rules.path(), rules.len(), RULES_MAX);
     }
     for rule in rules.items() {
         let (action, codes) = (rule.child("action"), rule.child("exitCodes"));
-        if !["Restart", "RestartAllContainers"].contains(&action.str()) {
-            // Upstream lists only the older of the two.
-            e.not_supported(action.path(), action.str(), &["Restart"]);
-        }
+        check::supported(e, &action, &["Restart", "RestartAllContainers"]);
         if codes.is_absent() {
             e.required(codes.path(), "must be specified");
             continue;
@@ -237,7 +234,7 @@ fn restart_rules(e: &mut FieldErrors, c: &Cursor) {
         check::supported(e, &codes.child("operator"), &["In", "NotIn"]);
         let values = codes.child("values");
         if values.len() > CODES_MAX {
-            e.too_long(values.path(), CODES_MAX);
+            e.too_many(values.path(), values.len(), CODES_MAX);
         }
     }
 }

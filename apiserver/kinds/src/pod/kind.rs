@@ -109,7 +109,10 @@ impl Kind for Pod {
     }
 
     fn warnings_if_invalid(&self, new: &Value) -> Vec<String> {
-        warnings::app_armor(&Cursor::root(new), true)
+        match new["spec"]["os"]["name"] == "windows" {
+            true => Vec::new(),
+            false => warnings::app_armor(&Cursor::root(new)),
+        }
     }
 
     fn canonicalize(&self, pod: &mut Value) {

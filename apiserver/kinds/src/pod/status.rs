@@ -157,11 +157,7 @@ fn claim_statuses(e: &mut FieldErrors, status: &Cursor, spec: &Value) {
         }
         let made = claim.child("resourceClaimName");
         if !made.is_absent() {
-            check::named(
-                e,
-                &Cursor::at(made.value(), name.path().clone()),
-                names::is_dns1123_subdomain,
-            );
+            check::named(e, &made, names::is_dns1123_subdomain);
         }
     }
 }

@@ -71,7 +71,8 @@ impl Kind for ResourceClaim {
             states.push("deleted");
         }
         match obj["status"]["allocation"].is_null() {
-            true => states.push("pending"),
+            true if states.is_empty() => states.push("pending"),
+            true => {}
             false => {
                 states.push("allocated");
                 match cells::list(&obj["status"]["reservedFor"]) {

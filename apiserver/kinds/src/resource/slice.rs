@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use super::{device, rules};
 use crate::kind::{Column, Kind, Name, resource};
 use crate::pod::{affinity, drivers};
-use crate::{cells, check, set, strategy};
+use crate::{cells, check, set, strategy, warnings};
 
 const DEVICES_MAX: usize = 128;
 /// Of devices with taints or counters.
@@ -64,6 +64,16 @@ impl Kind for ResourceSlice {
             check::immutable(&mut e, &name, &before.child("pool").child("name"));
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let (driver, mut out) = (Cursor::root(new).child("spec").child("driver"), Vec::new());
+        let name = driver.str();
+        if name.chars().any(char::is_uppercase) {
+            let text = format!("driver names should be lowercase; {name:?} contains uppercase characters");
+            warnings::add(&mut out, &driver, text);
+        }
+        out
     }
 
     fn selectable_field_names(&self) -> &[Name] {

@@ -9,6 +9,9 @@ use crate::kind::{Column, Kind, resource};
 use crate::pod::drivers;
 use crate::{cells, check, equal, set, strategy, warnings};
 
+const TOKEN_IN_ATTRIBUTES: &str = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to \
+                                   true to prevent possible logging of tokens in volume attributes";
+
 const NODE_ID_BYTES_MAX: usize = 256;
 /// Drivers asked more often would load every node.
 const UPDATE_PERIOD_MIN_S: i64 = 10;
@@ -73,6 +76,7 @@ impl Kind for CSIDriver {
             "storageCapacity",
             "requiresRepublish",
             "seLinuxMount",
+            "preventPodSchedulingIfMissing",
         ] {
             set::absent(spec, key, false);
         }
@@ -100,6 +104,19 @@ impl Kind for CSIDriver {
             }
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let (spec, mut out) = (Cursor::root(new).child("spec"), Vec::new());
+        let (requests, in_secrets) = (
+            spec.child("tokenRequests"),
+            spec.child("serviceAccountTokenInSecrets"),
+        );
+        let is_stored = old.is_some_and(|old| equal::same(requests.value(), &old["spec"]["tokenRequests"]));
+        if !requests.is_empty() && !is_stored && in_secrets.is_absent() {
+            out.push(TOKEN_IN_ATTRIBUTES.to_owned());
+        }
+        out
     }
 
     fn unconditional_update(&self) -> bool {

@@ -85,3 +85,34 @@ fn errors_stop_at_a_limit() {
     assert_eq!(errors.len(), 10_001);
     assert!(errors[10_000].detail.contains("first 10000 errors"));
 }
+
+#[test]
+fn health_message_has_a_limit() {
+    let kind = keelson_kinds::find("", "pods").unwrap();
+    let old = crate::strategies::created(kind, json!({}));
+    for (bytes, expected) in [
+        (0, "non-empty if specified"),
+        (1024, ""),
+        (1025, "more than 1024 bytes"),
+    ] {
+        let device = json!({"resourceID": "a", "health": "Healthy", "message": "m".repeat(bytes)});
+        let resources = json!([{"name": "a.b/c", "resources": [device]}]);
+        let mut new = old.clone();
+        new["status"]["containerStatuses"] =
+            json!([{"name": "other", "allocatedResourcesStatus": resources}]);
+        crate::certificates::assert_error(&kind.status().unwrap().validate(&new, &old), expected);
+    }
+}
+
+#[test]
+fn domain_of_a_signer_has_a_limit() {
+    let kind = keelson_kinds::find("certificates.k8s.io", "certificatesigningrequests").unwrap();
+    for (last, is_refused) in [("b", false), ("bb", true)] {
+        let request = crate::strategies::created(
+            kind,
+            json!({"signerName": format!("{}{last}/c", "a.".repeat(126))}),
+        );
+        let errors = kind.validate(&request, None).to_string();
+        assert_eq!(errors.contains("spec.signerName"), is_refused, "{errors}");
+    }
+}

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod advice;
 mod anything;
 mod certificates;
 mod conformance;
@@ -10,6 +11,7 @@ mod devices;
 mod gated;
 mod invalid;
 mod large_inputs;
+mod obsolete;
 mod pods;
 mod samples;
 mod stored_errors;

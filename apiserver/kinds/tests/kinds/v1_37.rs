@@ -8,6 +8,13 @@ use crate::pods::{created, pod, pods, with};
 use crate::samples::sample;
 
 #[test]
+fn driver_does_not_prevent_scheduling_by_default() {
+    let kind = keelson_kinds::find("storage.k8s.io", "csidrivers").unwrap();
+    let driver = crate::strategies::created(kind, json!({}));
+    assert_eq!(driver["spec"]["preventPodSchedulingIfMissing"], false);
+}
+
+#[test]
 fn pod_certificate_lasts_from_an_hour_to_91_days() {
     for (seconds, expected) in [
         (3_599, ">= 3600"),

@@ -143,15 +143,15 @@ async fn attempt_once(
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
 
     rules::drop_disabled(context, target, &mut object, None);
+    for warning in served.kind.warnings_if_invalid(&object) {
+        context.warn(warning);
+    }
     let hooks = hooks::of(&served.hub);
     hooks.prepare(api, &mut object, None, &context.user, &|new| {
         served.kind.prepare_create(new)
     })?;
     served.kind.stamp(&mut object, context.now);
     if let Err(refusal) = check(api, context, target, &mut object) {
-        for warning in served.kind.warnings_if_invalid(&object) {
-            context.warn(warning);
-        }
         if rules::simulate_allocation(api, target, &mut object, None, &refusal).await? {
             check(api, context, target, &mut object)?;
         }

@@ -59,23 +59,22 @@ pub fn workload(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 pub fn template(template: &Cursor) -> Vec<String> {
-    [common(template), app_armor(template, false)].concat()
+    [common(template), app_armor(template)].concat()
 }
 
 pub fn pod(pod: &Cursor) -> Vec<String> {
-    [app_armor(pod, true), common(pod)].concat()
+    common(pod)
 }
 
-/// In a pod, the annotations have already been `converted` to fields.
-pub(crate) fn app_armor(template: &Cursor, converted: bool) -> Vec<String> {
+/// AppArmor annotations that say more than the fields. A pod is judged before they are converted to fields.
+pub(crate) fn app_armor(template: &Cursor) -> Vec<String> {
     let (spec, mut out) = (template.child("spec"), Vec::new());
     let of_pod = &spec.value()["securityContext"]["appArmorProfile"];
     for container in distinct_containers(&spec) {
         let key = format!("{APP_ARMOR}{}", container.child("name").str());
         let profile = meta::annotation(template.value(), &key).and_then(app_armor_field);
         let has_field = !container.value()["securityContext"]["appArmorProfile"].is_null();
-        let is_unconvertible = converted && profile.is_none() && spec.value()["os"]["name"] != "windows";
-        if profile.as_ref() != Some(of_pod) && (converted == has_field || is_unconvertible) {
+        if profile.as_ref() != Some(of_pod) && !has_field {
             warnings::annotations(
                 &mut out,
                 template,
