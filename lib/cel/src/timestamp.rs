@@ -1,4 +1,4 @@
-//! Timestamps as Go has them: of any year that RFC 3339 can write, and with the offset in which they were written.
+//! Timestamps as Go has them: a [`WideTime`] with the offset in which it was written.
 //!
 //! [`Value::Timestamp`] holds neither an offset nor the last day of 9999. Such a time is a [`Value::Struct`] with the name of the
 //! timestamp type, whose fields no expression can name. Only this module knows the two forms.
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use jiff::tz::{Offset, TimeZone};
-use keelson_machinery::time;
+use jiff::tz::TimeZone;
+use keelson_machinery::time::WideTime;
 
 use crate::budget::EvaluateError;
 use crate::value::{Struct, Value};
@@ -18,16 +18,15 @@ use crate::value::{Struct, Value};
 const TYPE_NAME: &str = "google.protobuf.Timestamp";
 const FIELDS: [&str; 3] = ["@seconds", "@nanos", "@offset"];
 const SECOND: i128 = 1_000_000_000;
-/// The calendar repeats after 400 years, with its weekdays.
+/// Time zones are looked up in an equivalent year that jiff can hold. The calendar repeats with its weekdays.
 const CYCLE_YEARS: i64 = 400;
-const CYCLE: i128 = 146_097 * 86_400 * SECOND;
+const CYCLE_S: i64 = 146_097 * 86_400;
 /// The Unix seconds of the years 1 to 9999, which conversions and arithmetic may produce.
 const SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Time {
-    /// Since the Unix epoch.
-    pub nanos: i128,
+    pub at: WideTime,
     offset_s: i64,
 }
 
@@ -41,7 +40,7 @@ impl Time {
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match value {
             Value::Timestamp(at) => Some(Self {
-                nanos: at.as_nanosecond(),
+                at: WideTime::new(at.as_second(), at.subsec_nanosecond()),
                 offset_s: 0,
             }),
             Value::Struct(wide) if &*wide.name == TYPE_NAME => match FIELDS.map(|name| wide.fields.get(name))
@@ -51,7 +50,7 @@ impl Time {
                     Some(Value::Int(nanos)),
                     Some(Value::Int(offset_s)),
                 ] => Some(Self {
-                    nanos: i128::from(*seconds) * SECOND + i128::from(*nanos),
+                    at: WideTime::new(*seconds, *nanos as i32),
                     offset_s: *offset_s,
                 }),
                 _ => None,
@@ -62,27 +61,24 @@ impl Time {
 
     pub(crate) fn from_seconds(seconds: i64) -> Self {
         Self {
-            nanos: i128::from(seconds) * SECOND,
+            at: WideTime::new(seconds, 0),
             offset_s: 0,
         }
     }
 
-    /// Parses RFC 3339, in the equivalent year between 2000 and 2399.
+    /// Parses RFC 3339.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (year, rest) = text.split_at_checked(4)?;
-        let year: i64 = year.parse().ok().filter(|_| !year.starts_with(['+', '-']))?;
-        let near = 2000 + year % CYCLE_YEARS;
-        let at = time::parse(&format!("{near}{rest}")).ok()?;
-        let offset_s = match rest.ends_with('Z') {
+        let at = WideTime::parse(text).ok()?;
+        let offset_s = match text.ends_with('Z') {
             true => 0,
-            false => parse_offset(rest.get(rest.len() - "+00:00".len()..)?)?,
+            false => parse_offset(text.get(text.len() - "+00:00".len()..)?)?,
         };
-        let nanos = at.as_nanosecond() + i128::from((year - near) / CYCLE_YEARS) * CYCLE;
-        Some(Self { nanos, offset_s })
+        Some(Self { at, offset_s })
     }
 
-    pub(crate) fn seconds(self) -> i64 {
-        self.nanos.div_euclid(SECOND) as i64
+    /// Since the Unix epoch.
+    pub(crate) fn nanos(self) -> i128 {
+        i128::from(self.at.seconds()) * SECOND + i128::from(self.at.nanos())
     }
 
     pub(crate) fn in_utc(self) -> Self {
@@ -90,26 +86,25 @@ impl Time {
     }
 
     pub(crate) fn shifted(self, nanos: i128) -> Self {
-        Self {
-            nanos: self.nanos + nanos,
-            ..self
-        }
+        let nanos = self.nanos() + nanos;
+        let at = WideTime::new(nanos.div_euclid(SECOND) as i64, nanos.rem_euclid(SECOND) as i32);
+        Self { at, ..self }
     }
 
     /// The value, if the time is in the years 1 to 9999.
     pub(crate) fn checked(self) -> Result<Value, EvaluateError> {
-        match SECONDS.contains(&self.seconds()) {
+        match SECONDS.contains(&self.at.seconds()) {
             true => Ok(self.into_value()),
             false => Err(EvaluateError::new("timestamp overflow")),
         }
     }
 
     pub(crate) fn into_value(self) -> Value {
-        let nanos = self.nanos.rem_euclid(SECOND) as i32;
-        if let (0, Ok(at)) = (self.offset_s, Timestamp::new(self.seconds(), nanos)) {
+        let (seconds, nanos) = (self.at.seconds(), self.at.nanos());
+        if let (0, Ok(at)) = (self.offset_s, Timestamp::new(seconds, nanos)) {
             return Value::Timestamp(at);
         }
-        let numbers = [self.seconds(), nanos.into(), self.offset_s].map(Value::Int);
+        let numbers = [seconds, nanos.into(), self.offset_s].map(Value::Int);
         Value::Struct(Arc::new(Struct {
             name: TYPE_NAME.into(),
             fields: FIELDS.map(Arc::from).into_iter().zip(numbers).collect(),
@@ -118,23 +113,22 @@ impl Time {
 
     pub(crate) fn in_zone(self, zone: &TimeZone) -> Civil {
         // The rules of every zone repeat from 2400 on, and no zone has any before the year 0.
-        let cycles = match self.nanos / CYCLE {
+        let cycles = match self.at.seconds() / CYCLE_S {
             cycles @ 3.. => cycles - 2,
             cycles @ ..-6 => cycles + 6,
             _ => 0,
         };
-        let near =
-            Timestamp::from_nanosecond(self.nanos - cycles * CYCLE).expect("a time before the year 3200");
-        let at = zone.to_datetime(near);
+        let near = WideTime::new(self.at.seconds() - cycles * CYCLE_S, self.at.nanos());
+        let at = zone.to_datetime(near.nearest());
         Civil {
-            year: i64::from(at.year()) + cycles as i64 * CYCLE_YEARS,
+            year: i64::from(at.year()) + cycles * CYCLE_YEARS,
             at,
         }
     }
 
     pub(crate) fn at_offset(self, offset_s: i64) -> Civil {
         self.shifted(i128::from(offset_s) * SECOND)
-            .in_zone(&TimeZone::fixed(Offset::UTC))
+            .in_zone(&TimeZone::UTC)
     }
 }
 

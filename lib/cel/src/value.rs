@@ -238,7 +238,7 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
     budget.visit()?;
     budget.skim(a.text_bytes().min(b.text_bytes()))?;
     if let (Some(a), Some(b)) = (Time::of(a), Time::of(b)) {
-        return Ok(a.nanos == b.nanos);
+        return Ok(a.at == b.at);
     }
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
@@ -317,7 +317,7 @@ pub(crate) fn compare(a: &Value, b: &Value) -> Option<Ordering> {
         (Value::Int(a), Value::Double(b)) => (*a as f64).partial_cmp(b)?,
         (Value::Uint(a), Value::Double(b)) => (*a as f64).partial_cmp(b)?,
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
-        (Value::Timestamp(_) | Value::Struct(_), _) => Time::of(a)?.nanos.cmp(&Time::of(b)?.nanos),
+        (Value::Timestamp(_) | Value::Struct(_), _) => Time::of(a)?.at.cmp(&Time::of(b)?.at),
         _ => a.as_str()?.cmp(b.as_str()?),
     })
 }

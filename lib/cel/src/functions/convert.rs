@@ -89,7 +89,7 @@ fn to_int(args: &[Value], _: &mut Budget) -> Outcome {
         Value::Uint(value) => i64::try_from(*value).map_err(|_| range())?,
         Value::Double(value) if value.abs() < 9_223_372_036_854_775_807.0 => *value as i64,
         Value::Double(_) => return Err(range()),
-        Value::Timestamp(_) | Value::Struct(_) => Time::of(&args[0]).ok_or_else(no_overload)?.seconds(),
+        Value::Timestamp(_) | Value::Struct(_) => Time::of(&args[0]).ok_or_else(no_overload)?.at.seconds(),
         Value::Duration(nanos) => *nanos,
         other => {
             let parsed = other.as_str().and_then(|text| text.parse().ok());

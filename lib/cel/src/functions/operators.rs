@@ -194,7 +194,7 @@ fn subtract(args: &[Value], _: &mut Budget) -> Outcome {
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a - b)),
         [Value::Duration(a), Value::Duration(b)] => duration(a.checked_sub(*b)),
         [at, Value::Duration(by)] => time(at)?.shifted(-i128::from(*by)).checked(),
-        [a, b] => duration(i64::try_from(time(a)?.nanos - time(b)?.nanos).ok()),
+        [a, b] => duration(i64::try_from(time(a)?.nanos() - time(b)?.nanos()).ok()),
         _ => Err(no_overload()),
     }
 }
