@@ -1,9 +1,8 @@
 //! The variables and result types of match conditions and admission policies.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
-use crate::{Environment, ObjectType, Program, Type, compile};
+use crate::{Environment, Program, Type, compile};
 
 /// `request`: an AdmissionRequest without its objects, which are variables of their own.
 pub static REQUEST: LazyLock<Type> = LazyLock::new(|| {
@@ -111,13 +110,12 @@ pub fn environment(extras: Extras) -> Environment {
     environment
 }
 
-/// With the `variables` of a policy, in their order; each is a variable `variables.NAME`.
+/// The type of `variables`. It lists no fields, because each program that used it would keep its own copy of them.
+pub(crate) const VARIABLES_TYPE: &str = "kubernetes.variables";
+
+/// Adds to the `variables` of a policy; each is a variable `variables.NAME`.
 pub fn with_variables(environment: Environment, variables: &[(String, Type)]) -> Environment {
-    let fields: BTreeMap<String, Type> = variables.iter().cloned().collect();
-    let whole = Type::Object(Arc::new(ObjectType {
-        name: "kubernetes.variables".to_owned(),
-        fields,
-    }));
+    let whole = Type::object(VARIABLES_TYPE, []);
     let named = variables
         .iter()
         .map(|(name, of)| (format!("variables.{name}"), of.clone()));
@@ -179,5 +177,16 @@ mod tests {
         assert!(compile_to(full, &all, &[Type::Bool]).is_ok());
         let unknown = compile_to("variables.m == 1", &all, &[]).unwrap_err();
         assert!(unknown.contains("undefined field 'm'"), "{unknown}");
+    }
+
+    #[test]
+    fn variables_can_be_added_one_at_a_time() {
+        let mut all = environment(Extras::default());
+        for variable in [("a", Type::Int), ("b", Type::Int), ("b", Type::String)] {
+            all = with_variables(all, &[(variable.0.to_owned(), variable.1)]);
+        }
+        for expression in ["variables.a + size(variables.b)", "[variables][0].a"] {
+            assert!(compile_to(expression, &all, &[Type::Int]).is_ok(), "{expression}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use keelson_machinery::time;
 
+use crate::admission::VARIABLES_TYPE;
 use crate::ast::{Expr, Item, Loop, LoopKind, Node};
 use crate::budget::Budget;
 use crate::environment::Environment;
@@ -223,6 +224,12 @@ impl Checker<'_> {
                 found @ Type::Optional(_) => found,
                 found => Type::optional(found),
             },
+            Type::Object(object) if object.name == VARIABLES_TYPE => {
+                match self.environment.variable(&format!("variables.{field}")) {
+                    Some(found) => found.clone(),
+                    None => self.refuse(at, format!("undefined field '{field}'")),
+                }
+            }
             Type::Object(object) => {
                 let reserved = RESERVED.contains(&&**field).then(|| format!("__{field}__"));
                 let mut names = [field.to_string(), unescaped(field)].into_iter().chain(reserved);

@@ -172,14 +172,11 @@ fn typed(spec: &Value, object: Type, documents: &Documents) -> Environment {
     if let Some(params) = params {
         plain = plain.with("params", params);
     }
-    let mut variables = Vec::new();
-    for variable in items(&spec["variables"]) {
-        let environment = with_variables(plain.clone(), &variables);
+    items(&spec["variables"]).fold(with_variables(plain, &[]), |environment, variable| {
         let program = compile_to(str_of(&variable["expression"]), &environment, &[]);
         let output = program.map_or(Type::Dyn, |program| program.output().clone());
-        variables.push((str_of(&variable["name"]).to_owned(), output));
-    }
-    with_variables(plain, &variables)
+        with_variables(environment, &[(str_of(&variable["name"]).to_owned(), output)])
+    })
 }
 
 /// The type of a built-in definition. A recursive reference becomes `dyn`.

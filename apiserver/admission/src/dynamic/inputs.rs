@@ -1,6 +1,6 @@
 //! The variables of match conditions and policies.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -73,6 +73,8 @@ pub struct Composed<'a> {
     inputs: &'a Inputs,
     params: Cel,
     variables: &'a [Variable],
+    /// Of two variables with one name, the last counts.
+    by_name: OnceCell<HashMap<&'a str, &'a Variable>>,
     known: RefCell<HashMap<&'a str, Result<Cel, EvaluateError>>>,
 }
 
@@ -82,6 +84,7 @@ impl<'a> Composed<'a> {
             inputs,
             params: params.map_or(Cel::Null, Cel::from),
             variables,
+            by_name: OnceCell::new(),
             known: RefCell::default(),
         }
     }
@@ -109,7 +112,13 @@ impl Variables for Composed<'_> {
                 _ => self.inputs.get(name, budget),
             };
         };
-        let variable = self.variables.iter().find(|variable| variable.name == own)?;
+        let index = || {
+            self.variables
+                .iter()
+                .map(|one| (one.name.as_str(), one))
+                .collect()
+        };
+        let variable = *self.by_name.get_or_init(index).get(own)?;
         if let Some(known) = self.known.borrow().get(own) {
             return Some(known.clone());
         }

@@ -123,18 +123,16 @@ impl Policy {
             params: has_params,
             authorizer: true,
         });
-        let (mut variables, mut known) = (Vec::new(), Vec::new());
+        let (mut variables, mut environment) = (Vec::new(), with_variables(plain, &[]));
         for variable in items(&spec["variables"]) {
-            let environment = with_variables(plain.clone(), &known);
             let program = compile_to(str_of(&variable["expression"]), &environment, &[]);
             let name = str_of(&variable["name"]).to_owned();
             let output = program
                 .as_ref()
                 .map_or(Type::Dyn, |program| program.output().clone());
-            known.push((name.clone(), output));
+            environment = with_variables(environment, &[(name.clone(), output)]);
             variables.push(Variable { name, program });
         }
-        let environment = with_variables(plain, &known);
         let validation = |validation: &Value| Validation {
             expression: Expression::new(&validation["expression"], &environment, &[Type::Bool]),
             message: str_of(&validation["message"]).trim().to_owned(),

@@ -94,7 +94,7 @@ impl Kind for ValidatingAdmissionPolicy {
         for validation in validations.items() {
             self::validation(&mut e, &validation, &scope);
         }
-        self::audits(&mut e, &audits, meta::name(new), &scope.environment(true));
+        self::audits(&mut e, &audits, meta::name(new), &scope.expressions);
         e
     }
 
@@ -135,7 +135,7 @@ impl Kind for MutatingAdmissionPolicy {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        let environment = policy(&mut e, &spec).environment(true).with_patches();
+        let environment = policy(&mut e, &spec).expressions.with_patches();
         mutable(&mut e, &spec.child("matchConstraints"));
         let mutations = spec.child("mutations");
         if mutations.is_empty() {
@@ -259,19 +259,28 @@ fn policy_row(obj: &Value, list: &str, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// What the expressions of a policy may speak of beside the request.
+/// The environments of a policy's expressions.
 struct Scope {
-    params: bool,
-    variables: Vec<(String, Type)>,
+    expressions: Environment,
+    /// Messages cannot use the authorizer.
+    messages: Environment,
 }
 
 impl Scope {
-    fn environment(&self, authorizer: bool) -> Environment {
-        let plain = admission::environment(Extras {
-            params: self.params,
-            authorizer,
-        });
-        admission::with_variables(plain.for_new_expressions(), &self.variables)
+    fn new(params: bool) -> Self {
+        let plain = |authorizer| admission::environment(Extras { params, authorizer }).for_new_expressions();
+        let scope = Self {
+            expressions: plain(true),
+            messages: plain(false),
+        };
+        scope.with_variables(&[])
+    }
+
+    fn with_variables(self, variables: &[(String, Type)]) -> Self {
+        Self {
+            expressions: admission::with_variables(self.expressions, variables),
+            messages: admission::with_variables(self.messages, variables),
+        }
     }
 }
 
@@ -290,10 +299,7 @@ fn policy(e: &mut FieldErrors, spec: &Cursor) -> Scope {
         check::required(e, &constraints.child("resourceRules"));
     }
     matching::conditions(e, &spec.child("matchConditions"), !param.is_absent());
-    let mut scope = Scope {
-        params: !param.is_absent(),
-        variables: Vec::new(),
-    };
+    let mut scope = Scope::new(!param.is_absent());
     for variable in spec.child("variables").items() {
         let (name, text) = (variable.child("name"), variable.child("expression"));
         if name.str().trim().is_empty() {
@@ -301,10 +307,9 @@ fn policy(e: &mut FieldErrors, spec: &Cursor) -> Scope {
         } else if !is_variable(name.str()) {
             check::invalid_str(e, &name, "must be a valid CEL identifier");
         }
-        let environment = scope.environment(true);
-        let program = matching::expression(e, &text, &environment, &[], "expression is not specified");
+        let program = matching::expression(e, &text, &scope.expressions, &[], "expression is not specified");
         let output = program.map_or(Type::Dyn, |program| program.output().clone());
-        scope.variables.push((name.str().to_owned(), output));
+        scope = scope.with_variables(&[(name.str().to_owned(), output)]);
     }
     scope
 }
@@ -354,11 +359,10 @@ fn param_kind(e: &mut FieldErrors, c: &Cursor) {
 
 fn validation(e: &mut FieldErrors, c: &Cursor, scope: &Scope) {
     let text = c.child("expression");
-    let environment = scope.environment(true);
     matching::expression(
         e,
         &text,
-        &environment,
+        &scope.expressions,
         &[Type::Bool],
         "expression is not specified",
     );
@@ -366,11 +370,10 @@ fn validation(e: &mut FieldErrors, c: &Cursor, scope: &Scope) {
     if !dynamic.str().is_empty() {
         match dynamic.str().trim().is_empty() {
             true => check::invalid_str(e, &dynamic, "must be non-empty if specified"),
-            // Who may do what is no matter of messages.
             false => drop(matching::expression(
                 e,
                 &dynamic,
-                &scope.environment(false),
+                &scope.messages,
                 &[Type::String],
                 "",
             )),
