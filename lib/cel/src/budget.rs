@@ -50,7 +50,7 @@ pub struct Budget {
     height: usize,
     /// An upper bound on the bytes of the values that the running evaluations have built and still use.
     held: usize,
-    /// The same for the results of nested evaluations, which stay in use as variables.
+    /// The same for the values of variables, which stay in use after the step that computed them.
     retained: usize,
     meter: Meter,
 }
@@ -84,22 +84,33 @@ impl Budget {
     /// expression that uses it, so their heights add up.
     pub(crate) fn start_call(&mut self, height: usize) -> Result<Outer, EvaluateError> {
         self.settle()?;
-        if self.height + height > DEPTH_MAX {
+        let outer_height = self.height;
+        if !self.deepen(height) {
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
             return Err(EvaluateError::Failed(message));
         }
-        let outer = Outer {
+        Ok(Outer {
             call: std::mem::replace(&mut self.call, PER_CALL_UNITS),
-            height: self.height,
+            height: outer_height,
             held: self.held,
-        };
-        self.height += height;
-        Ok(outer)
+        })
+    }
+
+    /// Reserves the stack for an expression of this height, if there is room.
+    pub(crate) fn deepen(&mut self, height: usize) -> bool {
+        let fits = self.height + height <= DEPTH_MAX;
+        self.height += if fits { height } else { 0 };
+        fits
+    }
+
+    /// Undoes [`Self::deepen`].
+    pub(crate) fn flatten(&mut self, height: usize) {
+        self.height -= height;
     }
 
     pub(crate) fn end_call(&mut self, outer: Outer) -> Result<(), EvaluateError> {
         if outer.height > 0 {
-            self.retained += self.held - outer.held;
+            self.retain_above(outer.held);
         }
         (self.call, self.height, self.held) = (outer.call, outer.height, outer.held);
         self.settle()
@@ -164,6 +175,18 @@ impl Budget {
 
     pub(crate) fn held(&self) -> usize {
         self.held
+    }
+
+    /// Keeps the memory beyond `held` bytes in use for a variable, and returns its amount.
+    pub(crate) fn retain_above(&mut self, held: usize) -> usize {
+        let bytes = self.held - held;
+        (self.held, self.retained) = (held, self.retained + bytes);
+        bytes
+    }
+
+    /// The variable has left its scope, but the result may still contain its value.
+    pub(crate) fn stop_retaining(&mut self, bytes: usize) {
+        (self.held, self.retained) = (self.held + bytes, self.retained - bytes);
     }
 
     /// Notes that at most so many bytes are still in use.

@@ -1,9 +1,12 @@
 //! The evaluator. It pays upstream's price for each node, and charges the real work and memory separately.
 
+mod locals;
 mod loops;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use locals::Local;
 
 use crate::ast::{Expr, Item, Node};
 use crate::budget::{Budget, EvaluateError};
@@ -44,11 +47,11 @@ struct Evaluation<'a> {
     variables: &'a dyn Variables,
     budget: &'a mut Budget,
     /// Local variables, innermost last.
-    locals: Vec<(Arc<str>, Value)>,
+    locals: Vec<(Arc<str>, Local<'a>)>,
 }
 
-impl Evaluation<'_> {
-    fn value(&mut self, expr: &Expr) -> Outcome {
+impl<'a> Evaluation<'a> {
+    fn value(&mut self, expr: &'a Expr) -> Outcome {
         self.budget.steps(1)?;
         if let Some(value) = expr.constant() {
             return Ok(value.clone());
@@ -69,7 +72,7 @@ impl Evaluation<'_> {
     }
 
     /// Recursion happens here: the arms are functions of their own, so that a step takes little of the stack.
-    fn node(&mut self, expr: &Expr) -> Outcome {
+    fn node(&mut self, expr: &'a Expr) -> Outcome {
         match &expr.node {
             Node::Literal(value) => Ok(value.clone()),
             Node::Ident(_) | Node::Select { .. } | Node::Index { .. } => {
@@ -89,17 +92,14 @@ impl Evaluation<'_> {
             Node::Map(entries) => self.map(entries),
             Node::Struct { name, fields } => self.structure(name, fields),
             Node::Loop(of) => self.repeat(of),
-            Node::Bind { name, value, body } => {
-                let value = self.value(value)?;
-                self.with(name, value, body)
-            }
+            Node::Bind { name, value, body } => self.bind(name, value, body),
             Node::OptionalMap { of, name, body, flat } => self.optional_map(of, name, body, *flat),
         }
     }
 
     /// A variable or value with the fields and indexes that follow it, without [`path_price`]. Upstream does not charge that
     /// for an index or for a branch of a conditional.
-    fn path(&mut self, expr: &Expr) -> Outcome {
+    fn path(&mut self, expr: &'a Expr) -> Outcome {
         match &expr.node {
             Node::Ident(name) => self.variable(name)?.readable(),
             Node::Select { of, field, optional } => {
@@ -117,19 +117,12 @@ impl Evaluation<'_> {
 
     fn variable(&mut self, name: &Arc<str>) -> Outcome {
         self.budget.skim(name.len() * (1 + self.locals.len()))?;
-        if let Some((_, value)) = self.locals.iter().rev().find(|(own, _)| own == name) {
-            return Ok(value.clone());
+        if let Some(index) = self.locals.iter().rposition(|(own, _)| own == name) {
+            return self.local(index);
         }
         self.variables
             .get(name, self.budget)
             .unwrap_or_else(|| Err(EvaluateError::new(format!("no such attribute(s): {name}"))))
-    }
-
-    fn with(&mut self, name: &Arc<str>, value: Value, body: &Expr) -> Outcome {
-        self.locals.push((name.clone(), value));
-        let outcome = self.value(body);
-        self.locals.pop();
-        outcome
     }
 
     /// A field, entry or item. It is optional if the operator or the operand is, and then its absence is free.
@@ -156,7 +149,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn has(&mut self, path: &Expr, field: &Arc<str>) -> Outcome {
+    fn has(&mut self, path: &'a Expr, field: &Arc<str>) -> Outcome {
         let of = self.path(path)?;
         let of = match &of {
             Value::Optional(None) => return Ok(Value::Bool(false)),
@@ -169,7 +162,7 @@ impl Evaluation<'_> {
         Ok(Value::Bool(found.is_some()))
     }
 
-    fn call(&mut self, candidates: &[Candidate], args: &[Expr], result: &Type) -> Outcome {
+    fn call(&mut self, candidates: &[Candidate], args: &'a [Expr], result: &Type) -> Outcome {
         let mut values: Vec<Value> = Vec::with_capacity(args.len());
         for arg in args {
             values.push(self.value(arg)?);
@@ -200,7 +193,7 @@ impl Evaluation<'_> {
     }
 
     /// `||` (`decisive` is true) and `&&`: one decisive part decides, whatever the others do.
-    fn decide(&mut self, parts: &[Expr], decisive: bool) -> Outcome {
+    fn decide(&mut self, parts: &'a [Expr], decisive: bool) -> Outcome {
         let mut error = None;
         for part in parts {
             match self.value(part) {
@@ -218,7 +211,7 @@ impl Evaluation<'_> {
     }
 
     /// The value of a part; `None` where an optional one has none.
-    fn part<K>(&mut self, item: &Item<K>) -> Result<Option<Value>, EvaluateError> {
+    fn part<K>(&mut self, item: &'a Item<K>) -> Result<Option<Value>, EvaluateError> {
         match (item.optional, self.value(&item.value)?) {
             (true, Value::Optional(value)) => Ok(value.map(|value| Value::clone(&value))),
             (true, _) => Err(no_overload()),
@@ -226,7 +219,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn list(&mut self, items: &[Item<()>]) -> Outcome {
+    fn list(&mut self, items: &'a [Item<()>]) -> Outcome {
         self.budget.pay(NEW_LIST)?;
         self.budget.hold(items.len() * size_of::<Value>())?;
         let mut values = Vec::with_capacity(items.len());
@@ -236,7 +229,7 @@ impl Evaluation<'_> {
         Ok(Value::list(values))
     }
 
-    fn map(&mut self, entries: &[Item<Expr>]) -> Outcome {
+    fn map(&mut self, entries: &'a [Item<Expr>]) -> Outcome {
         self.budget.pay(NEW_MAP)?;
         self.budget.hold(entries.len() * ENTRY_BYTES)?;
         let mut map = BTreeMap::new();
@@ -251,7 +244,7 @@ impl Evaluation<'_> {
         Ok(Value::Map(Arc::new(map)))
     }
 
-    fn structure(&mut self, name: &Arc<str>, fields: &[Item<Arc<str>>]) -> Outcome {
+    fn structure(&mut self, name: &Arc<str>, fields: &'a [Item<Arc<str>>]) -> Outcome {
         self.budget.pay(NEW_STRUCT)?;
         self.budget.hold(fields.len() * ENTRY_BYTES)?;
         let mut made = BTreeMap::new();
@@ -266,12 +259,12 @@ impl Evaluation<'_> {
         })))
     }
 
-    fn optional_map(&mut self, of: &Expr, name: &Arc<str>, body: &Expr, flat: bool) -> Outcome {
+    fn optional_map(&mut self, of: &'a Expr, name: &Arc<str>, body: &'a Expr, flat: bool) -> Outcome {
         self.budget.pay(2)?;
         match self.value(of)? {
             Value::Optional(None) => Ok(Value::Optional(None)),
             Value::Optional(Some(value)) => {
-                let made = self.with(name, Value::clone(&value), body)?;
+                let made = self.with(name, Local::Known(Value::clone(&value)), body).1?;
                 Ok(if flat { made } else { Value::some(made) })
             }
             _ => Err(no_overload()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Evaluation, Outcome, key_of, no_overload};
+use super::{Evaluation, Local, Outcome, key_of, no_overload};
 use crate::ast::{Loop, LoopKind};
 use crate::budget::{Budget, EvaluateError};
 use crate::functions::{convert, lists};
@@ -11,8 +11,8 @@ use crate::price::{self, NEW_LIST};
 use crate::types::Type;
 use crate::value::{ENTRY_BYTES, Key, Value};
 
-impl Evaluation<'_> {
-    pub(super) fn repeat(&mut self, of: &Loop) -> Outcome {
+impl<'a> Evaluation<'a> {
+    pub(super) fn repeat(&mut self, of: &'a Loop) -> Outcome {
         let range = self.value(&of.range)?;
         let mut gathered = Gathered::new(of.kind);
         match &range {
@@ -53,7 +53,7 @@ impl Evaluation<'_> {
     /// One iteration. `single` binds a one-variable loop. Returns `true` to stop early.
     fn step(
         &mut self,
-        of: &Loop,
+        of: &'a Loop,
         key: Value,
         value: Value,
         single: &Value,
@@ -67,10 +67,10 @@ impl Evaluation<'_> {
         let outer = self.locals.len();
         match &of.second {
             Some(second) => {
-                self.locals.push((of.first.clone(), key.clone()));
-                self.locals.push((second.clone(), value));
+                self.locals.push((of.first.clone(), Local::Known(key.clone())));
+                self.locals.push((second.clone(), Local::Known(value)));
             }
-            None => self.locals.push((of.first.clone(), single.clone())),
+            None => self.locals.push((of.first.clone(), Local::Known(single.clone()))),
         }
         let chosen = match &of.filter {
             Some(filter) => self.value(filter),

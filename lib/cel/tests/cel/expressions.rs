@@ -118,6 +118,10 @@ const LANGUAGE: &[Row] = &[
         || json!(false),
     ),
     ("cel.bind(x, object.spec.replicas, x * x)", || json!(9)),
+    ("cel.bind(x, object.none, x == 1 || true)", || json!(true)),
+    ("cel.bind(x, 1, cel.bind(y, x + 1, [5].map(x, x + y)))", || {
+        json!([7])
+    }),
     (
         "object.?spec.?nope.orValue(4) + object.?spec.?replicas.orValue(0)",
         || json!(7),

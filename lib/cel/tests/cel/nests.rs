@@ -21,6 +21,7 @@ const IDENTITIES: &[(&str, &str)] = &[
     ("(!(0 == (", ")) ? 1 : 0)"),
     ("[1].map(x, ", ")[0]"),
     ("[", "].filter(x, true)[0]"),
+    ("cel.bind(x, ", ", x + 0)"),
     ("optional.of(", ").value()"),
 ];
 /// No identity is higher than five levels, so this many are within every limit.

@@ -79,6 +79,9 @@ fn values_cannot_double_without_end() {
         doubled("dyn('x')", "a + a", "true"),
         doubled("dyn(b'x')", "a + a", "true"),
         "object.text.replace('', object.text)".to_owned(),
+        (0..4).fold("true".to_owned(), |body, _| {
+            format!("cel.bind(a, lists.range(100).map(x, object.text + object.text), size(a) > 0 && {body})")
+        }),
         "object.list.map(x, object.text + object.text) == [] || true".to_owned(),
     ] {
         assert_eq!(
