@@ -166,7 +166,8 @@ async fn stopped_expressions_refuse_a_write_although_the_policy_ignores_failures
     let create = async |pad_units| send(&client, Method::POST, MAPS, &config_map("grows", pad_units)).await;
     until("the policy is in force", async || create(1).await.code == 422).await;
     let refusal = create(2_000).await;
-    let message = "the request cannot be admitted: a CEL expression exceeds the limit of 64 MiB of memory";
+    let message =
+        "the request cannot be admitted: an expression or pattern exceeds the limit of 64 MiB of memory";
     assert_eq!(
         (refusal.code, refusal.body["message"].as_str()),
         (403, Some(message))

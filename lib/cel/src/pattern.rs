@@ -1,16 +1,19 @@
 //! Regular expressions with Go's syntax and meaning, run by the `regex` crate.
 
+mod alphabet;
 mod cache;
 mod parse_work;
 mod search;
 mod translate;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use regex::{Regex, RegexBuilder};
 
 pub(crate) use search::{Search, check};
 use translate::translate;
+
+use crate::budget::{Budget, EvaluateError};
 
 /// The size limit of a compiled pattern. It fits a Unicode class repeated as often as Go allows.
 const COMPILED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -37,12 +40,8 @@ impl PatternError {
 /// # Errors
 /// The pattern is invalid or too large.
 pub fn go_regex(pattern: &str) -> Result<Regex, regex::Error> {
-    build(pattern, false, COMPILED_BYTES_MAX)
-}
-
-fn build(pattern: &str, ascii_only: bool, bytes_max: usize) -> Result<Regex, regex::Error> {
-    let compile = |source: &str| RegexBuilder::new(source).size_limit(bytes_max).build();
-    match translate(pattern, ascii_only) {
+    let compile = |source: &str| RegexBuilder::new(source).size_limit(COMPILED_BYTES_MAX).build();
+    match translate(pattern, false) {
         Ok(translated) => compile(&translated),
         // Stored CRDs and policies may use syntax that only the `regex` crate accepts.
         Err(error) => compile(pattern).map_err(|_| regex::Error::Syntax(error.to_string())),
@@ -52,18 +51,16 @@ fn build(pattern: &str, ascii_only: bool, bytes_max: usize) -> Result<Regex, reg
 /// A pattern that is compiled on first use, since a large CRD has hundreds and uses few.
 #[derive(Debug)]
 pub struct Pattern {
-    source: String,
-    /// Repeated Unicode classes compile to megabytes, so ASCII input gets a smaller program.
-    for_ascii: OnceLock<Result<Regex, regex::Error>>,
-    for_unicode: OnceLock<Result<Regex, regex::Error>>,
+    source: Arc<str>,
+    /// The program of [`Self::is_match`].
+    own: OnceLock<Result<Regex, regex::Error>>,
 }
 
 impl Pattern {
     pub fn new(source: &str) -> Self {
         Self {
-            source: source.to_owned(),
-            for_ascii: OnceLock::new(),
-            for_unicode: OnceLock::new(),
+            source: source.into(),
+            own: OnceLock::new(),
         }
     }
 
@@ -78,19 +75,39 @@ impl Pattern {
             .map_err(|_| PatternError::new("expression nests too deeply", source))
     }
 
+    /// As [`Self::validate`], charged to the current [`crate::Work`].
+    ///
+    /// # Errors
+    /// The first syntax error, or the reason why the work has stopped.
+    pub fn validate_charged(source: &str) -> Result<(), EvaluateError> {
+        let mut budget = Budget::new(0);
+        parse_work::charge_syntax(source, &mut budget)?;
+        budget.settle()?;
+        Self::validate(source).map_err(|error| EvaluateError::new(error.to_string()))
+    }
+
     pub fn as_str(&self) -> &str {
         &self.source
     }
 
+    /// Searches with a program from the process's bounded cache, and charges the current [`crate::Work`].
+    ///
+    /// # Errors
+    /// The pattern is invalid or too large, or the work has stopped.
+    pub fn is_match_charged(&self, text: &str) -> Result<bool, EvaluateError> {
+        let mut budget = Budget::new(0);
+        budget.settle()?;
+        let is_found = Search::new(self.source.clone(), text, false, &mut budget)?.is_match(&mut budget);
+        budget.settle()?;
+        is_found
+    }
+
+    /// Searches with a program that this pattern keeps. Nothing bounds the sum of such programs, so use it only for trusted patterns.
+    ///
     /// # Errors
     /// The pattern is invalid or too large.
     pub fn is_match(&self, text: &str) -> Result<bool, &regex::Error> {
-        let slot = if text.is_ascii() {
-            &self.for_ascii
-        } else {
-            &self.for_unicode
-        };
-        let compiled = slot.get_or_init(|| build(&self.source, text.is_ascii(), COMPILED_BYTES_MAX));
+        let compiled = self.own.get_or_init(|| go_regex(&self.source));
         compiled.as_ref().map(|regex| regex.is_match(text))
     }
 }
@@ -103,7 +120,7 @@ mod tests {
     fn repeats_unicode_classes() {
         let pattern = Pattern::new(r"^[\p{L}\p{N}]{1,256}$");
         assert_eq!(
-            ["abc", "a-c", "äß1"].map(|text| pattern.is_match(text).unwrap()),
+            ["abc", "a-c", "äß1"].map(|text| pattern.is_match_charged(text).unwrap()),
             [true, false, true]
         );
     }
@@ -116,6 +133,51 @@ mod tests {
             r"error parsing regexp: invalid escape sequence: `\u`"
         );
         assert_eq!(Pattern::new(r"\u00e9").is_match("é"), Ok(true));
+        assert_eq!(Pattern::new(r"\u00e9").is_match_charged("é"), Ok(true));
+    }
+
+    #[test]
+    fn repeated_unicode_class_takes_little_work() {
+        let found =
+            crate::Work::new(5_000_000).run(|| Pattern::new(r"^\pL{1,1000}$").is_match_charged("été"));
+        assert_eq!(found, Ok(true));
+    }
+
+    #[test]
+    fn smaller_alphabet_changes_no_result() {
+        let letters = [
+            'a',
+            '1',
+            '\u{80}',
+            'é',
+            'É',
+            'ß',
+            'α',
+            '٣',
+            '\u{212a}',
+            '\u{d7ff}',
+            '\u{e000}',
+            char::MAX,
+        ];
+        let many = String::from_iter(('一'..).take(200));
+        for source in [
+            r"^\pL\PL$",
+            r"^é\p{Lu}|\pN$",
+            r"(?i)^[k-é]\p{Greek}?$",
+            r"^(\p{Ll}|[\x{d7ff}-\x{e000}])\b",
+            r"[^\pL\x{10ffff}].",
+            r"\u00e9\b\w?",
+            &format!(r"^\pL(é|{many})"),
+        ] {
+            let (pattern, regex) = (Pattern::new(source), go_regex(source).unwrap());
+            for text in letters.iter().flat_map(|a| letters.map(|b| format!("{a}{b}"))) {
+                assert_eq!(
+                    pattern.is_match_charged(&text),
+                    Ok(regex.is_match(&text)),
+                    "{source} in {text}"
+                );
+            }
+        }
     }
 
     #[test]

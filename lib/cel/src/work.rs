@@ -1,4 +1,4 @@
-//! The bound on the real work of all expressions of one request.
+//! The bound on the real work of all expressions and schema patterns of one request.
 //!
 //! Upstream's prices leave out compiling, patterns and most copying, so a cheap expression can still run for minutes. [`Work`]
 //! counts all of it, in units of about a nanosecond of CPU time. It is counted and never timed.
@@ -26,11 +26,11 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WorkError {
-    #[error("CEL expressions exceed the limit of {0} units of work")]
+    #[error("expressions and patterns exceed the limit of {0} units of work")]
     Exhausted(u64),
-    #[error("a CEL expression exceeds the limit of {} MiB of memory", MEMORY_BYTES_MAX >> 20)]
+    #[error("an expression or pattern exceeds the limit of {} MiB of memory", MEMORY_BYTES_MAX >> 20)]
     Memory,
-    #[error("CEL expressions were cancelled")]
+    #[error("expressions and patterns were cancelled")]
     Cancelled,
 }
 

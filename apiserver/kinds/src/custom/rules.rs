@@ -368,16 +368,15 @@ impl Rules {
         } else if let Some(min) = self.length.below(length) {
             invalid(e, path, text, &format!("should be at least {min} chars long"));
         } else if let Some(pattern) = &self.pattern {
-            match pattern.is_match(text) {
+            match pattern.is_match_charged(text) {
                 Ok(true) => {}
                 Ok(false) => invalid(e, path, text, &format!("should match '{}'", pattern.as_str())),
-                Err(why) => {
-                    let detail = format!(
-                        "should match '{}, but pattern is invalid: {why}'",
-                        pattern.as_str()
-                    );
-                    invalid(e, path, text, &detail);
-                }
+                Err(why) => invalid(
+                    e,
+                    path,
+                    text,
+                    &format!("cannot be matched against its pattern: {why}"),
+                ),
             }
         }
         if let Some(format) = &self.format

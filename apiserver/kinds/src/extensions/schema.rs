@@ -11,6 +11,7 @@ mod structure;
 #[cfg(test)]
 mod tests;
 
+use keelson_cel::Work;
 use keelson_cel::schema::{Declaration, Untyped};
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
@@ -79,9 +80,10 @@ pub(super) fn why_unreadable(root: &Cursor) -> Option<String> {
     all_nodes(root)?.into_iter().find_map(unsupported)
 }
 
-/// The structural rules that a readable schema breaks.
+/// The structural rules that a stored, readable schema breaks. The answer does not depend on the work that a request has left.
 pub(super) fn structural_errors(root: &Cursor) -> FieldErrors {
-    all_nodes(root).map_or_else(FieldErrors::default, |_| structure::validate(root))
+    let validate = || structure::validate(root);
+    all_nodes(root).map_or_else(FieldErrors::default, |_| Work::for_request().run(validate))
 }
 
 /// Whether a schema uses an extension that requires it to be structural.

@@ -3,6 +3,7 @@
 //! A search uses a lazy DFA, whose work can be read from its cache. If the DFA needs too many states, the search is repeated by
 //! simulating the NFA, and the worst case of that is charged beforehand.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use regex_automata::nfa::thompson::{self, NFA, WhichCaptures};
 use regex_automata::{Anchored, HalfMatch, Input, MatchKind};
 use regex_syntax::hir::Hir;
 
+use super::alphabet::Alphabet;
 use super::cache::{self, Key};
 use super::{parse_work, translate};
 use crate::budget::{Budget, EvaluateError};
@@ -27,6 +29,8 @@ const BUILD_WORK: usize = 16;
 const COMPILE_WORK: usize = 30_000;
 /// The work of one byte of text in a DFA, or in one state of an NFA.
 const BYTE_WORK: usize = 3;
+/// The work of spelling one byte of text in a smaller alphabet.
+const SPELL_WORK: usize = 12;
 
 #[derive(Debug)]
 pub(super) struct Compiled {
@@ -34,6 +38,8 @@ pub(super) struct Compiled {
     /// Finds the start of a match from its end.
     reverse: Option<DFA>,
     simulation: PikeVM,
+    /// The alphabet in which a text must be spelled. That moves its bytes, so a program that locates a match has none.
+    alphabet: Option<Alphabet>,
 }
 
 /// The DFA states that earlier searches have built, forward and reverse.
@@ -53,7 +59,14 @@ impl States {
 impl Compiled {
     pub(super) fn new(key: &Key, budget: &mut Budget) -> Result<Self, EvaluateError> {
         budget.work(COMPILE_WORK)?;
-        let hir = parse(&key.source, key.is_ascii, budget)?;
+        let mut hir = parse(&key.source, key.is_ascii, budget)?;
+        let alphabet = (!key.is_ascii && !key.locates)
+            .then(|| Alphabet::of(&hir))
+            .flatten();
+        if let Some(alphabet) = &alphabet {
+            budget.work(alphabet.bytes() * BUILD_WORK)?;
+            hir = alphabet.narrow(&hir);
+        }
         let nfa = build(&hir, false, budget)?;
         let reverse = match key.locates && nfa.memory_usage() <= REVERSIBLE_BYTES_MAX {
             true => Some(determinize(build(&hir, true, budget)?, MatchKind::All)?),
@@ -63,12 +76,14 @@ impl Compiled {
             forward: determinize(nfa.clone(), MatchKind::LeftmostFirst)?,
             reverse,
             simulation: PikeVM::new_from_nfa(nfa).map_err(illegal)?,
+            alphabet,
         })
     }
 
     pub(super) fn bytes(&self) -> usize {
         let dfas = std::iter::once(&self.forward).chain(&self.reverse);
         size_of::<Self>()
+            + self.alphabet.as_ref().map_or(0, Alphabet::bytes)
             + dfas
                 .map(|dfa| size_of::<DFA>() + dfa.get_nfa().memory_usage())
                 .sum::<usize>()
@@ -139,7 +154,7 @@ fn determinize(nfa: NFA, kind: MatchKind) -> Result<DFA, EvaluateError> {
 
 /// The searches of one call, for one pattern in one text. Dropping it returns its DFA states to the cache.
 pub(crate) struct Search<'a> {
-    text: &'a str,
+    text: Cow<'a, str>,
     key: Key,
     compiled: Arc<Compiled>,
     states: States,
@@ -165,6 +180,13 @@ impl<'a> Search<'a> {
             Some(found) => found,
             None => (Arc::new(Compiled::new(&key, budget)?), States::default()),
         };
+        let text = match &compiled.alphabet {
+            Some(alphabet) => {
+                budget.work(text.len() * SPELL_WORK)?;
+                alphabet.spell(text).into()
+            }
+            None => text.into(),
+        };
         Ok(Self {
             text,
             key,
@@ -174,7 +196,7 @@ impl<'a> Search<'a> {
     }
 
     pub(crate) fn is_match(&mut self, budget: &mut Budget) -> Result<bool, EvaluateError> {
-        let input = Input::new(self.text).earliest(true);
+        let input = Input::new(&*self.text).earliest(true);
         match run(&self.compiled.forward, &mut self.states.0[0], &input, budget)? {
             Some(found) => Ok(found.is_some()),
             None => Ok(self.simulate(input, budget)?.is_some()),
@@ -187,7 +209,7 @@ impl<'a> Search<'a> {
         from: usize,
         budget: &mut Budget,
     ) -> Result<Option<Range<usize>>, EvaluateError> {
-        let mut input = Input::new(self.text).range(from..);
+        let mut input = Input::new(&*self.text).range(from..);
         if let Some(found) = run(&self.compiled.forward, &mut self.states.0[0], &input, budget)? {
             let Some(end) = found.map(|end| end.offset()) else {
                 return Ok(None);

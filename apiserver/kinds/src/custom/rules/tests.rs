@@ -210,3 +210,17 @@ fn errors_below_a_long_key_show_its_start() {
         );
     }
 }
+
+#[test]
+fn patterns_share_the_work_of_a_request() {
+    let fields =
+        |value: fn(usize) -> Value| Value::from_iter((0..100).map(|at| (format!("f{at}"), value(at))));
+    let properties = fields(|at| json!({"type": "string", "pattern": format!("^.{{1,200}}$|{at}")}));
+    let schema = json!({"type": "object", "properties": properties});
+    let found = keelson_cel::Work::new(10_000_000).run(|| errors(schema, fields(|_| json!("a")), None));
+    assert!((1..100).contains(&found.len()), "{found:?}");
+    assert!(
+        found[0].ends_with("exceed the limit of 10000000 units of work"),
+        "{found:?}"
+    );
+}

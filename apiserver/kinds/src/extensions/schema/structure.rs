@@ -100,7 +100,7 @@ fn keywords(schema: &Value) -> impl Iterator<Item = &str> {
 }
 
 fn constraints(e: &mut FieldErrors, c: &Cursor, exempt: &[&Value]) {
-    if let Some(Err(error)) = c.value()["pattern"].as_str().map(Pattern::validate) {
+    if let Some(Err(error)) = c.value()["pattern"].as_str().map(Pattern::validate_charged) {
         check::invalid_str(
             e,
             &c.child("pattern"),
