@@ -120,15 +120,11 @@ impl Checker<'_> {
             }
             Node::Select { of, field, optional } => {
                 let of = self.type_of(of);
-                let found = self.field(at, &of, field);
-                match (*optional, found) {
-                    (true, found @ Type::Optional(_)) | (false, found) => found,
-                    (true, found) => Type::optional(found),
-                }
+                self.field(at, &of, field, *optional)
             }
             Node::Has { of, field } => {
                 let of = self.type_of(of);
-                self.field(at, &of, field);
+                self.field(at, &of, field, false);
                 Type::Bool
             }
             Node::Index { of, index, optional } => {
@@ -164,7 +160,7 @@ impl Checker<'_> {
             }
             Node::OptionalMap { of, name, body, flat } => {
                 let inner = match self.type_of(of) {
-                    Type::Optional(inner) => Type::clone(&inner),
+                    Type::Optional(inner) => inner.taken(),
                     Type::Dyn => Type::Dyn,
                     other => {
                         self.no_overload(at, if *flat { "optFlatMap" } else { "optMap" }, true, &[other])
@@ -215,15 +211,20 @@ impl Checker<'_> {
         made
     }
 
-    /// The type of a field. Fields of declared objects may be written escaped (`foo__dash__bar`).
-    fn field(&mut self, at: usize, of: &Type, field: &mut Arc<str>) -> Type {
+    /// The type of a selection, which is optional if its operator or its operand is.
+    fn field(&mut self, at: usize, of: &Type, field: &mut Arc<str>, optional: bool) -> Type {
         match of {
-            Type::Dyn => Type::Dyn,
-            Type::Map(_, value) => value.taken(),
-            Type::Optional(inner) => match self.field(at, inner, field) {
-                found @ Type::Optional(_) => found,
-                found => Type::optional(found),
-            },
+            Type::Optional(inner) => Type::optional(self.declared_field(at, inner, field)),
+            _ if optional => Type::optional(self.declared_field(at, of, field)),
+            _ => self.declared_field(at, of, field).taken(),
+        }
+    }
+
+    /// The type of a field. Fields of declared objects may be written escaped (`foo__dash__bar`).
+    fn declared_field(&mut self, at: usize, of: &Type, field: &mut Arc<str>) -> Type {
+        match of {
+            Type::Dyn | &Type::OPEN => of.clone(),
+            Type::Map(_, value) => Type::clone(value),
             Type::Object(object) if object.name == VARIABLES_TYPE => {
                 match self.environment.variable(&format!("variables.{field}")) {
                     Some(found) => found.clone(),
@@ -253,16 +254,16 @@ impl Checker<'_> {
             other => (other, false),
         };
         let found = match inner {
-            Type::Dyn => Some(Type::Dyn),
+            Type::Dyn | &Type::OPEN => Some(inner.clone()),
             Type::List(item) if matches!(index, Type::Int | Type::Uint | Type::Double | Type::Dyn) => {
-                Some(item.taken())
+                Some(Type::clone(item))
             }
-            Type::Map(key, value) if Bindings::default().unify(key, index) => Some(value.taken()),
+            Type::Map(key, value) if Bindings::default().unify(key, index) => Some(Type::clone(value)),
             _ => None,
         };
         match found {
             Some(found) if optional || chained => Type::optional(found),
-            Some(found) => found,
+            Some(found) => found.taken(),
             None => self.no_overload(at, "_[_]", false, &[of.clone(), index.clone()]),
         }
     }
@@ -358,6 +359,9 @@ impl Checker<'_> {
         match results.split_first() {
             // The overload for lists of lists is the more precise one.
             Some((first, _)) if &*name == "flatten" => first.clone(),
+            // An optional that is certainly empty takes the type of its alternative.
+            Some(_) if &*name == "optional.none" => Type::optional(Type::OPEN),
+            Some(_) if &*name == "or" && types[0] == Type::optional(Type::OPEN) => types[1].clone(),
             None => self.no_overload(at, &name, *member, &types),
             Some((first, rest)) if rest.iter().all(|one| one == first) => first.taken(),
             Some(_) => Type::Dyn,

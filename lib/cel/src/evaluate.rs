@@ -137,7 +137,7 @@ impl<'a> Evaluation<'a> {
         let found = lookup(of, key, is_index)?.cloned();
         self.budget.pay(u64::from(found.is_some() || !optional))?;
         match (found.map(Value::readable).transpose()?, optional) {
-            (Some(value @ Value::Optional(_)), _) | (Some(value), false) => Ok(value),
+            (Some(value), false) => Ok(value),
             (found, true) => Ok(Value::Optional(found.map(Arc::new))),
             (None, false) => {
                 let shown = functions::convert::text(key).unwrap_or_default();
@@ -151,14 +151,16 @@ impl<'a> Evaluation<'a> {
 
     fn has(&mut self, path: &'a Expr, field: &Arc<str>) -> Outcome {
         let of = self.path(path)?;
-        let of = match &of {
+        let (of, optional) = match &of {
             Value::Optional(None) => return Ok(Value::Bool(false)),
-            Value::Optional(Some(inner)) => inner,
-            _ => &of,
+            Value::Optional(Some(inner)) => (&**inner, true),
+            _ => (&of, false),
         };
         self.budget.traverse(field.len())?;
         let found = lookup(of, &Value::String(field.clone()), false)?;
-        self.budget.pay(path_price(path))?;
+        if found.is_some() || !optional {
+            self.budget.pay(path_price(path))?;
+        }
         Ok(Value::Bool(found.is_some()))
     }
 
@@ -166,13 +168,8 @@ impl<'a> Evaluation<'a> {
         let mut values: Vec<Value> = Vec::with_capacity(args.len());
         for arg in args {
             values.push(self.value(arg)?);
-            // The alternative of an optional is evaluated only when it is needed.
-            if let ([present @ Value::Optional(Some(value))], [only]) = (&values[..], candidates) {
-                match only.function.signature.name {
-                    "or" => return Ok(present.clone()),
-                    "orValue" => return Ok(Value::clone(value)),
-                    _ => {}
-                }
+            if let Some(value) = without_alternative(candidates, &values) {
+                return Ok(value);
             }
         }
         self.apply(candidates, &values, result)
@@ -274,6 +271,19 @@ impl<'a> Evaluation<'a> {
 
 pub(crate) fn no_overload() -> EvaluateError {
     EvaluateError::new("no such overload")
+}
+
+/// The result of `or` or `orValue`, if it does not need the alternative. As upstream, a receiver that is no optional is the result.
+fn without_alternative(candidates: &[Candidate], args: &[Value]) -> Option<Value> {
+    let ([only], [receiver]) = (candidates, args) else {
+        return None;
+    };
+    match (only.function.signature.name, receiver) {
+        (_, Value::Optional(None)) => None,
+        ("orValue", Value::Optional(Some(value))) => Some(Value::clone(value)),
+        ("or" | "orValue", _) => Some(receiver.clone()),
+        _ => None,
+    }
 }
 
 fn key_of(value: &Value) -> Result<Key, EvaluateError> {

@@ -81,6 +81,11 @@ impl Time {
         i128::from(self.at.seconds()) * SECOND + i128::from(self.at.nanos())
     }
 
+    /// Whether this is the zero of Go's type, the start of the year 1.
+    pub(crate) fn is_zero(self) -> bool {
+        self.at == WideTime::new(*SECONDS.start(), 0)
+    }
+
     pub(crate) fn in_utc(self) -> Self {
         Self { offset_s: 0, ..self }
     }

@@ -216,7 +216,7 @@ impl Value {
         }
     }
 
-    /// Whether `optMap` and optional fields see a value: not the zero of its type.
+    /// Whether the value is the zero of its type.
     pub(crate) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
@@ -227,7 +227,7 @@ impl Value {
             Self::Bytes(value) => value.is_empty(),
             Self::List(value) | Self::Unordered(value, _) => value.is_empty(),
             Self::Map(value) => value.is_empty(),
-            Self::Optional(value) => value.is_none(),
+            Self::Timestamp(_) | Self::Struct(_) => Time::of(self).is_some_and(Time::is_zero),
             _ => self.as_str() == Some(""),
         }
     }

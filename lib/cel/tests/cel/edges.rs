@@ -1,0 +1,38 @@
+//! Unusual uses of the language. The expected results are those of Kubernetes 1.36.
+
+use keelson_cel::admission::with_variables;
+use keelson_cel::{Budget, Environment, Type, Value, compile};
+use serde_json::json;
+
+/// The result, or `None` if the evaluation fails. A validation must be a boolean for the checker too.
+fn run(expression: &str) -> Option<bool> {
+    let declared = [("size".to_owned(), Type::Int), ("broken".to_owned(), Type::Int)];
+    let environment = with_variables(Environment::default().with("object", Type::Dyn), &declared);
+    let program = compile(expression, &environment).expect(expression);
+    assert_eq!(*program.output(), Type::Bool, "{expression}");
+    let object = Value::from(&json!({"size": 3, "mixed": [2, "a", 1], "numbers": [1, 2.5]}));
+    let variables = vec![("object", object), ("variables.size", Value::Int(3))];
+    program
+        .evaluate(&variables, &mut Budget::new(1_000))
+        .ok()?
+        .as_bool()
+}
+
+fn all_hold(expressions: &[&str]) {
+    let failed = Vec::from_iter(expressions.iter().filter(|one| run(one) != Some(true)));
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn optionals() {
+    all_hold(&[
+        "object.size.orValue(0) == 3",
+        "(object.size > 1 ? optional.of(true) : optional.none()).orValue(false)",
+        "optional.none().a[0].or(optional.none()).orValue(true)",
+        "{}.?a.orValue(true)",
+        "{'a': optional.none()}.?a.hasValue()",
+        "[optional.of(true)][?0].value().value()",
+        "optional.ofNonZeroValue(optional.none()).hasValue()",
+        "!optional.ofNonZeroValue(timestamp('0001-01-01T01:00:00+01:00')).hasValue()",
+    ]);
+}
