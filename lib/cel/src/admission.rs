@@ -1,8 +1,9 @@
 //! The variables and result types of match conditions and admission policies.
 
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
 
-use crate::{Environment, Program, Type, compile};
+use crate::{Environment, Program, Struct, Type, Value, compile};
 
 /// `request`: an AdmissionRequest without its objects, which are variables of their own.
 pub static REQUEST: LazyLock<Type> = LazyLock::new(|| {
@@ -112,6 +113,14 @@ pub fn environment(extras: Extras) -> Environment {
 
 /// The type of `variables`. It lists no fields, because each program that used it would keep its own copy of them.
 pub(crate) const VARIABLES_TYPE: &str = "kubernetes.variables";
+
+/// The value of `variables`. The evaluator asks for each field when it is selected.
+pub(crate) fn variables() -> Value {
+    Value::Struct(Arc::new(Struct {
+        name: VARIABLES_TYPE.into(),
+        fields: BTreeMap::new(),
+    }))
+}
 
 /// Adds to the `variables` of a policy; each is a variable `variables.NAME`.
 pub fn with_variables(environment: Environment, variables: &[(String, Type)]) -> Environment {

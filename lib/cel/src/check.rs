@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keelson_machinery::time;
 
-use crate::admission::VARIABLES_TYPE;
+use crate::admission::{self, VARIABLES_TYPE};
 use crate::ast::{Expr, Item, Loop, LoopKind, Node};
 use crate::budget::Budget;
 use crate::environment::Environment;
@@ -175,7 +175,7 @@ impl Checker<'_> {
     /// Names: of loops, of the environment also with dots, of types. Makes one name of what was read as fields of fields.
     fn dotted(&mut self, expr: &mut Expr) -> Option<Type> {
         if let Node::Has { of, field } = &expr.node {
-            let name = format!("{}.{field}", qualified(of)?);
+            let name = format!("{}.{field}", qualified(of).filter(|name| name != "variables")?);
             self.free_variable(&name)?;
             expr.node = Node::Literal(Value::Bool(true));
             return Some(Type::Bool);
@@ -186,7 +186,10 @@ impl Checker<'_> {
             return Some(local.clone());
         }
         if let Some(found) = self.free_variable(&name) {
-            expr.node = Node::Ident(name.into());
+            expr.node = match name == "variables" && found == Type::object(VARIABLES_TYPE, []) {
+                true => Node::Literal(admission::variables()),
+                false => Node::Ident(name.into()),
+            };
             return Some(found);
         }
         if TYPE_NAMES.contains(&name.as_str()) {

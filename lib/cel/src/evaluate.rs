@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use locals::Local;
 
+use crate::admission::VARIABLES_TYPE;
 use crate::ast::{Expr, Item, Node};
 use crate::budget::{Budget, EvaluateError};
 use crate::functions::{self, Candidate};
@@ -134,7 +135,7 @@ impl<'a> Evaluation<'a> {
             Value::Optional(Some(inner)) => (&**inner, true),
             _ => (of, optional),
         };
-        let found = lookup(of, key, is_index)?.cloned();
+        let found = self.find(of, key, is_index)?;
         self.budget.pay(u64::from(found.is_some() || !optional))?;
         match (found.map(Value::readable).transpose()?, optional) {
             (Some(value), false) => Ok(value),
@@ -149,6 +150,17 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// As [`lookup`], but a field of a policy's `variables` is computed.
+    fn find(&mut self, of: &Value, key: &Value, is_index: bool) -> Result<Option<Value>, EvaluateError> {
+        match (of, key) {
+            (Value::Struct(object), Value::String(field)) if &*object.name == VARIABLES_TYPE => {
+                let name = format!("variables.{field}");
+                self.variables.get(&name, self.budget).transpose()
+            }
+            _ => Ok(lookup(of, key, is_index)?.cloned()),
+        }
+    }
+
     fn has(&mut self, path: &'a Expr, field: &Arc<str>) -> Outcome {
         let of = self.path(path)?;
         let (of, optional) = match &of {
@@ -157,7 +169,7 @@ impl<'a> Evaluation<'a> {
             _ => (&of, false),
         };
         self.budget.traverse(field.len())?;
-        let found = lookup(of, &Value::String(field.clone()), false)?;
+        let found = self.find(of, &Value::String(field.clone()), false)?;
         if found.is_some() || !optional {
             self.budget.pay(path_price(path))?;
         }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 /// The result, or `None` if the evaluation fails. A validation must be a boolean for the checker too.
 fn run(expression: &str) -> Option<bool> {
-    let declared = [("size".to_owned(), Type::Int), ("broken".to_owned(), Type::Int)];
+    let declared = [("size".to_owned(), Type::Int)];
     let environment = with_variables(Environment::default().with("object", Type::Dyn), &declared);
     let program = compile(expression, &environment).expect(expression);
     assert_eq!(*program.output(), Type::Bool, "{expression}");
@@ -34,5 +34,14 @@ fn optionals() {
         "[optional.of(true)][?0].value().value()",
         "optional.ofNonZeroValue(optional.none()).hasValue()",
         "!optional.ofNonZeroValue(timestamp('0001-01-01T01:00:00+01:00')).hasValue()",
+    ]);
+}
+
+#[test]
+fn variables_are_an_object() {
+    all_hold(&[
+        "variables.?size.orValue(0) == 3",
+        "has(variables.size) && !has(dyn(variables).other)",
+        "[variables][0].size == 3",
     ]);
 }
