@@ -90,6 +90,9 @@ pub(crate) fn quoted(chars: &[char], start: usize) -> Result<Option<(Value, usiz
         }
         if next == '\\' && !raw {
             at = escape(chars, at + 1, bytes, &mut out)?;
+        } else if next == '\r' && triple {
+            out.push(b'\n');
+            at += 1 + usize::from(chars.get(at + 1) == Some(&'\n'));
         } else {
             out.extend_from_slice(next.encode_utf8(&mut [0; 4]).as_bytes());
             at += 1;

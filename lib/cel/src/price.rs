@@ -129,6 +129,7 @@ impl Price {
                 _ => new_list(0),
             },
             Self::Range => new_list(integer(0).unwrap_or(0)),
+            Self::Flatten if matches!(args.get(1), Some(Value::Int(..0))) => 0,
             Self::Flatten => new_list(first.saturating_mul(integer(1).unwrap_or(1))),
             Self::ContainsIp => scan(2 * first) + parsed(),
             Self::ContainsCidr => scan(2 * first) + scan(first) + 1 + parsed(),

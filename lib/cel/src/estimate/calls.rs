@@ -85,6 +85,12 @@ impl Call<'_> {
         }
     }
 
+    /// An integer literal, with a negative one as zero.
+    fn count(&self, index: usize) -> Option<Count> {
+        self.integer(index)
+            .map(|value| Saturating(value.0.cast_signed().max(0).cast_unsigned()))
+    }
+
     fn operator(&self, signature: &Signature) -> Option<Price> {
         let (left, right) = (self.size(0), self.size(1));
         Some(match (signature.name, signature.args.last()?) {
@@ -170,9 +176,10 @@ impl Call<'_> {
             }
             "sets.contains" | "sets.intersects" => (ONE + items * argument, None),
             "sets.equivalent" => (ONE + TWO * items * argument, None),
+            "flatten" if self.count(1) == Some(ZERO) => (NEW_LIST + ONE, Some(items)),
             "reverse" | "flatten" => copy(items),
-            "slice" => copy(self.integer(2).unwrap_or(items) - self.integer(1).unwrap_or(ZERO)),
-            "lists.range" => copy(self.integer(0).unwrap_or(UNBOUNDED)),
+            "slice" => copy(self.count(2).unwrap_or(items) - self.count(1).unwrap_or(ZERO)),
+            "lists.range" => copy(self.count(0).unwrap_or(UNBOUNDED)),
             "distinct" | "sort" => (pairwise(items), Some(items)),
             _ => return None,
         })

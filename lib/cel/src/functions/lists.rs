@@ -47,7 +47,11 @@ pub(crate) fn items(value: &Value) -> Result<&[Value], EvaluateError> {
 }
 
 fn order(a: &Value, b: &Value) -> Result<Ordering, EvaluateError> {
-    compare(a, b).ok_or_else(no_overload)
+    // As upstream, values of different ordered types are neither less nor greater, and nor is NaN.
+    let is_ordered = |value: &Value| matches!(value, Value::Double(_)) || compare(value, value).is_some();
+    compare(a, b)
+        .or_else(|| (is_ordered(a) && is_ordered(b)).then_some(Ordering::Equal))
+        .ok_or_else(no_overload)
 }
 
 /// The bytes read when each item is compared once.
@@ -128,10 +132,16 @@ fn slice(args: &[Value], _: &mut Budget) -> Outcome {
     let place = |index: i64| usize::try_from(index).ok().filter(|at| *at <= list.len());
     match (place(*from), place(*to)) {
         (Some(from), Some(to)) if from <= to => Ok(Value::list(list[from..to].to_vec())),
-        _ => Err(EvaluateError::new(format!(
-            "cannot slice({from}, {to}), list is length {}",
-            list.len()
-        ))),
+        _ => {
+            let why = if *from < 0 || *to < 0 {
+                "negative indexes not supported".to_owned()
+            } else if from > to {
+                "start index must be less than or equal to end index".to_owned()
+            } else {
+                format!("list is length {}", list.len())
+            };
+            Err(EvaluateError::new(format!("cannot slice({from}, {to}), {why}")))
+        }
     }
 }
 
@@ -158,7 +168,11 @@ pub(crate) fn sort_by_keys(list: &[Value], keys: &[Value], budget: &mut Budget) 
     budget.steps(keys.len() * rounds)?;
     budget.skim(text_bytes(keys).saturating_mul(rounds + 1))?;
     for key in keys {
-        order(&keys[0], key)?;
+        // Numbers of different types, and NaN, have no total order.
+        if key.type_name() != keys[0].type_name() {
+            return Err(EvaluateError::new("list elements must have the same type"));
+        }
+        compare(key, key).ok_or_else(no_overload)?;
     }
     let mut sorted: Vec<(&Value, &Value)> = keys.iter().zip(list).collect();
     sorted.sort_by(|a, b| compare(a.0, b.0).unwrap_or(Ordering::Equal));

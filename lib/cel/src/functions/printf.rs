@@ -1,5 +1,7 @@
 //! The `format` function on strings, with the output of version 2 of CEL's string extension.
 
+use keelson_machinery::go;
+
 use super::{PARSE_BYTE_WORK, convert, lists, text};
 use crate::budget::{Budget, EvaluateError};
 use crate::timestamp::Time;
@@ -52,9 +54,15 @@ fn formatted(verb: char, places: usize, value: &Value, budget: &mut Budget) -> R
     Ok(match (verb, value) {
         ('s', value) => shown(value, budget)?,
         ('d', Value::Int(_) | Value::Uint(_)) => convert::text(value).ok_or_else(refused)?,
+        ('f' | 'e', Value::String(text)) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => formatted(
+            verb,
+            places,
+            &Value::Double(text.parse().map_err(|_| refused())?),
+            budget,
+        )?,
         ('f', Value::Double(number)) => fixed_point(*number, places),
         ('f', Value::Int(number)) => fixed_point(*number as f64, places),
-        ('e', Value::Double(number)) => format!("{number:.places$e}"),
+        ('e', Value::Double(number)) => format!("{:>places$}", scientific(*number)),
         ('X', value) => formatted('x', places, value, budget)?.to_ascii_uppercase(),
         ('x' | 'o' | 'b', Value::Int(number)) => {
             let sign = if *number < 0 { "-" } else { "" };
@@ -76,13 +84,35 @@ fn hexadecimal(bytes: &[u8]) -> String {
 
 /// With commas between thousands.
 fn fixed_point(number: f64, places: usize) -> String {
-    let mut text = format!("{number:.places$}");
+    if !number.is_finite() {
+        return number.to_string().replace("inf", "∞");
+    }
+    // Adding zero removes the sign of a negative zero.
+    let mut text = format!("{:.places$}", number + 0.0);
     let first_digit = usize::from(text.starts_with('-'));
     let point = text.find('.').unwrap_or(text.len());
     for at in (first_digit + 1..=point).rev().step_by(3).skip(1) {
         text.insert(at, ',');
     }
     text
+}
+
+/// As `1.500000×10⁰³`. Upstream always writes six places, and takes the precision of a clause as its width.
+fn scientific(number: f64) -> String {
+    const RAISED: [char; 10] = ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'];
+    let text = format!("{:.6e}", number + 0.0);
+    let Some((mantissa, exponent)) = text.split_once('e') else {
+        return fixed_point(number, 0);
+    };
+    let (sign, digits) = exponent
+        .strip_prefix('-')
+        .map_or(("", exponent), |digits| ("⁻", digits));
+    let digits = format!("{digits:0>2}");
+    let raised: String = digits
+        .bytes()
+        .map(|digit| RAISED[usize::from(digit - b'0')])
+        .collect();
+    format!("{mantissa}×10{sign}{raised}")
 }
 
 /// The output of `%s`. Each part is charged before it is written, because a small value can share another many times.
@@ -99,12 +129,10 @@ fn shown(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
         Value::Map(entries) => {
             let mut parts = Vec::new();
             for (key, value) in entries.iter() {
-                parts.push(format!(
-                    "{}:{}",
-                    literal(&key.to_value(), budget)?,
-                    literal(value, budget)?
-                ));
+                parts.push((literal(&key.to_value(), budget)?, literal(value, budget)?));
             }
+            parts.sort();
+            let parts = Vec::from_iter(parts.into_iter().map(|(key, value)| key + ":" + &value));
             format!("{{{}}}", parts.join(", "))
         }
         Value::Quantity(quantity) => quantity.to_string(),
@@ -119,11 +147,12 @@ fn literal(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> 
     // An escape has up to six bytes.
     budget.reserve(6 * value.text_bytes())?;
     Ok(match value {
-        Value::String(_) => format!("{text:?}"),
-        Value::Bytes(_) => format!("b{text:?}"),
+        Value::String(_) => go::quote(&text),
+        Value::Bytes(_) => format!("b{}", go::quote(&text)),
         Value::Duration(_) => format!("duration({text:?})"),
         _ if Time::of(value).is_some() => format!("timestamp({text:?})"),
-        Value::Double(number) => format!("{number:.6}"),
+        Value::Double(number) if number.is_finite() => format!("{number:.6}"),
+        Value::Double(_) => go::quote(&text),
         _ => text,
     })
 }

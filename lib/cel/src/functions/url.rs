@@ -125,12 +125,19 @@ fn host_of(authority: &str) -> Option<&str> {
         .then_some(host)
 }
 
+/// As in Go, a path keeps its own escapes only if it needs no further ones.
 fn escape_path(path: &str) -> String {
+    if path
+        .chars()
+        .all(|letter| is_plain(letter) || "/@[]".contains(letter))
+    {
+        return path.to_owned();
+    }
     let escape = |byte: u8| match char::from(byte) {
-        letter if is_plain(letter) || "/@[]".contains(letter) => letter.to_string(),
+        letter if letter.is_ascii_alphanumeric() || "-._~$&+,/:;=@".contains(letter) => letter.to_string(),
         _ => format!("%{byte:02X}"),
     };
-    path.bytes().map(escape).collect()
+    unescaped(path).into_iter().map(escape).collect()
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -168,15 +175,18 @@ fn query(text: &str) -> Value {
 }
 
 fn decoded(text: &str) -> String {
+    String::from_utf8_lossy(&unescaped(&text.replace('+', " "))).into_owned()
+}
+
+fn unescaped(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
         let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16)).unwrap_or(0);
         out.push(match byte {
-            b'+' => b' ',
             b'%' => (digit(bytes.next()) * 16 + digit(bytes.next())) as u8,
             other => other,
         });
     }
-    String::from_utf8_lossy(&out).into_owned()
+    out
 }

@@ -45,3 +45,32 @@ fn variables_are_an_object() {
         "[variables][0].size == 3",
     ]);
 }
+
+#[test]
+fn formats() {
+    all_hold(&[
+        "'%e|%.15e'.format([1500.0, -0.025]) == '1.500000×10⁰³|-2.500000×10⁻⁰²'",
+        "'%f|%e|%.0f'.format([double('-Inf'), 'Infinity', -0.0]) == '-∞|     ∞|0'",
+        r#"'%s'.format([[double('Inf'), '\a']]) == r'["+Inf", "\a"]'"#,
+        "'%s'.format([{9: 0, 10: 0}]) == '{10:0, 9:0}'",
+    ]);
+}
+
+#[test]
+fn texts() {
+    all_hold(&[
+        "'''a\r\nb\rc''' == 'a\\nb\\nc'",
+        "url('/%41%2f(').getEscapedPath() == '/%41%2f('",
+        "url('/%41%2f( ').getEscapedPath() == '/A/%28%20'",
+    ]);
+}
+
+#[test]
+fn items_without_a_common_order() {
+    all_hold(&[
+        "object.mixed.isSorted()",
+        "object.mixed.min() == 1",
+        "[1.0, double('NaN')].max() == 1.0",
+    ]);
+    assert_eq!(run("object.numbers.sort().size() == 2"), None);
+}
