@@ -1,7 +1,7 @@
 //! What an evaluation is charged: upstream's cost units, and the real work and memory that [`Work`] bounds.
 
-use crate::DEPTH_MAX;
 use crate::work::{Meter, STEP, Work, WorkError};
+use crate::{DEPTH_MAX, HEIGHT_MAX};
 
 /// Units one evaluation may cost (upstream's `PerCallLimit`).
 pub const PER_CALL_UNITS: u64 = 1_000_000;
@@ -98,7 +98,7 @@ impl Budget {
 
     /// Reserves the stack for an expression of this height, if there is room.
     pub(crate) fn deepen(&mut self, height: usize) -> bool {
-        let fits = self.height + height <= DEPTH_MAX;
+        let fits = self.height + height <= HEIGHT_MAX;
         self.height += if fits { height } else { 0 };
         fits
     }

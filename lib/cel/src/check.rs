@@ -131,11 +131,7 @@ impl Checker<'_> {
                 let (of, index) = (self.type_of(of), self.type_of(index));
                 self.index(at, &of, &index, *optional)
             }
-            Node::Call { .. } => {
-                let result = self.call(expr);
-                fold::cancel_signs(expr);
-                result
-            }
+            Node::Call { .. } => self.call(expr),
             Node::All(parts) | Node::Any(parts) => self.logic(parts),
             Node::Conditional(parts) => {
                 let [condition, yes, no] = &mut **parts;
@@ -153,7 +149,10 @@ impl Checker<'_> {
                 let name = name.clone();
                 self.structure(at, &name, fields)
             }
-            Node::Loop(of) => self.repeated(at, of),
+            Node::Loop(of) => {
+                self.type_of(&mut of.range);
+                self.repeated(at, of)
+            }
             Node::Bind { name, value, body } => {
                 let value = self.type_of(value);
                 self.within(vec![(name.clone(), value)], body)
@@ -300,7 +299,43 @@ impl Checker<'_> {
         }
     }
 
+    /// Recursion happens here, apart from the large stack frame of [`Self::resolve`].
     fn call(&mut self, expr: &mut Expr) -> Type {
+        self.join_namespace(expr);
+        if let Node::Call { name, args, .. } = &mut expr.node {
+            let outer = self.in_format;
+            self.in_format |= &**name == "format";
+            for arg in args {
+                self.type_of(arg);
+            }
+            self.in_format = outer;
+        }
+        self.resolve(expr)
+    }
+
+    /// `optional.of(x)` has no receiver, but a longer name.
+    fn join_namespace(&mut self, expr: &mut Expr) {
+        if let Node::Call {
+            name, args, member, ..
+        } = &mut expr.node
+            && *member
+            && let Some(space) = args.first().and_then(qualified)
+            && functions::exists(&format!("{space}.{name}"))
+            && self
+                .dotted(&mut Expr::new(
+                    expr.at,
+                    Node::Ident(space.split('.').next().unwrap_or("").into()),
+                ))
+                .is_none()
+        {
+            *name = format!("{space}.{name}").into();
+            args.remove(0);
+            *member = false;
+        }
+    }
+
+    /// Finds the overloads and the type of a call whose arguments have been checked.
+    fn resolve(&mut self, expr: &mut Expr) -> Type {
         let at = expr.at;
         let Node::Call {
             name,
@@ -311,25 +346,7 @@ impl Checker<'_> {
         else {
             return Type::Dyn;
         };
-        // `optional.of(x)`: no receiver, but a longer name.
-        if *member
-            && let Some(space) = args.first().and_then(qualified)
-            && functions::exists(&format!("{space}.{name}"))
-            && self
-                .dotted(&mut Expr::new(
-                    at,
-                    Node::Ident(space.split('.').next().unwrap_or("").into()),
-                ))
-                .is_none()
-        {
-            *name = format!("{space}.{name}").into();
-            args.remove(0);
-            *member = false;
-        }
-        let outer = self.in_format;
-        self.in_format |= &**name == "format";
-        let types: Vec<Type> = args.iter_mut().map(|arg| self.type_of(arg)).collect();
-        self.in_format = outer;
+        let types: Vec<Type> = args.iter().map(|arg| arg.checked.clone()).collect();
         if !functions::exists(name) || self.environment.hides(name) {
             let name = name.clone();
             return self.undeclared(at, &name);
@@ -416,8 +433,9 @@ impl Checker<'_> {
         Type::Named(name.clone())
     }
 
+    /// The type of a loop whose range has been checked.
     fn repeated(&mut self, at: usize, of: &mut Loop) -> Type {
-        let range = self.type_of(&mut of.range);
+        let range = of.range.checked.clone();
         let (key, item, is_map) = match &range {
             Type::List(item) => (Type::Int, item.taken(), false),
             Type::Map(key, value) => (key.taken(), value.taken(), true),

@@ -47,24 +47,6 @@ pub(crate) fn constant(node: &Node, budget: &mut Budget) -> Option<Value> {
     }
 }
 
-/// Replaces `!!x` and `--x` by `x`, as upstream's parser does.
-pub(crate) fn cancel_signs(expr: &mut Expr) {
-    if let Node::Call { name, args, .. } = &mut expr.node
-        && matches!(&**name, "!_" | "-_")
-        && let [inner] = &mut args[..]
-        && inner.at == expr.at + 1
-        && let Node::Call {
-            name: inner_name,
-            args: operands,
-            ..
-        } = &mut inner.node
-        && inner_name == name
-        && let Some(operand) = operands.pop()
-    {
-        *expr = operand;
-    }
-}
-
 /// Whether upstream turns the right side of `in` into a set, in which a lookup is free.
 pub(crate) fn is_set(list: &Expr) -> bool {
     let is_plain = |item: &Value| {

@@ -45,6 +45,8 @@ pub use work::{Work, WorkError};
 pub const EXPRESSION_LENGTH_MAX: usize = 100_000;
 /// How deep expressions may be nested, as upstream.
 pub const DEPTH_MAX: usize = 250;
+/// The height of such a tree. Upstream does not count its leaves.
+const HEIGHT_MAX: usize = DEPTH_MAX + 1;
 
 /// A checked expression, ready to be run any number of times.
 #[derive(Debug)]

@@ -1,12 +1,16 @@
 //! A recursive-descent parser. Nesting is limited, so no expression can overflow the stack.
 
+mod chain;
+
 use std::sync::Arc;
+
+use chain::Chain;
 
 use crate::ast::{Expr, Item, Node};
 use crate::issue::Issue;
 use crate::lexer::{Token, Word, words};
 use crate::value::Value;
-use crate::{DEPTH_MAX, EXPRESSION_LENGTH_MAX, macros};
+use crate::{DEPTH_MAX, EXPRESSION_LENGTH_MAX, HEIGHT_MAX, macros};
 
 /// Reserved words that cannot name variables, excluding keywords such as `in` and `true`.
 pub const RESERVED: &[&str] = &[
@@ -29,27 +33,12 @@ pub const RESERVED: &[&str] = &[
     "while",
 ];
 
-/// Brackets within brackets: each takes many steps down the grammar, and so much of the stack.
+/// Brackets within brackets: each takes more of the stack than another level of the tree.
 const BRACKETS_MAX: usize = 64;
 
 /// The tokens that can start an operand, in upstream's order.
 const OPERANDS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                         BYTES, IDENTIFIER}";
-
-/// Binary operators from the loosest to the tightest, with the functions they call.
-const LEVELS: &[&[(&str, &str)]] = &[
-    &[
-        ("==", "_==_"),
-        ("!=", "_!=_"),
-        ("<=", "_<=_"),
-        (">=", "_>=_"),
-        ("<", "_<_"),
-        (">", "_>_"),
-        ("in", "@in"),
-    ],
-    &[("+", "_+_"), ("-", "_-_")],
-    &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
-];
 
 pub(crate) fn parse(text: &str) -> Result<Expr, Issue> {
     let length = text.chars().count();
@@ -71,14 +60,8 @@ pub(crate) fn parse(text: &str) -> Result<Expr, Issue> {
     }
 }
 
-fn bounded(at: usize, depth: usize, max: usize) -> Result<(), Issue> {
-    match depth > max {
-        true => Err(Issue::new(
-            at,
-            format!("expression recursion limit exceeded: {max}"),
-        )),
-        false => Ok(()),
-    }
+fn too_deep(at: usize, max: usize) -> Issue {
+    Issue::new(at, format!("expression recursion limit exceeded: {max}"))
 }
 
 /// A node, unless the tree has become too high.
@@ -87,8 +70,16 @@ fn build(at: usize, node: Node) -> Result<Expr, Issue> {
 }
 
 fn checked(expr: Expr) -> Result<Expr, Issue> {
-    bounded(expr.at, expr.height, DEPTH_MAX)?;
-    Ok(expr)
+    match expr.height > HEIGHT_MAX {
+        true => Err(too_deep(expr.at, DEPTH_MAX)),
+        false => Ok(expr),
+    }
+}
+
+fn signed(operand: Expr, signs: &[(usize, &str)]) -> Result<Expr, Issue> {
+    signs.iter().try_rfold(operand, |operand, (at, sign)| {
+        checked(call(*at, &format!("{sign}_"), vec![operand], false))
+    })
 }
 
 struct Parser {
@@ -125,138 +116,69 @@ impl Parser {
         }
     }
 
-    /// One bracket or sign deeper.
-    fn deeper(&mut self) -> Result<(), Issue> {
-        self.depth += 1;
-        bounded(self.peek().at, self.depth, BRACKETS_MAX)
-    }
-
+    /// Reads operands and the operators between them. Only brackets recurse. The functions on that path leave the building of
+    /// nodes to others, because each temporary value takes stack in an unoptimized build.
     fn expression(&mut self) -> Result<Expr, Issue> {
-        let depth = self.depth;
-        self.deeper()?;
-        let condition = self.alternatives()?;
-        let at = self.peek().at;
-        let whole = match self.takes("?") {
-            false => condition,
-            true => {
-                let yes = self.alternatives()?;
-                self.expect(":")?;
-                let no = self.expression()?;
-                build(at, Node::Conditional(Box::new([condition, yes, no])))?
-            }
-        };
-        self.depth = depth;
-        Ok(whole)
-    }
-
-    fn alternatives(&mut self) -> Result<Expr, Issue> {
-        self.joined("||", Self::conditions, Node::Any)
-    }
-
-    fn conditions(&mut self) -> Result<Expr, Issue> {
-        self.joined("&&", |parser| parser.binary(0), Node::All)
-    }
-
-    /// Any number of parts: they nest no deeper for being many.
-    fn joined(
-        &mut self,
-        sign: &str,
-        part: impl Fn(&mut Self) -> Result<Expr, Issue>,
-        node: impl Fn(Vec<Expr>) -> Node,
-    ) -> Result<Expr, Issue> {
-        let first = part(self)?;
-        let at = self.peek().at;
-        let mut parts = vec![first];
-        while self.takes(sign) {
-            parts.push(part(self)?);
+        self.depth += 1;
+        if self.depth > BRACKETS_MAX {
+            return Err(too_deep(self.peek().at, BRACKETS_MAX));
         }
-        match parts.len() {
-            1 => Ok(parts.swap_remove(0)),
-            _ => build(at, node(parts)),
-        }
-    }
-
-    fn binary(&mut self, level: usize) -> Result<Expr, Issue> {
-        let Some(operators) = LEVELS.get(level) else {
-            return self.unary();
-        };
-        let mut left = self.binary(level + 1)?;
+        let mut chain = Chain::default();
         loop {
-            let at = self.peek().at;
-            let found = operators.iter().find(|(sign, _)| self.peek().token.is(sign));
-            let Some((_, function)) = found else {
-                return Ok(left);
-            };
+            chain.push(self.operand()?);
+            if !chain.continues_with(self.peek()) {
+                break;
+            }
             self.next += 1;
-            let right = self.binary(level + 1)?;
-            left = checked(call(at, function, vec![left, right], false))?;
+        }
+        self.depth -= 1;
+        match chain.lacks_colon() {
+            true => Err(self.unexpected("':'")),
+            false => chain.into_tree(),
         }
     }
 
-    fn unary(&mut self) -> Result<Expr, Issue> {
-        let at = self.peek().at;
-        let depth = self.depth;
-        let (sign, function) = match (self.peek().token.is("!"), self.peek().token.is("-")) {
-            (true, _) => ("!", "!_"),
-            (_, true) => ("-", "-_"),
-            _ => return self.member(),
-        };
+    fn operand(&mut self) -> Result<Expr, Issue> {
+        let mut signs = self.signs();
+        let mut operand = self.primary(&mut signs);
+        while operand.is_ok() && (self.peek().token.is(".") || self.peek().token.is("[")) {
+            operand = operand.and_then(|of| self.selection(of));
+        }
+        operand.and_then(|operand| signed(operand, &signs))
+    }
+
+    /// Takes the `!` and `-` before an operand, with their positions. As upstream, two equal ones cancel out.
+    fn signs(&mut self) -> Vec<(usize, &'static str)> {
+        let mut signs: Vec<(usize, &'static str)> = Vec::new();
+        while let Token::Sign(sign @ ("!" | "-")) = self.peek().token {
+            if signs.pop_if(|(_, last)| *last == sign).is_none() {
+                signs.push((self.peek().at, sign));
+            }
+            self.next += 1;
+        }
+        signs
+    }
+
+    /// `.field`, `.call(...)` or `[index]`.
+    fn selection(&mut self, of: Expr) -> Result<Expr, Issue> {
+        let (at, is_index) = (self.peek().at, self.peek().token.is("["));
         self.next += 1;
-        self.deeper()?;
-        let literal = match &self.peek().token {
-            Token::Literal(Value::Int(value)) if sign == "-" => Some(Value::Int(value.wrapping_neg())),
-            Token::Literal(Value::Double(value)) if sign == "-" => Some(Value::Double(-value)),
-            _ => None,
-        };
-        let whole = match literal {
-            Some(value) => {
-                self.next += 1;
-                self.selections(Expr::new(at, Node::Literal(value)))?
-            }
-            None => checked(call(at, function, vec![self.unary()?], false))?,
-        };
-        self.depth = depth;
-        Ok(whole)
-    }
-
-    fn member(&mut self) -> Result<Expr, Issue> {
-        let first = self.primary()?;
-        self.selections(first)
-    }
-
-    /// `.field`, `.call(...)`, `[index]`, any number of them.
-    fn selections(&mut self, mut of: Expr) -> Result<Expr, Issue> {
-        loop {
-            let at = self.peek().at;
-            if self.takes(".") {
-                let optional = self.takes("?");
-                let name = self.name()?;
-                let open = self.peek().at;
-                if !optional && self.takes("(") {
-                    let args = self.arguments(")")?;
-                    of = checked(macros::expand_member(of, &name, args, open)?)?;
-                } else {
-                    let node = Node::Select {
-                        of: Box::new(of),
-                        field: name,
-                        optional,
-                    };
-                    of = build(at, node)?;
-                }
-            } else if self.takes("[") {
-                let optional = self.takes("?");
-                let index = Box::new(self.expression()?);
+        let optional = self.takes("?");
+        if is_index {
+            return self.expression().and_then(|index| {
                 self.expect("]")?;
-                let node = Node::Index {
-                    of: Box::new(of),
-                    index,
-                    optional,
-                };
-                of = build(at, node)?;
-            } else {
-                return Ok(of);
-            }
+                let (of, index) = (Box::new(of), Box::new(index));
+                build(at, Node::Index { of, index, optional })
+            });
         }
+        let field = self.name()?;
+        let open = self.peek().at;
+        if !optional && self.takes("(") {
+            let args = self.arguments(")");
+            return args.and_then(|args| checked(macros::expand_member(of, &field, args, open)?));
+        }
+        let of = Box::new(of);
+        build(at, Node::Select { of, field, optional })
     }
 
     fn name(&mut self) -> Result<Arc<str>, Issue> {
@@ -282,58 +204,62 @@ impl Parser {
         Ok(args)
     }
 
-    fn primary(&mut self) -> Result<Expr, Issue> {
-        let word = self.peek().clone();
-        let at = word.at;
-        let node = match word.token {
-            Token::Literal(value) => {
-                self.next += 1;
-                Node::Literal(value)
-            }
-            Token::Name(name) => {
-                self.next += 1;
-                return self.named(at, &name);
-            }
-            Token::Sign("(") => {
-                self.next += 1;
-                let inner = self.expression()?;
-                self.expect(")")?;
-                return Ok(inner);
-            }
-            Token::Sign("[") => {
-                self.next += 1;
-                Node::List(self.items()?)
-            }
-            Token::Sign("{") => {
-                self.next += 1;
-                Node::Map(self.entries(Self::expression)?)
-            }
-            // A name from the root: there is but one scope of names.
-            Token::Sign(".") => {
-                self.next += 1;
-                let name = self.name()?;
-                return self.named(at, &name);
-            }
-            _ => return Err(self.unexpected(OPERANDS)),
+    /// A number takes a `-` directly before it from `signs`.
+    fn primary(&mut self, signs: &mut Vec<(usize, &'static str)>) -> Result<Expr, Issue> {
+        let at = self.peek().at;
+        if self.takes("(") {
+            self.expression()
+                .and_then(|inner| self.expect(")").map(|()| inner))
+        } else if self.takes("[") {
+            self.items().and_then(|items| build(at, Node::List(items)))
+        } else if self.takes("{") {
+            self.entries(Self::expression)
+                .and_then(|entries| build(at, Node::Map(entries)))
+        } else if self.takes(".") || matches!(self.peek().token, Token::Name(_)) {
+            // A leading dot names the root scope, which is the only one.
+            self.named(at)
+        } else {
+            self.literal(signs)
+        }
+    }
+
+    fn literal(&mut self, signs: &mut Vec<(usize, &'static str)>) -> Result<Expr, Issue> {
+        let Word {
+            token: Token::Literal(value),
+            at,
+            ..
+        } = self.peek().clone()
+        else {
+            return Err(self.unexpected(OPERANDS));
         };
-        build(at, node)
+        self.next += 1;
+        let is_number = matches!(value, Value::Int(_) | Value::Double(_));
+        let minus = signs.pop_if(|(_, sign)| is_number && *sign == "-");
+        let (at, value) = match (minus, value) {
+            (Some((at, _)), Value::Int(value)) => (at, Value::Int(value.wrapping_neg())),
+            (Some((at, _)), Value::Double(value)) => (at, Value::Double(-value)),
+            (None, Value::Int(i64::MIN)) => return Err(Issue::new(at, "invalid int literal")),
+            (_, value) => (at, value),
+        };
+        Ok(Expr::new(at, Node::Literal(value)))
     }
 
     /// A variable, a call, or a struct by its dotted name.
-    fn named(&mut self, at: usize, name: &str) -> Result<Expr, Issue> {
+    fn named(&mut self, at: usize) -> Result<Expr, Issue> {
+        let name = self.name()?;
         let open = self.peek().at;
         if self.takes("(") {
-            let args = self.arguments(")")?;
-            return checked(macros::expand_global(name, args, open)?);
+            let args = self.arguments(")");
+            return args.and_then(|args| checked(macros::expand_global(&name, args, open)?));
         }
-        if let Some(name) = self.struct_name(name) {
-            let fields = self.entries(|parser| parser.name())?;
-            return build(at, Node::Struct { name, fields });
+        if let Some(name) = self.struct_name(&name) {
+            let fields = self.entries(Self::name);
+            return fields.and_then(|fields| build(at, Node::Struct { name, fields }));
         }
-        if RESERVED.contains(&name) {
+        if RESERVED.contains(&&*name) {
             return Err(Issue::new(at, format!("reserved identifier: {name}")));
         }
-        Ok(Expr::new(at, Node::Ident(name.into())))
+        build(at, Node::Ident(name))
     }
 
     /// `Object.spec{`: takes the name and the bracket where that is what follows.

@@ -14,8 +14,13 @@ use crate::value::{ENTRY_BYTES, Key, Value};
 impl<'a> Evaluation<'a> {
     pub(super) fn repeat(&mut self, of: &'a Loop) -> Outcome {
         let range = self.value(&of.range)?;
+        self.iterate(of, &range)
+    }
+
+    /// Its large stack frame is not in use while the range is computed, which may be the next loop of a long chain.
+    fn iterate(&mut self, of: &'a Loop, range: &Value) -> Outcome {
         let mut gathered = Gathered::new(of.kind);
-        match &range {
+        match range {
             Value::List(items) | Value::Unordered(items, _) => {
                 for (index, item) in items.iter().enumerate() {
                     let key = Value::Int(index as i64);
@@ -47,7 +52,7 @@ impl<'a> Evaluation<'a> {
         } else {
             1
         })?;
-        lists::sort_by_keys(lists::items(&range)?, &gathered.items, self.budget)
+        lists::sort_by_keys(lists::items(range)?, &gathered.items, self.budget)
     }
 
     /// One iteration. `single` binds a one-variable loop. Returns `true` to stop early.

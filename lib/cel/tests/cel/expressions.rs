@@ -391,8 +391,9 @@ fn cost_limits_end_an_evaluation() {
 #[test]
 fn deep_expressions_are_refused_or_run() {
     let sum = |terms: usize| vec!["1"; terms].join(" + ");
-    assert_eq!(run(&sum(DEPTH_MAX)), Ok(json!(DEPTH_MAX)));
-    assert!(run(&sum(DEPTH_MAX + 1)).is_err());
+    assert_eq!(run(&sum(DEPTH_MAX + 1)), Ok(json!(DEPTH_MAX + 1)));
+    assert!(run(&sum(DEPTH_MAX + 2)).is_err());
+    assert_eq!(run(&("false ? 0 : ".repeat(200) + "1")), Ok(json!(1)));
     for (start, link) in [
         ("[1]", ".map(x, x)"),
         ("object.?a", ".optMap(x, x)"),

@@ -26,8 +26,8 @@ const IDENTITIES: &[(&str, &str)] = &[
 ];
 /// No identity is higher than five levels, so this many are within every limit.
 const SHALLOW: usize = 10;
-/// That of a tokio worker. Without optimization, the deepest expressions need more than 1.5 MiB.
-const STACK_BYTES: usize = 2 << 20;
+/// Half of that of a tokio worker, which leaves the other half to the caller even without optimization.
+const STACK_BYTES: usize = 1 << 20;
 
 #[test]
 fn nested_expression_is_refused_or_evaluated() {
@@ -44,4 +44,25 @@ fn nested_expression_is_refused_or_evaluated() {
             Err(error) => assert!(depth > SHALLOW, "{text}: {error}"),
         }
     });
+}
+
+#[test]
+fn deepest_expressions_fit_the_stack() {
+    let deepest = |(before, after): &(&str, &str), innermost: &str| {
+        let nest = |depth: usize| format!("{}{innermost}{}", before.repeat(depth), after.repeat(depth));
+        let depths = Vec::from_iter(1..=DEPTH_MAX);
+        let depth = depths.partition_point(|depth| compile(&nest(*depth), &Environment::default()).is_ok());
+        let program = compile(&nest(depth), &Environment::default()).unwrap();
+        let value = program.evaluate(&Vec::new(), &mut Budget::new(1_000_000));
+        assert_eq!(value.unwrap().to_json(), Some(json!(1)), "{before}{after}");
+    };
+    let chain = format!("[1]{}[0]", ".map(x, x)".repeat(120));
+    let run = move || {
+        for identity in IDENTITIES {
+            deepest(identity, "1");
+            deepest(identity, &chain);
+        }
+    };
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run);
+    thread.unwrap().join().unwrap();
 }
