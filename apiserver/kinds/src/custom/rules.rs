@@ -331,7 +331,8 @@ impl Rules {
         let found = match value {
             Value::Null => "null",
             Value::Bool(_) => "boolean",
-            Value::Number(number) if number.is_f64() => "number",
+            // Go reads an integer beyond 63 bits as a floating-point number.
+            Value::Number(number) if !number.is_i64() => "number",
             Value::Number(_) => "integer",
             Value::String(_) => "string",
             Value::Array(_) => "array",

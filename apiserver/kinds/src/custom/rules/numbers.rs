@@ -31,6 +31,7 @@ impl Range {
             below_max: schema["exclusiveMaximum"] == true,
             format: match recognized_format(schema) {
                 Some("int32") => Some(("integer with format int32", i32::MIN.into()..=i32::MAX.into())),
+                Some("int64") => Some(("integer with format int64", i64::MIN as f64..=i64::MAX as f64)),
                 Some("float") => Some(("number with format float", -FLOAT_MAX..=FLOAT_MAX)),
                 _ => None,
             },

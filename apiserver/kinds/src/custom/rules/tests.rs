@@ -148,6 +148,21 @@ fn int32_has_a_range() {
 }
 
 #[test]
+fn integers_have_64_bits_with_a_sign() {
+    for schema in [
+        json!({"type": "integer"}),
+        json!({"type": "integer", "format": "int64"}),
+    ] {
+        let is_valid = |value: u64| errors(of_field(schema.clone()), json!({"f": value}), None).is_empty();
+        assert_eq!(
+            [(1 << 63) - 1, 1 << 63, u64::MAX].map(is_valid),
+            [true, false, false],
+            "{schema}"
+        );
+    }
+}
+
+#[test]
 fn errors_are_bounded() {
     let items: Vec<usize> = (0..3 * ERRORS_MAX).map(|index| index / 2).collect();
     for schema in [
