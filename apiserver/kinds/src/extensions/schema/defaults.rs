@@ -21,7 +21,10 @@ fn node(e: &mut FieldErrors, c: &Cursor, is_root: bool, in_metadata: &[Option<&s
         if in_metadata.is_empty() && has_unknown_fields(default.value(), schema, is_resource, false) {
             check::invalid(e, &default, "must not have unknown fields");
         }
+        let before = e.0.len();
+        readable_metadata(e, &default, schema, is_resource);
         match metadata_errors(default.value(), in_metadata) {
+            _ if e.0.len() > before => {}
             found if found.is_empty() => e.extend(custom::validate_default(schema, &default, is_resource)),
             found => check::invalid(e, &default, format!("must result in valid metadata: {found}")),
         }
@@ -52,11 +55,34 @@ fn metadata_errors(default: &Value, path: &[Option<&str>]) -> FieldErrors {
         Some(name) => json!({*name: value}),
         None => json!([value]),
     });
-    match decode::normalize(&mut resource["metadata"].clone(), &types::object_meta()) {
-        Ok(()) => custom::validate_embedded(&mut e, &Cursor::root(&resource)),
-        Err(why) => check::invalid(&mut e, &Cursor::root(&resource).child("metadata"), why),
+    readable_metadata(&mut e, &Cursor::root(&resource), &Value::Null, true);
+    if e.is_empty() {
+        custom::validate_embedded(&mut e, &Cursor::root(&resource));
     }
     e
+}
+
+/// Checks that the metadata of each resource within a value has the types of `ObjectMeta`.
+fn readable_metadata(e: &mut FieldErrors, c: &Cursor, schema: &Value, is_resource: bool) {
+    if !is_resource && !schema.is_object() {
+        return;
+    }
+    for item in c.items() {
+        readable_metadata(e, &item, &schema["items"], false);
+    }
+    for (name, field) in c.entries() {
+        if name != "metadata" || !(is_resource || is_set(schema, EMBEDDED)) {
+            let declared = schema["properties"].get(name);
+            readable_metadata(
+                e,
+                &field,
+                declared.unwrap_or(&schema["additionalProperties"]),
+                false,
+            );
+        } else if let Err(why) = decode::normalize(&mut field.value().clone(), &types::object_meta()) {
+            check::invalid(e, &c.child(name), why);
+        }
+    }
 }
 
 /// `preserved`: an enclosing list preserves unknown fields.

@@ -91,3 +91,23 @@ fn limits_nesting() {
     assert_eq!(errors(&nested(DEPTH_MAX)), "[]");
     assert!(errors(&nested(DEPTH_MAX + 1)).contains("nested too deeply"));
 }
+
+#[test]
+fn default_resource_has_the_types_of_metadata() {
+    for (metadata, is_valid) in [
+        (json!({"labels": {"a": "1"}}), true),
+        (json!({"labels": {"a": 1}}), false),
+        (json!(1), false),
+    ] {
+        let found = errors(
+            &json!({"type": "array", "items": {"type": "object", EMBEDDED: true, PRESERVE: true},
+            "default": [{"apiVersion": "v1", "kind": "Secret", "metadata": metadata}]}),
+        );
+        assert_eq!(found == "[]", is_valid, "{found}");
+        assert_eq!(
+            found.contains("default[0].metadata: Invalid value"),
+            !is_valid,
+            "{found}"
+        );
+    }
+}
