@@ -10,6 +10,7 @@
 mod deferred;
 mod table;
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -37,6 +38,9 @@ pub struct TypeDef {
     by_name: Vec<(u32, u32)>,
     /// Indexes of the fields that Go writes although nobody set them.
     always_written: Vec<u32>,
+    /// Of a custom resource's maps, by field: their values, those of the maps within them, and so on.
+    /// Empty where [`FieldDef::item_atomic`] says all.
+    pub(crate) map_values: BTreeMap<Name, Vec<FieldDef>>,
     /// Set in the empty stand-in of [`TypeRef::deferred`].
     deferred: Option<Box<deferred::Deferred>>,
 }
@@ -196,6 +200,7 @@ impl TypeDef {
             custom: None,
             by_name,
             always_written,
+            map_values: BTreeMap::new(),
             deferred: None,
         }
     }

@@ -47,16 +47,16 @@ fn compare_but(old: Option<&Value>, new: Option<&Value>, of: Type<'_>, but: Opti
         }
         pair => pair,
     };
-    let shown = new.or(old).unwrap_or(&Value::Null);
-    let opposite =
-        matches!((of, old, new), (Type::Untyped, Some(old), Some(new)) if old.is_object() != new.is_object());
+    let is_map = [old, new].into_iter().flatten().any(|value| of.is_map(value));
+    // Without a definition, a map can replace a scalar or list. That changes the value, and also adds or removes the entries.
+    let is_whole = |value: &Value| matches!(of, Type::Untyped) && !value.is_object() && !value.is_null();
     let hollow = |value: Option<&Value>| match value {
         Some(Value::Object(map)) => map.is_empty(),
         Some(Value::Array(items)) => items.is_empty(),
         None | Some(Value::Null) => true,
         Some(_) => false,
     };
-    let apart = (of.is_map(shown) || of.is_list()) && !opposite && !(hollow(old) && hollow(new));
+    let apart = (is_map || of.is_list()) && !(hollow(old) && hollow(new));
     if apart && of.is_list() {
         compare_lists(&mut found, old, new, of);
     } else if apart {
@@ -65,7 +65,9 @@ fn compare_but(old: Option<&Value>, new: Option<&Value>, of: Type<'_>, but: Opti
     match (old, new) {
         (None, _) => found.added.member = true,
         (_, None) => found.removed.member = true,
-        (Some(old), Some(new)) if !apart && old != new => found.modified.member = true,
+        (Some(old), Some(new)) if (!apart || is_whole(old) || is_whole(new)) && old != new => {
+            found.modified.member = true
+        }
         _ => {}
     }
     found

@@ -373,3 +373,78 @@ fn errors_of_a_configuration_do_not_repeat_a_long_key_whole() {
     assert_eq!(message.lines().count(), 101);
     assert!(message.lines().all(|line| line.len() < 1_200));
 }
+
+/// A custom resource with one field, `spec`.
+struct Custom(TypeDef);
+
+impl Custom {
+    fn new(spec: Value) -> Self {
+        let schema = json!({"type": "object", "properties": {"spec": spec}});
+        let schema = crate::structural::Structural::of_resource(&schema, false);
+        Self(crate::structural::definition("a.v1.A".into(), schema.into()))
+    }
+
+    fn apply(&self, live: Option<&Value>, manager: &str, spec: Value) -> Result<Value, Status> {
+        let config = json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
+        apply(live, &config, &self.0, manager, false, "", NOW)
+    }
+
+    /// The spec after two managers have each applied one.
+    fn shared(&self, first: Value, second: Value) -> Result<Value, u16> {
+        let live = self.apply(None, "first", first).unwrap();
+        let result = self.apply(Some(&live), "second", second);
+        result
+            .map(|object| object["spec"].clone())
+            .map_err(|status| status.code)
+    }
+}
+
+#[test]
+fn values_of_a_map_merge_as_their_schema_says() {
+    let map = |value: Value| json!({"type": "object", "additionalProperties": value});
+    let text = json!({"type": "string"});
+    let set = json!({"type": "array", "items": text, "x-kubernetes-list-type": "set"});
+    assert_eq!(
+        Custom::new(map(set)).shared(json!({"k": ["a"]}), json!({"k": ["b"]})),
+        Ok(json!({"k": ["a", "b"]}))
+    );
+    let keyed = json!({"type": "array", "items": {"type": "object", "properties": {"id": text}},
+        "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["id"]});
+    assert_eq!(
+        Custom::new(map(map(keyed))).shared(
+            json!({"k": {"l": [{"id": "a"}]}}),
+            json!({"k": {"l": [{"id": "b"}]}})
+        ),
+        Ok(json!({"k": {"l": [{"id": "a"}, {"id": "b"}]}}))
+    );
+    let atomic = json!({"type": "object", "additionalProperties": text, "x-kubernetes-map-type": "atomic"});
+    assert_eq!(
+        Custom::new(map(map(atomic))).shared(json!({"k": {"l": {"a": ""}}}), json!({"k": {"l": {"b": ""}}})),
+        Err(409)
+    );
+}
+
+#[test]
+fn null_without_a_schema_counts_as_a_map() {
+    let open = Custom::new(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
+    let (null, map) = (json!({"k": null}), json!({"k": {"a": 1}}));
+    assert_eq!(open.shared(map.clone(), null.clone()), Ok(map.clone()));
+    assert_eq!(open.shared(null.clone(), map.clone()), Ok(map));
+    assert_eq!(open.shared(json!({"k": 1}), null), Err(409));
+}
+
+#[test]
+fn map_that_replaces_a_scalar_is_owned_with_its_entries() {
+    let open = Custom::new(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
+    let old = open.apply(None, "first", json!({"k": 1})).unwrap();
+    let mut new = old.clone();
+    new["spec"]["k"] = json!({"a": 1});
+    update(Some(&old), &mut new, &open.0, "editor", "", NOW);
+    assert_eq!(
+        owners(&new),
+        [(
+            "editor/Update".to_owned(),
+            json!({"f:spec": {"f:k": {".": {}, "f:a": {}}}})
+        )]
+    );
+}

@@ -24,6 +24,8 @@ pub(super) enum Type<'a> {
     Struct(&'a TypeDef),
     /// A map of values of one shape; items may be owned as a whole.
     Map(&'a Shape, bool),
+    /// A map whose values merge as the first of these fields. The others are the values of the maps within.
+    MapOf(&'a [FieldDef]),
     Set(&'a Shape),
     /// A list whose items are known by these fields.
     Keyed(&'a Shape, &'a FieldDef),
@@ -32,7 +34,8 @@ pub(super) enum Type<'a> {
 }
 
 impl<'a> Type<'a> {
-    fn of_field(field: &'a FieldDef) -> Self {
+    /// `values` are the field's [`TypeDef::map_values`].
+    fn of_field(field: &'a FieldDef, values: &'a [FieldDef]) -> Self {
         let atomic = field.map_type == Some(MapType::Atomic);
         match &field.shape {
             Shape::List(item) => match field.list_type {
@@ -41,6 +44,7 @@ impl<'a> Type<'a> {
                 _ => Self::Leaf,
             },
             Shape::Object(_) | Shape::Map(_) if atomic => Self::Leaf,
+            Shape::Map(_) if !values.is_empty() => Self::MapOf(values),
             Shape::Map(item) => Self::Map(item, field.item_atomic),
             other => Self::of_shape(other),
         }
@@ -64,12 +68,16 @@ impl<'a> Type<'a> {
                 Some(FieldDef {
                     shape: Shape::Any, ..
                 }) if is_built_in(def) => Some((Self::Leaf, true)),
-                Some(field) => Some((Self::of_field(field), true)),
+                Some(field) => {
+                    let values = def.map_values.get(name).map(Vec::as_slice);
+                    Some((Self::of_field(field, values.unwrap_or_default()), true))
+                }
                 None if def.preserve_unknown => Some((Self::Untyped, false)),
                 None => None,
             },
             Self::Map(_, true) => Some((Self::Leaf, false)),
             Self::Map(item, false) => Some((Self::of_shape(item), false)),
+            Self::MapOf([value, within @ ..]) => Some((Self::of_field(value, within), false)),
             Self::Untyped => Some((Self::Untyped, false)),
             _ => None,
         }
@@ -79,6 +87,7 @@ impl<'a> Type<'a> {
         match self {
             Self::Struct(def) => def.field(name).map(|field| &field.shape),
             Self::Map(item, _) => Some(item),
+            Self::MapOf([value, ..]) => Some(&value.shape),
             _ => None,
         }
     }
@@ -95,7 +104,7 @@ impl<'a> Type<'a> {
     /// Taken apart as a map; lists are not.
     pub(super) fn is_map(self, value: &Value) -> bool {
         match self {
-            Self::Struct(_) | Self::Map(..) => true,
+            Self::Struct(_) | Self::Map(..) | Self::MapOf(_) => true,
             Self::Untyped => value.is_object(),
             _ => false,
         }
@@ -352,7 +361,7 @@ pub(super) fn atomics(value: &Value, of: Type<'_>, path: &str, found: &mut Vec<S
 /// `config` merged into `live`; what `config` says wins.
 pub(super) fn merge(live: &Value, config: &Value, of: Type<'_>) -> Value {
     // A map or list that is null has no items to say anything about.
-    if config.is_null() && (of.is_map(config) || of.is_list()) {
+    if config.is_null() && (of.is_map(live) || of.is_list()) {
         return live.clone();
     }
     if of.is_map(config) {

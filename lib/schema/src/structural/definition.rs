@@ -1,5 +1,6 @@
 //! A schema as a definition, so that server-side apply, JSON and discovery treat custom resources as all others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keelson_machinery::gvk::Name;
@@ -24,18 +25,41 @@ fn object(name: Name, schema: &Structural, is_open: bool) -> TypeDef {
         fields.push(FieldDef::new("metadata", Shape::Object(types::object_meta())));
     }
     let known = fields.len();
+    let mut map_values = BTreeMap::new();
     for (field, schema) in &schema.properties {
         if fields[..known].iter().all(|own| own.name != *field) {
-            fields.push(field_of(&name, field, schema, is_open));
+            let field = field_of(field, shape(&name, field, schema, is_open), schema);
+            let values = values_of(&field.shape, schema);
+            map_values.extend(values.map(|values| (field.name.clone(), values)));
+            fields.push(field);
         }
     }
     let mut def = TypeDef::new(name, schema.embedded, fields);
+    def.map_values = map_values;
     def.preserve_unknown = is_open || schema.additional.is_some();
     def
 }
 
-fn field_of(owner: &str, name: &str, schema: &Structural, is_open: bool) -> FieldDef {
-    let mut field = FieldDef::new(name.to_owned(), shape(owner, name, schema, is_open));
+/// The values of a map and of the maps within it, each as a field, if one has a way to merge that the map's field cannot tell.
+fn values_of(shape: &Shape, schema: &Structural) -> Option<Vec<FieldDef>> {
+    let levels = std::iter::successors(Some((shape, schema)), |(shape, schema)| match shape {
+        Shape::Map(value) => Some((&**value, schema.additional.as_deref()?)),
+        _ => None,
+    });
+    let values = levels.skip(1);
+    let is_marked = |(depth, (_, value)): (usize, (_, &Structural))| {
+        value.list_type.is_some() || depth > 0 && value.map_type.is_some()
+    };
+    let is_needed = values.clone().enumerate().any(is_marked);
+    is_needed.then(|| {
+        values
+            .map(|(shape, value)| field_of("", shape.clone(), value))
+            .collect()
+    })
+}
+
+fn field_of(name: &str, shape: Shape, schema: &Structural) -> FieldDef {
+    let mut field = FieldDef::new(name.to_owned(), shape);
     // Empty values are values: nothing is left out.
     field.pointer = true;
     field.list_type = schema.list_type;
