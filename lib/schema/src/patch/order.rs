@@ -17,13 +17,11 @@ pub(super) struct Positions<'a> {
 }
 
 impl<'a> Positions<'a> {
-    pub fn new(list: &[Value], key: &'a str) -> Self {
-        let first = list
-            .iter()
-            .enumerate()
-            .rev()
-            .map(|(at, item)| (identity(item, key).clone(), at))
-            .collect();
+    pub fn new<'v>(list: impl IntoIterator<Item = &'v Value>, key: &'a str) -> Self {
+        let mut first = HashMap::new();
+        for (at, item) in list.into_iter().enumerate() {
+            first.entry(identity(item, key).clone()).or_insert(at);
+        }
         Self { key, first }
     }
 

@@ -178,7 +178,11 @@ fn merge_ordered_lists(
         if let Some(patched) = &patched {
             validate_order(patched, &order, meta.key)?;
         }
-        let server_order = Positions::new(server.as_deref().unwrap_or_default(), meta.key);
+        let server_order = server_order(
+            server.as_deref().unwrap_or_default(),
+            patched.as_deref().unwrap_or_default(),
+            &meta,
+        );
         let merged = match (server, patched) {
             (None, None) => continue,
             (Some(server), None) => server,
@@ -190,6 +194,26 @@ fn merge_ordered_lists(
         original.insert(name, Value::Array(merged));
     }
     Ok(())
+}
+
+/// The order that places the items which `$setElementOrder` does not name.
+///
+/// Upstream merges in the server's list before it reads that order. So for each deleted item, one new item counts as standing
+/// at the list's end. A renamed container thus stays behind one that a webhook has added.
+fn server_order<'a>(server: &[Value], patch: &[Value], meta: &Meta<'a>) -> Positions<'a> {
+    let key = meta.key;
+    let deletions = patch
+        .iter()
+        .filter(|item| meta.merge && item[DIRECTIVE] == "delete");
+    let deleted: HashSet<&Value> = deletions.map(|item| identity(item, key)).collect();
+    let kept = server
+        .iter()
+        .filter(|item| !deleted.contains(identity(item, key)));
+    let mut present: HashSet<&Value> = kept.clone().map(|item| identity(item, key)).collect();
+    let added = patch
+        .iter()
+        .filter(|item| item.get(DIRECTIVE).is_none() && present.insert(identity(item, key)));
+    Positions::new(kept.chain(added).take(server.len()), key)
 }
 
 /// The patch's items, directives aside, must occur in `order` in the same sequence.

@@ -88,6 +88,14 @@ fn strategic_merges() {
 }
 
 #[test]
+fn renamed_item_stays_behind_one_that_the_order_does_not_name() {
+    let pod = |names: [&str; 2]| json!({"spec": {"initContainers": names.map(|name| json!({"name": name}))}});
+    let rename = json!({"spec": {"$setElementOrder/initContainers": [{"name": "new"}],
+        "initContainers": [{"name": "new"}, {"name": "old", "$patch": "delete"}]}});
+    assert_eq!(smp(pod(["injected", "old"]), rename), pod(["injected", "new"]));
+}
+
+#[test]
 fn strategic_refusals() {
     let pod = types::of("", "v1", "Pod").unwrap();
     let original = json!({"spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
