@@ -4,6 +4,8 @@
 //! size needs memory for one page per tree level. The reader walks pages in place. Nothing is ever changed in a file.
 //! Left out: nested buckets (etcd has none), free pages (a fresh file has none).
 
+#[cfg(test)]
+mod generated_tests;
 mod page;
 mod reader;
 mod writer;

@@ -9,7 +9,7 @@ use super::page::{
 use crate::{Disk, DiskError, DiskFile};
 
 /// Deepest tree that is followed; a deeper one is a loop.
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 /// Longest run of overflow pages that is believed.
 const PAGE_RUN_BYTES_MAX: u64 = 1 << 30;
 
@@ -18,6 +18,13 @@ pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), DiskError> + 'a;
 
 /// The same with the element's flags.
 type VisitElement<'a> = dyn FnMut(u32, &[u8], &[u8]) -> Result<(), DiskError> + 'a;
+
+/// The state of one walk through a tree.
+struct Walk<'a, 'v> {
+    /// A tree has each page once. Branches that share a page would multiply the work at every level.
+    pages_left: u64,
+    visit: &'a mut VisitElement<'v>,
+}
 
 /// An open bbolt file.
 pub struct Reader {
@@ -69,38 +76,59 @@ impl Reader {
     /// Names of all buckets, in order.
     pub fn buckets(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         let mut names = Vec::new();
-        self.walk(self.root, 0, &mut |flags, key, _| {
-            if flags & ELEMENT_BUCKET != 0 {
-                names.push(key.to_vec());
-            }
-            Ok(())
-        })?;
+        self.walk(
+            self.root,
+            0,
+            &mut self.begin(&mut |flags, key, _| {
+                if flags & ELEMENT_BUCKET != 0 {
+                    names.push(key.to_vec());
+                }
+                Ok(())
+            }),
+        )?;
         Ok(names)
     }
 
     /// Visits the pairs of a bucket in order; a missing bucket has none.
     pub fn scan(&self, bucket: &[u8], visit: &mut Visit<'_>) -> Result<(), DiskError> {
         let mut found = None;
-        self.walk(self.root, 0, &mut |flags, key, value| {
-            if flags & ELEMENT_BUCKET != 0 && key == bucket {
-                found = Some(value.to_vec());
-            }
-            Ok(())
-        })?;
+        self.walk(
+            self.root,
+            0,
+            &mut self.begin(&mut |flags, key, value| {
+                if flags & ELEMENT_BUCKET != 0 && key == bucket {
+                    found = Some(value.to_vec());
+                }
+                Ok(())
+            }),
+        )?;
         let Some(value) = found else { return Ok(()) };
         if value.len() < 16 {
             return Err(self.damaged(self.root, "a bucket has no root"));
         }
         let mut pair = |_: u32, key: &[u8], value: &[u8]| visit(key, value);
         match u64_at(&value, 0) {
-            Some(0) => self.page_elements(0, &value[16..], 0, &mut pair),
-            Some(root) => self.walk(root, 0, &mut pair),
+            Some(0) => self.page_elements(0, &value[16..], 0, &mut self.begin(&mut pair)),
+            Some(root) => self.walk(root, 0, &mut self.begin(&mut pair)),
             None => Err(self.damaged(self.root, "a bucket has no root")),
         }
     }
 
-    fn walk(&self, page: u64, depth: usize, visit: &mut VisitElement<'_>) -> Result<(), DiskError> {
-        if depth > DEPTH_MAX || page < 2 || page >= self.pages {
+    fn begin<'a, 'v>(&self, visit: &'a mut VisitElement<'v>) -> Walk<'a, 'v> {
+        Walk {
+            pages_left: self.pages,
+            visit,
+        }
+    }
+
+    fn walk(&self, page: u64, depth: usize, walk: &mut Walk<'_, '_>) -> Result<(), DiskError> {
+        if depth > DEPTH_MAX {
+            return Err(self.damaged(
+                page,
+                &format!("a tree has more than {DEPTH_MAX} levels of branches"),
+            ));
+        }
+        if page < 2 || page >= self.pages {
             return Err(self.damaged(page, "page number out of range"));
         }
         let mut head = [0; HEADER_BYTES];
@@ -112,10 +140,12 @@ impl Reader {
         if !id_matches || length > PAGE_RUN_BYTES_MAX || page + u64::from(overflow) >= self.pages {
             return Err(self.damaged(page, "invalid page header"));
         }
+        let left = walk.pages_left.checked_sub(u64::from(overflow) + 1);
+        walk.pages_left = left.ok_or_else(|| self.damaged(page, "a tree has more pages than the file"))?;
         let mut bytes =
             vec![0; usize::try_from(length).map_err(|_| self.damaged(page, "a page is too long"))?];
         self.read(&mut bytes, place)?;
-        self.page_elements(page, &bytes, depth, visit)
+        self.page_elements(page, &bytes, depth, walk)
     }
 
     fn page_elements(
@@ -123,7 +153,7 @@ impl Reader {
         page: u64,
         bytes: &[u8],
         depth: usize,
-        visit: &mut VisitElement<'_>,
+        walk: &mut Walk<'_, '_>,
     ) -> Result<(), DiskError> {
         let wrong = || self.damaged(page, "an element lies outside its page");
         if bytes.len() < HEADER_BYTES {
@@ -144,11 +174,11 @@ impl Reader {
                     let start = at + position;
                     let key_bytes = bytes.get(start..start + key).ok_or_else(wrong)?;
                     let value_bytes = bytes.get(start + key..start + key + value).ok_or_else(wrong)?;
-                    visit(flags as u32, key_bytes, value_bytes)?;
+                    (walk.visit)(flags as u32, key_bytes, value_bytes)?;
                 }
                 FLAG_BRANCH => {
                     let child = u64_at(bytes, at + 8).ok_or_else(wrong)?;
-                    self.walk(child, depth + 1, visit)?;
+                    self.walk(child, depth + 1, walk)?;
                 }
                 _ => return Err(self.damaged(page, "a page is neither branch nor leaf")),
             }
