@@ -390,4 +390,58 @@ mod tests {
             );
         }
     }
+
+    /// Each step leads from the second value to the `null` within it.
+    const STEPS: [(&str, &str); 8] = [
+        (".a", r#"{"a": null}"#),
+        ("['a']", r#"{"a": null}"#),
+        ("['z','a']", r#"{"a": null}"#),
+        (".*", r#"{"a": null}"#),
+        ("[-1]", "[0, null]"),
+        ("[1:]", "[0, null]"),
+        ("[7,0]", "[null]"),
+        ("[?(@)]", "[null]"),
+    ];
+
+    #[test]
+    fn long_path_is_refused_or_followed() {
+        keelson_testkit::nests::generate(200, |choices| {
+            let depth = choices.depth(STEPS_MAX).max(1);
+            let steps = choices.levels(&STEPS, depth);
+            let text = String::from_iter(steps.iter().map(|step| step.0));
+            let Some(path) = JsonPath::parse(&text) else {
+                return assert!(depth > STEPS_MAX, "{text}");
+            };
+            assert!(depth <= STEPS_MAX, "{text}");
+            let object = steps
+                .iter()
+                .rev()
+                .fold("1".to_owned(), |inner, step| step.1.replace("null", &inner));
+            assert_eq!(
+                path.first(&serde_json::from_str(&object).unwrap()),
+                Some(&json!(1)),
+                "{text}"
+            );
+        });
+    }
+
+    #[test]
+    fn nested_filter_is_refused_or_evaluated() {
+        // Each keeps the item of a list that has one item.
+        let filters = [("[?(@", ")]"), ("[?( @", " )]"), ("[?(@", ")] ")];
+        keelson_testkit::nests::generate(200, |choices| {
+            let depth = choices.depth(CONDITIONS_MAX).max(1);
+            let (innermost, holds) =
+                choices.pick(&[(".a", true), (".a>0", true), (".a!=']'", true), (".b", false)]);
+            // The first operator in a filter ends its left side, so only the outermost filter can compare.
+            let innermost = if depth > 1 { &innermost[..2] } else { innermost };
+            let text = choices.text(&filters, depth, innermost);
+            let Some(path) = JsonPath::parse(&text) else {
+                return assert!(depth > CONDITIONS_MAX, "{text}");
+            };
+            assert!(depth <= CONDITIONS_MAX, "{text}");
+            let list = (0..depth).fold(json!({"a": 1}), |inner, _| json!([inner]));
+            assert_eq!(path.first(&list), holds.then(|| &list[0]), "{text}");
+        });
+    }
 }

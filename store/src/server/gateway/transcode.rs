@@ -322,4 +322,36 @@ mod tests {
         let cut = Bytes::from_static(&[0x0a, 9, 1]);
         assert!(to_json(&SCHEMA, "etcdserverpb.RangeRequest", cut).is_err());
     }
+
+    #[test]
+    fn nested_transaction_is_refused_or_passes_both_ways() {
+        const TXN: &str = "etcdserverpb.TxnRequest";
+        // A transaction and its operation are two levels.
+        const TRANSACTIONS_MAX: usize = DEPTH_MAX / 2;
+        keelson_testkit::nests::generate(50, |choices| {
+            let depth = choices.depth(TRANSACTIONS_MAX);
+            // The bytes are written backwards, because each length precedes its content.
+            let (mut bytes, mut opening) = (Vec::<u8>::new(), Vec::new());
+            for (name, number) in choices.levels(&[("success", 2), ("failure", 3)], depth) {
+                for number in [4, number] {
+                    let mut head = Vec::new();
+                    encode_key(number, WireType::LengthDelimited, &mut head);
+                    encode_varint(bytes.len() as u64, &mut head);
+                    bytes.extend(head.iter().rev());
+                }
+                opening.push(format!(r#"{{"{name}":[{{"request_txn":"#));
+            }
+            bytes.reverse();
+            opening.reverse();
+            let Ok(text) = to_json(&SCHEMA, TXN, bytes.clone().into()) else {
+                return assert!(depth > TRANSACTIONS_MAX, "{depth}");
+            };
+            assert_eq!(text, format!("{}{{}}{}", opening.concat(), "}]}".repeat(depth)));
+            assert!(depth <= TRANSACTIONS_MAX, "{depth}");
+            assert_eq!(
+                to_protobuf(&SCHEMA, TXN, &serde_json::from_str(&text).unwrap()),
+                Ok(bytes)
+            );
+        });
+    }
 }

@@ -247,3 +247,54 @@ pub(super) fn query_from_pod() -> Packet<'static> {
         is_translated: false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use keelson_testkit::nests::generate;
+    use serde_json::json;
+
+    use super::super::{iptables, nftables};
+    use super::*;
+
+    /// The options of a rule that matches the packet, without its target, and nftables' name of the verdict.
+    const LINKS: [(&str, &str); 4] = [
+        ("-j", "jump"),
+        ("-g", "goto"),
+        ("-p udp -m udp --dport 53 -j", "jump"),
+        (r#"! -i lo -m comment --comment "a \" -j DROP" -g"#, "goto"),
+    ];
+
+    #[test]
+    fn nested_chains_count_as_open_or_give_the_last_verdict() {
+        generate(20, |choices| {
+            let depth = choices.depth(DEPTH_MAX);
+            let drops = choices.flag();
+            let last = if drops { "drop" } else { "accept" };
+            let name = |level| {
+                if level == 0 {
+                    "INPUT".to_owned()
+                } else {
+                    format!("c{level}")
+                }
+            };
+            let rule = |level, statement| {
+                let chain = name(level);
+                json!({"rule": {"family": "inet", "table": "t", "chain": chain, "expr": [statement]}})
+            };
+            let mut text = format!("-P INPUT ACCEPT\n-A {} -j {}\n", name(depth), last.to_uppercase());
+            let mut items = vec![
+                json!({"chain": {"family": "inet", "table": "t", "name": "INPUT", "type": "filter", "hook": "input"}}),
+                rule(depth, json!({last: null})),
+            ];
+            for (level, (options, verdict)) in choices.levels(&LINKS, depth).into_iter().enumerate() {
+                text += &format!("-A {} {options} {}\n", name(level), name(level + 1));
+                items.push(rule(level, json!({verdict: {"target": name(level + 1)}})));
+            }
+            let listed = nftables::parse(&json!({"nftables": items})).remove(0);
+            for table in [iptables::parse("iptables", &text), listed] {
+                let blocks = !table.blockers(&query_from_pod()).is_empty();
+                assert_eq!(blocks, drops && depth <= DEPTH_MAX, "{depth} {:?}", table.tool);
+            }
+        });
+    }
+}
