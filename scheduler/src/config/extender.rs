@@ -54,6 +54,17 @@ impl std::fmt::Debug for Tls {
 }
 
 impl ExtenderConfig {
+    /// An extender without verbs only makes the scheduler ignore its resources.
+    pub(crate) fn is_called(&self) -> bool {
+        let verbs = [
+            &self.filter_verb,
+            &self.prioritize_verb,
+            &self.bind_verb,
+            &self.preempt_verb,
+        ];
+        verbs.iter().any(|verb| !verb.is_empty())
+    }
+
     /// As upstream, `enableHTTPS` without a CA turns verification off.
     pub(super) fn skips_verification(&self) -> bool {
         let tls = &self.tls_config;
@@ -82,9 +93,10 @@ impl ExtenderConfig {
 pub(super) fn validate(extenders: &[ExtenderConfig]) -> Result<(), ConfigError> {
     for (at, extender) in extenders.iter().enumerate() {
         let binds = |extender: &ExtenderConfig| !extender.bind_verb.is_empty();
-        let problem = if !["http://", "https://"]
-            .iter()
-            .any(|scheme| extender.url_prefix.starts_with(scheme))
+        let problem = if extender.is_called()
+            && !["http://", "https://"]
+                .iter()
+                .any(|scheme| extender.url_prefix.starts_with(scheme))
         {
             "urlPrefix: must be an http or https URL"
         } else if !extender.prioritize_verb.is_empty() && extender.weight <= 0 {

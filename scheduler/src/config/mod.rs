@@ -1,7 +1,9 @@
 //! KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1), the file given with `--config`.
 //!
-//! Unknown fields and plugins are errors. Fields without effect, and unknown arguments of a plugin, cause a warning.
+//! Unknown fields, and unknown plugins that are enabled, are errors. Fields without effect, and unknown or invalid arguments of a
+//! plugin, cause a warning.
 
+mod doubtful;
 mod extender;
 pub mod flags;
 mod plugin_args;
@@ -9,6 +11,7 @@ mod unimplemented;
 
 use std::path::Path;
 
+use keelson_rules::time::parse_std_duration;
 use keelson_rules::yaml;
 use serde::Deserialize;
 
@@ -186,24 +189,47 @@ impl Choice for PluginsFile {
     }
 
     fn weight(&self, row: &Row) -> Option<i64> {
-        let weight = enabled(&self.multi_point, &self.score, row.name)?;
-        Some(if weight > 0 { weight } else { row.weight })
+        // As upstream, a plugin that is listed without a weight has the weight 1, not its default one.
+        let listed = enabled(&self.multi_point, &self.score, row.name)?;
+        Some(listed.map_or(row.weight, |plugin| plugin.weight.max(1)))
     }
 }
 
-/// The weight a plugin is enabled with at a point (0 when none is given); `None` when it is disabled. A point's own
+/// `None` if a plugin is disabled at a point, and otherwise the entry that enables it, if it is listed. A point's own
 /// list wins over `multiPoint`; a plugin that a list both disables and enables is enabled.
-fn enabled(multi: &PluginSetFile, point: &PluginSetFile, name: &str) -> Option<i64> {
-    if let Some(plugin) = point.enables(name) {
-        return Some(plugin.weight);
+fn enabled<'a>(
+    multi: &'a PluginSetFile,
+    point: &'a PluginSetFile,
+    name: &str,
+) -> Option<Option<&'a PluginFile>> {
+    for set in [point, multi] {
+        if let Some(plugin) = set.enables(name) {
+            return Some(Some(plugin));
+        }
+        if set.disables(name) {
+            return None;
+        }
     }
-    if point.disables(name) {
-        return None;
-    }
-    match multi.enables(name) {
-        Some(plugin) => Some(plugin.weight),
-        None if multi.disables(name) => None,
-        None => Some(0),
+    Some(None)
+}
+
+fn is_known(plugin: &str) -> bool {
+    plugin == "*" || PLUGINS.iter().any(|row| row.name == plugin) || FOREIGN.contains(&plugin)
+}
+
+impl LeaderElection {
+    /// Go writes an unset field as an empty string or a zero duration.
+    fn forget_zero_values(&mut self) {
+        for name in [&mut self.resource_name, &mut self.resource_namespace] {
+            name.take_if(|name| name.is_empty());
+        }
+        for period in [
+            &mut self.lease_duration,
+            &mut self.renew_deadline,
+            &mut self.retry_period,
+        ] {
+            period.take_if(|text| parse_std_duration(text).is_ok_and(|period| period.is_zero()));
+        }
     }
 }
 
@@ -228,6 +254,8 @@ impl File {
         }
         let document = yaml::document(text.as_bytes()).map_err(|e| e.to_string())?;
         file.warnings = unimplemented::warnings(&document).map_err(|e| e.to_string())?;
+        file.warnings.extend(doubtful::warnings(&file));
+        file.leader_election.forget_zero_values();
         if file.extenders.iter().any(ExtenderConfig::skips_verification) {
             file.warnings
                 .push("an extender's certificate is not verified; set tlsConfig.caFile".to_owned());
@@ -259,14 +287,8 @@ impl File {
                     "profiles[{at}].schedulerName: Duplicate value: \"{name}\""
                 )));
             }
-            let known =
-                |name: &str| name == "*" || PLUGINS.iter().any(|r| r.name == name) || FOREIGN.contains(&name);
-            let named = file
-                .plugins
-                .sets()
-                .into_iter()
-                .flat_map(|s| s.enabled.iter().chain(&s.disabled));
-            if let Some(unknown) = named.map(|p| &p.name).find(|n| !known(n)) {
+            let enabled = file.plugins.sets().into_iter().flat_map(|s| &s.enabled);
+            if let Some(unknown) = enabled.map(|p| &p.name).find(|name| !is_known(name)) {
                 return Err(invalid(format!(
                     "profiles[{at}]: {unknown} does not exist in the plugin registry"
                 )));

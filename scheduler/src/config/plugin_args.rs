@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1 as api;
 use keelson_rules::time::parse_std_duration;
+use keelson_rules::yaml;
 use serde::Deserialize;
 
+use super::unimplemented::takes_args;
 use crate::framework::args::{Args, ScoringStrategy, WeightedResource};
 use crate::model::labels::{Labels, NodeTerm};
 use crate::model::terms::SpreadConstraint;
@@ -49,17 +51,18 @@ struct RatioFile {
     shape: Vec<PointFile>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct PointFile {
     utilization: i64,
     score: i64,
 }
 
 pub(super) fn set_args(args: &mut Args, plugin: &str, value: serde_json::Value) -> Result<(), String> {
-    let file: ArgsFile = match value {
-        serde_json::Value::Null => ArgsFile::default(),
-        value => serde_json::from_value(value).map_err(|e| e.to_string())?,
-    };
+    if !takes_args(plugin) {
+        return Ok(());
+    }
+    let file: ArgsFile = yaml::from_value(value).map_err(|e| e.to_string())?;
     match plugin {
         "NodeAffinity" => set_added_affinity(args, file.added_affinity.unwrap_or_default()),
         "NodeResourcesFit" => {
@@ -119,14 +122,15 @@ pub(super) fn set_args(args: &mut Args, plugin: &str, value: serde_json::Value) 
                     parse_std_duration(&text).map_err(|error| format!("bindingTimeout: {error}"))?;
             }
         }
-        other => return Err(format!("{other} takes no arguments")),
+        _ => {}
     }
     Ok(())
 }
 
 /// The `shape` in the arguments of VolumeBinding, for which the released `Args` has no field.
 pub(super) fn storage_shape(args: &serde_json::Value) -> Result<Option<Vec<(i64, i64)>>, String> {
-    let points = Option::<Vec<PointFile>>::deserialize(&args["shape"]).map_err(|e| e.to_string())?;
+    let points: Option<Vec<PointFile>> =
+        yaml::from_value(args["shape"].clone()).map_err(|e| e.to_string())?;
     let points = points.filter(|points| !points.is_empty());
     points.map(|points| shape("shape", points)).transpose()
 }

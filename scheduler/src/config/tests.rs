@@ -135,3 +135,79 @@ fn accepts_the_extension_points_of_pod_groups_without_their_plugins() {
         assert!(refused.contains("does not exist"), "{refused}");
     }
 }
+
+#[test]
+fn listed_plugin_without_a_weight_weighs_one() {
+    for point in ["multiPoint", "score"] {
+        let rest = format!("profiles: [{{plugins: {{{point}: {{enabled: [{{name: TaintToleration}}]}}}}}}]");
+        let profile = &profiles(&rest).unwrap()[0];
+        assert_eq!(weight(profile, "TaintToleration"), Some(1));
+        assert_eq!(weight(profile, "NodeAffinity"), Some(2));
+    }
+}
+
+#[test]
+fn zero_values_are_unset() {
+    let rest = "leaderElection: {leaseDuration: 0s, retryPeriod: 1s, resourceName: ''}";
+    let election = File::parse(&format!("{HEAD}{rest}")).unwrap().leader_election;
+    assert_eq!((election.lease_duration, election.resource_name), (None, None));
+    assert_eq!(election.retry_period.as_deref(), Some("1s"));
+
+    let rest = "profiles: [{pluginConfig: [{name: NodeResourcesFit, args: {ignoredResources: null, scoringStrategy: \
+        {type: RequestedToCapacityRatio, requestedToCapacityRatio: {shape: [{score: 10}, {utilization: 100}]}}}}]}]";
+    assert_eq!(
+        profiles(rest).unwrap()[0].args.scoring_strategy,
+        ScoringStrategy::RequestedToCapacityRatio(vec![(0, 100), (100, 0)])
+    );
+}
+
+#[test]
+fn extender_without_verbs_needs_no_address() {
+    let rest = "extenders: [{managedResources: [{name: a.test/b, ignoredByScheduler: true}]}]";
+    assert_eq!(profiles(rest).unwrap()[0].args.ignored_resources.len(), 1);
+    assert!(profiles("extenders: [{filterVerb: f}]").is_err());
+}
+
+#[test]
+fn ignored_and_invalid_entries_warn() {
+    let args = |plugin: &str, args: &str| format!("pluginConfig: [{{name: {plugin}, args: {{{args}}}}}]");
+    let constraint = |fields: &str| {
+        args(
+            "PodTopologySpread",
+            &format!("defaultingType: List, defaultConstraints: [{{maxSkew: 1, {fields}}}]"),
+        )
+    };
+    for (profile, expected) in [
+        (
+            "plugins: {score: {disabled: [{name: Removed}]}}".to_owned(),
+            "Removed does not exist",
+        ),
+        ("schedulerName: ''".to_owned(), "schedulerName is empty"),
+        (args("Other", "resources: 1"), "Other is ignored"),
+        (
+            args("InterPodAffinity", "hardPodAffinityWeight: -5"),
+            "from 0 to 100",
+        ),
+        (
+            args("PodTopologySpread", "defaultingType: list"),
+            "defaultingType is",
+        ),
+        (args("DynamicResources", "bindingTimeout: 10ms"), "at least 1s"),
+        (
+            constraint("topologyKey: a, whenUnsatisfiable: Never"),
+            "whenUnsatisfiable is",
+        ),
+        (
+            constraint("topologyKey: 'a b', whenUnsatisfiable: DoNotSchedule"),
+            "no node can have",
+        ),
+    ] {
+        let file = File::parse(&format!("{HEAD}profiles: [{{{profile}}}]")).unwrap();
+        assert!(file.profiles().is_ok(), "{profile}");
+        assert!(
+            matches!(&file.warnings[..], [only] if only.contains(expected)),
+            "{profile}: {:?}",
+            file.warnings
+        );
+    }
+}

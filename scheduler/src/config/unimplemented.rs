@@ -75,9 +75,12 @@ pub fn help() -> String {
         .join("\n")
 }
 
-/// The fields of the sections that are decoded leniently.
-fn known_fields(parent: &str) -> Option<&'static [&'static str]> {
-    Some(match parent {
+pub(super) fn takes_args(plugin: &str) -> bool {
+    known_args(plugin).is_some()
+}
+
+fn known_args(plugin: &str) -> Option<&'static [&'static str]> {
+    Some(match plugin {
         "NodeAffinity" => &["addedAffinity"],
         "NodeResourcesFit" => &["ignoredResources", "ignoredResourceGroups", "scoringStrategy"],
         "NodeResourcesBalancedAllocation" => &["resources"],
@@ -86,6 +89,13 @@ fn known_fields(parent: &str) -> Option<&'static [&'static str]> {
         "DefaultPreemption" => &["minCandidateNodesPercentage", "minCandidateNodesAbsolute"],
         "VolumeBinding" => &["bindTimeoutSeconds", "shape"],
         "DynamicResources" => &["filterTimeout", "bindingTimeout"],
+        _ => return None,
+    })
+}
+
+/// The fields of the sections that are decoded leniently.
+fn known_fields(parent: &str) -> Option<&'static [&'static str]> {
+    Some(match parent {
         "scoringStrategy" => &["type", "resources", "requestedToCapacityRatio"],
         "resources" => &["name", "weight"],
         "addedAffinity" => &[
@@ -102,7 +112,7 @@ fn known_fields(parent: &str) -> Option<&'static [&'static str]> {
             "resourceName",
             "resourceNamespace",
         ],
-        _ => return None,
+        plugin => return known_args(plugin),
     })
 }
 

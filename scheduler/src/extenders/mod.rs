@@ -144,7 +144,11 @@ impl Extenders {
     /// Prepares the clients. Ignorable extenders are called last.
     pub async fn new(configs: &[ExtenderConfig], api: Client) -> anyhow::Result<Self> {
         let mut all = Vec::new();
-        for (position, config) in configs.iter().enumerate() {
+        for (position, config) in configs
+            .iter()
+            .enumerate()
+            .filter(|(_, config)| config.is_called())
+        {
             all.push(
                 Extender::new(config.clone())
                     .await
@@ -152,7 +156,7 @@ impl Extenders {
             );
         }
         all.sort_by_key(|extender| extender.config.ignorable);
-        let needs_nodes = configs.iter().any(|config| !config.node_cache_capable);
+        let needs_nodes = all.iter().any(|extender| !extender.config.node_cache_capable);
         let nodes =
             needs_nodes.then(|| keelson_client::informer(Api::all(api.clone()), watcher::Config::default()));
         let needs_pods = configs
