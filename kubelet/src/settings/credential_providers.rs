@@ -108,6 +108,7 @@ struct Row {
 #[serde(deny_unknown_fields)]
 struct Variable {
     name: String,
+    #[serde(default)]
     value: String,
 }
 
@@ -241,12 +242,12 @@ mod tests {
     fn providers_are_read_and_checked() {
         let common = "apiVersion: credentialprovider.kubelet.k8s.io/v1, defaultCacheDuration: 12h";
         let good = row(&format!(
-            "name: ecr, matchImages: ['*.io'], {common}, args: [get], env: [{{name: A, value: b}}]"
+            "name: ecr, matchImages: ['*.io'], {common}, args: [get], env: [{{name: A, value: b}}, {{name: C}}]"
         ));
         let good = good.unwrap().remove(0);
         assert_eq!(good.program, Path::new("/bin/ecr"));
         assert_eq!(good.kept_for, Duration::from_secs(12 * 3600));
-        assert_eq!(good.env, [("A".to_owned(), "b".to_owned())]);
+        assert_eq!(good.env, [("A".into(), "b".into()), ("C".into(), String::new())]);
         for (fields, why) in [
             ("name: ../x, matchImages: [a]", "without '/'"),
             ("name: x, matchImages: []", "at least 1 item in matchImages"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod cpu_policy;
 pub(crate) mod credential_providers;
+mod doubtful;
 pub(crate) mod field_flags;
 pub(crate) mod file;
 pub mod flags;
@@ -10,6 +11,7 @@ pub(crate) mod numa;
 pub(crate) mod pools;
 mod sections;
 pub(crate) mod shutdown_stages;
+mod sources;
 pub(crate) mod thresholds;
 pub(crate) mod unsafe_sysctls;
 pub(crate) mod values;
@@ -25,11 +27,11 @@ use flags::Flags;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use numa::Numa;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use shutdown_stages::Stage;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use thresholds::Thresholds;
 use values::{Bounds, ClusterDns, KernelConfig, Marks};
@@ -148,9 +150,10 @@ impl TryFrom<&Flags> for Config {
     type Error = Error;
 
     fn try_from(flags: &Flags) -> Result<Self, Error> {
-        let document = configuration(flags)?;
+        let document = sources::merged(flags)?;
         let (file, warnings) = file::typed(document.clone())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        doubtful::warnings(&file, &Added::of(&document)?).for_each(|warning| tracing::warn!("{warning}"));
         unsafe_sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
         let node_name = node_name(flags)?;
         let config = Config {
@@ -229,32 +232,6 @@ fn credential_providers(flags: &Flags) -> Result<Vec<credential_providers::Provi
     };
     credential_providers::load(config, programs)
         .map_err(|why| invalid("--image-credential-provider-config", why))
-}
-
-/// Merges `--config`, the files in `--config-dir` and the flags; later ones win.
-fn configuration(flags: &Flags) -> Result<Value, Error> {
-    let mut whole = flags
-        .config
-        .as_deref()
-        .map_or(Ok(Value::Object(Map::new())), read)?;
-    if let Some(dir) = &flags.config_dir {
-        let entries = std::fs::read_dir(dir).map_err(|error| invalid(dir.display(), error))?;
-        let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-        files.retain(|path| path.extension().is_some_and(|end| end == "conf"));
-        files.sort();
-        for path in files {
-            file::merge(&mut whole, read(&path)?);
-        }
-    }
-    flags.fields.write_over(&mut whole)?;
-    Ok(whole)
-}
-
-/// Reads one file and checks it alone, so that an error names it.
-fn read(path: &Path) -> Result<Value, Error> {
-    let text = std::fs::read(path).map_err(|error| invalid(path.display(), error))?;
-    let checked = file::read(&text).and_then(|value| file::decode(value.clone()).map(|_| value));
-    checked.map_err(|error| invalid(path.display(), error))
 }
 
 fn node_name(flags: &Flags) -> Result<String, Error> {
