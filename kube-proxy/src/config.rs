@@ -171,6 +171,10 @@ fn apply(mut flags: Flags, file: File) -> Result<Flags> {
     if !matches!(file.bind_address.as_str(), "" | "0.0.0.0" | "::") {
         flags.bind_address = Some(file.bind_address.parse().context("bindAddress")?);
     }
+    // Load balancers of an IPv6 cluster could not reach the default address.
+    if file.bind_address.contains(':') && flags.healthz_bind_address == "0.0.0.0:10256" {
+        "[::]:10256".clone_into(&mut flags.healthz_bind_address);
+    }
     set(&mut flags.healthz_bind_address, file.healthz_bind_address);
     set(&mut flags.metrics_bind_address, file.metrics_bind_address);
     set(&mut flags.nodeport_addresses, file.node_port_addresses);
@@ -277,6 +281,20 @@ mod tests {
         ] {
             let flags = load(&format!("mode: {mode}\niptables: {{masqueradeAll: true}}")).unwrap();
             assert_eq!(flags.masquerade_all, expected, "{mode}");
+        }
+    }
+
+    #[test]
+    fn health_address_follows_the_family_of_the_bind_address() {
+        for (fields, expected) in [
+            ("bindAddress: 0.0.0.0", "0.0.0.0:10256"),
+            ("bindAddress: '::'\nhealthzBindAddress: ''", "[::]:10256"),
+            (
+                "bindAddress: '::'\nhealthzBindAddress: 0.0.0.0:10256",
+                "0.0.0.0:10256",
+            ),
+        ] {
+            assert_eq!(load(fields).unwrap().healthz_bind_address, expected);
         }
     }
 

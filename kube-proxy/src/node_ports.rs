@@ -26,6 +26,9 @@ impl NodePorts {
             listed = vec!["0.0.0.0/0", "::/0"];
         }
         if listed.is_empty() || listed.contains(&"primary") {
+            if listed.len() > 1 {
+                tracing::warn!("nodePortAddresses: a CIDR has no effect beside primary");
+            }
             return Ok(Self::Primary(
                 flags.bind_address.filter(|ip| !ip.is_unspecified()),
             ));

@@ -45,6 +45,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let (registry, health) = (Registry::default(), Health::default());
     let proxy = Proxy::new(&flags, name.clone(), health.clone(), &registry, shutdown.clone())?;
     if keelson_base::settings::is_check_only() {
+        listen_address(&flags.healthz_bind_address, 0).context("healthzBindAddress")?;
+        listen_address(&flags.metrics_bind_address, 0).context("metricsBindAddress")?;
+        kernel::sysctls(&flags)?;
         return Ok(());
     }
     kernel::load_conntrack().await;
