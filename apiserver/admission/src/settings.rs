@@ -149,8 +149,17 @@ impl Settings {
                 settings.unused.push(name);
                 continue;
             }
+            let own_file = path.with_file_name("").join(own_file);
+            // As upstream, Pod Security takes its defaults from an empty file.
+            if name == "PodSecurity"
+                && configuration.is_null()
+                && read(&own_file).is_ok_and(|bytes| bytes.is_empty())
+            {
+                settings.unused.push(name);
+                continue;
+            }
             let content = match configuration {
-                Value::Null => document(&path.with_file_name("").join(own_file)),
+                Value::Null => document(&own_file),
                 inline => Ok(inline),
             };
             let applied = content.and_then(|content| settings.apply(&name, content, &mut directories));
@@ -196,7 +205,7 @@ impl Settings {
             MUTATING_WEBHOOK | VALIDATING_WEBHOOK => {
                 let section: WebhookSection = versioned(section, WEBHOOK_FORMATS)?;
                 directory = section.static_manifests_dir;
-                if directory.is_empty() || !section.kube_config_file.is_empty() {
+                if !section.kube_config_file.is_empty() {
                     let path = PathBuf::from(section.kube_config_file);
                     require(
                         path.is_absolute(),

@@ -44,6 +44,11 @@ impl Remote {
         if cluster.proxy_url.is_some() {
             tracing::warn!(path = %path.display(), "proxy-url has no effect here: set HTTPS_PROXY");
         }
+        for field in ["as", "as-uid", "as-groups", "as-user-extra", "auth-provider"] {
+            if user.other.contains_key(field) {
+                tracing::warn!(path = %path.display(), "{field} has no effect in the kubeconfig of a webhook");
+            }
+        }
         let address = rest::with_clean_path(&cluster.server).parse::<Uri>();
         Ok(Self {
             address: address.map_err(|error| format!("server {:?}: {error}", cluster.server))?,

@@ -84,7 +84,16 @@ impl Kubeconfig {
     /// Reads the file at `path`, and warns if it disables TLS verification.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let config = Self::parse(&read(path)?, absolute.parent().unwrap_or(&absolute))?;
+        let mut config = Self::parse(&read(path)?, absolute.parent().unwrap_or(&absolute))?;
+        // As in client-go, the file wins: it may be rotated, and `token` is only the fallback.
+        if config
+            .user
+            .token_file
+            .as_deref()
+            .is_some_and(|file| read(file).is_ok())
+        {
+            config.user.token = None;
+        }
         if config.cluster.insecure_skip_tls_verify {
             warn_unverified(&absolute);
         }
@@ -97,7 +106,13 @@ impl Kubeconfig {
         let current = file["current-context"].as_str().unwrap_or_default();
         let context: Context = entry(&file, "context", current)?;
         let mut cluster: Cluster = entry(&file, "cluster", &context.cluster)?;
-        let mut user: User = entry(&file, "user", &context.user)?;
+        let mut user: User = entry(&file, "user", &context.user).or_else(|error| match error {
+            Error::Missing { .. } => {
+                tracing::warn!("kubeconfig: {error}; connecting without credentials");
+                Ok(User::default())
+            }
+            other => Err(other),
+        })?;
         if current.is_empty() && cluster.server.is_empty() {
             return Err(Error::NoContext);
         }
@@ -324,5 +339,26 @@ mod tests {
         };
         assert_eq!(error("clusters: null"), "current-context is not set");
         assert_eq!(error("current-context: a"), "context \"a\" does not exist");
+    }
+
+    #[test]
+    fn readable_token_file_wins_over_the_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config");
+        let text = "{clusters: [{cluster: {server: a}}], users: [{user: {token: old, tokenFile: t}}]}";
+        std::fs::write(&path, text).unwrap();
+        assert_eq!(
+            Kubeconfig::load(&path).unwrap().user.token.as_deref(),
+            Some("old")
+        );
+        std::fs::write(dir.path().join("t"), "new").unwrap();
+        assert_eq!(Kubeconfig::load(&path).unwrap().user.token, None);
+    }
+
+    #[test]
+    fn missing_user_has_no_credentials() {
+        let text = "{clusters: [{cluster: {server: a}}], contexts: [{context: {user: u}}]}";
+        let config = Kubeconfig::parse(text.as_bytes(), Path::new("/")).unwrap();
+        assert_eq!(config.user.token, None);
     }
 }

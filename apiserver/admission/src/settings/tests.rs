@@ -161,3 +161,22 @@ fn mutated_files_are_loaded_or_refused() {
         Err(error) => assert!(!error.to_string().is_empty()),
     });
 }
+
+#[test]
+fn empty_sections_mean_the_defaults() {
+    let empty = json!({"apiVersion": API_VERSION, "kind": "WebhookAdmissionConfiguration"});
+    let file = json!({"apiVersion": API_VERSION, "kind": "AdmissionConfiguration", "plugins": [
+        {"name": "PodSecurity", "path": "empty"},
+        {"name": VALIDATING_WEBHOOK, "configuration": empty},
+    ]});
+    let read = |path: &Path| {
+        Ok(if path.ends_with("empty") {
+            Vec::new()
+        } else {
+            file.to_string().into_bytes()
+        })
+    };
+    let settings = Settings::load(Path::new("admission.yaml"), read, |_| true).unwrap();
+    assert_eq!(settings.unused, ["PodSecurity"]);
+    assert!(settings.webhook_kubeconfigs.is_empty());
+}

@@ -127,6 +127,15 @@ fn invalid_tokens_are_rejected() {
 }
 
 #[test]
+fn nested_email_needs_no_verification() {
+    let nested = AUTHENTICATION.replace(
+        "claim: email, prefix: \"\"",
+        "expression: claims.profile.claims.email",
+    );
+    assert!(nested != AUTHENTICATION && AuthenticationConfig::parse(nested.as_bytes(), &[]).is_ok());
+}
+
+#[test]
 fn configuration_errors_name_the_field() {
     for (from, to, error) in [
         ("https://issuer", "http://issuer", "jwt[0].issuer.url"),

@@ -154,7 +154,12 @@ fn validate_email_use(spec: &spec::Jwt, path: &Path, errors: &mut FieldErrors) {
         .chain(rules)
         .chain([username])
         .any(|expression| selects(expression, "email_verified"));
-    if selects(username, "email") && !is_checked {
+    // A nested field of that name is not the variable.
+    if selects(
+        &username.replace(".claims.", ".").replace(".?claims.", "."),
+        "email",
+    ) && !is_checked
+    {
         let detail = "claims.email_verified must be used in claimMappings.username.expression or \
             claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is \
             used in claimMappings.username.expression";

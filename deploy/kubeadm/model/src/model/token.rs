@@ -101,7 +101,10 @@ pub fn from_configuration(
     let terms = Terms {
         ttl: ttl.filter(|ttl| !ttl.is_zero()),
         description: entry.description.unwrap_or_else(|| description.to_owned()),
-        usages: entry.usages.unwrap_or(defaults.usages),
+        usages: entry
+            .usages
+            .filter(|usages| !usages.is_empty())
+            .unwrap_or(defaults.usages),
         groups: entry.groups.unwrap_or(defaults.groups),
     };
     check(&terms)?;
@@ -176,5 +179,14 @@ mod tests {
         assert!(refused(&["signing"], &[NODE_TOKEN_GROUP]));
         assert!(refused(&["authentication"], &["system:masters"]));
         assert!(refused(&["authentication"], &["system:bootstrappers:"]));
+    }
+
+    #[test]
+    fn empty_usages_are_the_default_ones() {
+        let entry = serde_json::from_str(r#"{"usages": []}"#).unwrap();
+        assert_eq!(
+            from_configuration(&entry).unwrap().1.usages,
+            Terms::default().usages
+        );
     }
 }
