@@ -19,6 +19,7 @@ evict_with() {
     until_true "$limit" "the API server answers" kubectl get serviceaccount default
     delete pod --field-selector metadata.name!=steady --grace-period 1
     until_true "$limit" "the earlier pods' space is free" has_available 70
+    until_true "$limit" "the supervisor has started the kubelet" signal 0 kubelet
     before=$(cat "$dir/run/kubelet.pid")
     { cat "$out/config.yaml"; echo "${1:-}"; } > "$dir/kubelet/config.yaml"
     signal KILL kubelet
