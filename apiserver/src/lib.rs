@@ -48,6 +48,8 @@ pub mod options;
 // Keeps long computations off the worker threads.
 mod long_work;
 
+mod incomplete;
+
 pub mod build_info;
 pub mod limits;
 mod tasks;

@@ -23,7 +23,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::cache::incomplete;
+use crate::incomplete;
 use crate::limits::{LONG_LANES, LONG_SCAN_OBJECTS, LONG_TURNS, LONG_WORK_BYTES, WORK_SLICE};
 
 /// Steps of a loop between two readings of the clock.

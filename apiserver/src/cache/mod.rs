@@ -8,7 +8,6 @@ pub mod entry;
 pub(crate) mod epoch;
 pub mod feed;
 mod fields;
-pub(crate) mod incomplete;
 mod labels;
 pub mod message;
 pub mod progress;

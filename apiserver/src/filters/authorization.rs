@@ -4,7 +4,7 @@ use keelson_auth::Decision;
 use keelson_machinery::Status;
 
 use super::Filters;
-use crate::cache::incomplete;
+use crate::incomplete;
 use crate::request::attributes;
 use crate::request::context::Context;
 

@@ -22,9 +22,9 @@ use keelson_auth::authn::config::Anonymous;
 use keelson_flowcontrol::Dispatcher;
 use keelson_machinery::Status;
 
-use crate::cache::incomplete;
 use crate::controllers::bootstrap::Done;
 use crate::handlers::Api;
+use crate::incomplete;
 use crate::options::Features;
 use crate::request::audit::Audit;
 use crate::request::context::Context;

@@ -10,9 +10,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::cache::entry::Entry;
-use crate::cache::incomplete;
 use crate::cache::resource::{Page, ResourceCache};
 use crate::cache::selection::Selection;
+use crate::incomplete;
 use crate::limits::CACHE_WAIT;
 use crate::registry::crd::DEFINITIONS;
 use crate::registry::{Registry, outline};

@@ -12,12 +12,12 @@ use jiff::Timestamp;
 use keelson_cel::Work;
 use keelson_machinery::Status;
 
-use crate::cache::incomplete;
 use crate::filters::{self, MissedDeadline};
 use crate::handlers::aggregator;
 use crate::handlers::discovery;
 use crate::handlers::encoding::object::respond_status;
 use crate::handlers::verbs;
+use crate::incomplete;
 use crate::limits::{START_WAIT, STORE_GONE_WAIT};
 use crate::long_work;
 use crate::metrics::UnknownResource;

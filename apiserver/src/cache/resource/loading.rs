@@ -5,7 +5,8 @@ use std::time::Duration;
 use keelson_machinery::Status;
 
 use super::{Held, ResourceCache, restart, take_in};
-use crate::cache::{Entry, incomplete};
+use crate::cache::Entry;
+use crate::incomplete;
 
 /// Changes held during a load, and the bytes of their JSON. After more, it starts again.
 pub(super) const HELD_MAX: (usize, usize) = (256 * 1024, 1024 * 1024 * 1024);

@@ -11,9 +11,9 @@ use keelson_machinery::{
 
 use super::unchanged_spec::{self, Stop};
 use super::{Target, rules};
-use crate::cache::incomplete;
 use crate::handlers::Api;
 use crate::handlers::admission;
+use crate::incomplete;
 use crate::limits::DEFAULT_ACCOUNT_WAIT;
 use crate::metrics::Step;
 use crate::registry::changes::Changes;
