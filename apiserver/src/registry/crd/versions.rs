@@ -48,10 +48,34 @@ struct Forms {
     known: HashMap<usize, Arc<Form>>,
     /// Lookups left until the next sweep for conversions of dropped objects.
     inserts_until_sweep: usize,
+    /// The size of the objects that were added since the last sweep.
+    added_bytes: usize,
+}
+
+impl Forms {
+    fn of(&mut self, entry: &Arc<Entry>) -> Arc<Form> {
+        match self.inserts_until_sweep.checked_sub(1) {
+            Some(left) if self.added_bytes < SWEEP_BYTES => self.inserts_until_sweep = left,
+            _ => {
+                self.known.retain(|_, form| form.of.strong_count() > 0);
+                (self.inserts_until_sweep, self.added_bytes) = (self.known.len().max(SWEEP_MIN), 0);
+            }
+        }
+        let form = self.known.entry(place(entry)).or_insert_with(|| {
+            self.added_bytes += entry.text.len();
+            Arc::new(Form {
+                of: Arc::downgrade(entry),
+                made: OnceCell::new(),
+            })
+        });
+        form.clone()
+    }
 }
 
 /// Fewer forms than this are not looked through.
 const SWEEP_MIN: usize = 1_024;
+/// A sweep is also due once objects of this size have been added.
+const SWEEP_BYTES: usize = 8 << 20;
 
 /// One object in another version. Concurrent requests share one conversion, and its failure.
 struct Form {
@@ -196,21 +220,7 @@ impl Converted {
     }
 
     fn form(&self, entry: &Arc<Entry>) -> Arc<Form> {
-        let mut forms = self.forms.lock();
-        match forms.inserts_until_sweep.checked_sub(1) {
-            Some(left) => forms.inserts_until_sweep = left,
-            None => {
-                forms.known.retain(|_, form| form.of.strong_count() > 0);
-                forms.inserts_until_sweep = forms.known.len().max(SWEEP_MIN);
-            }
-        }
-        let form = forms.known.entry(place(entry)).or_insert_with(|| {
-            Arc::new(Form {
-                of: Arc::downgrade(entry),
-                made: OnceCell::new(),
-            })
-        });
-        form.clone()
+        self.forms.lock().of(entry)
     }
 
     /// Lets later requests retry.
@@ -423,5 +433,27 @@ mod tests {
             indexes.len(),
             "one is always asked about"
         );
+    }
+
+    #[test]
+    fn forms_of_large_replaced_objects_are_dropped_early() {
+        let text = format!(
+            r#"{{"metadata":{{"name":"a"}},"data":"{}"}}"#,
+            "x".repeat(SWEEP_BYTES / 8)
+        );
+        let mut forms = Forms::default();
+        for revision in 1..20 {
+            let served = codec::with_revision(text.as_bytes(), revision).unwrap();
+            let entry = Entry::new(
+                "a",
+                revision,
+                served,
+                &[("a", String::new())],
+                false,
+                &Default::default(),
+            );
+            forms.of(&Arc::new(entry));
+            assert!(forms.known.len() <= 8);
+        }
     }
 }
