@@ -20,7 +20,7 @@ use super::{Error, Shared};
 use crate::credentials::{Credentials, Passwords};
 use crate::ingress::Table;
 use crate::ingress::authenticators::Destination;
-use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, AUTH_DEPTH_MAX};
+use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, AUTH_DEPTH_MAX, HEAD_BYTES_MAX};
 use crate::routing::frontend::Frontend;
 use crate::routing::options::login::{AuthUrl, Authenticator, Login};
 use crate::routing::template::{Facts, Template};
@@ -303,9 +303,12 @@ fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
 }
 
 fn set_headers(headers: &mut HeaderMap, listed: &[(HeaderName, Template)], facts: &Facts) -> Option<()> {
+    let mut room = HEAD_BYTES_MAX;
     for (name, text) in listed {
+        let value = text.header(facts)?;
+        room = room.checked_sub(value.len())?;
         headers::remove_every_spelling(headers, name.as_str());
-        headers.insert(name, text.header(facts)?);
+        headers.insert(name, value);
     }
     Some(())
 }

@@ -94,3 +94,17 @@ fn alias_has_all_rules_of_its_host_and_takes_nothing_from_another_namespace() {
         [Some("one"), None]
     );
 }
+
+#[tokio::test]
+async fn listed_headers_share_one_limit() {
+    let annotations = [
+        ("auth-url", "http://check.one.svc/"),
+        ("auth-proxy-set-headers", "one/headers"),
+    ];
+    let proxy = Proxy::start("", with_annotations(web(), &annotations), &[echo().await]).await;
+    proxy.provide(&["A", "B", "C", "D", "E", "F", "G", "H", "I", "J"].map(|name| (name, "$uri")));
+    for (bytes, is_served) in [(100, true), (7_000, false)] {
+        let response = proxy.ask(&format!("GET /{}", "a".repeat(bytes)), "\n").await;
+        assert_eq!(response.starts_with("HTTP/1.1 200"), is_served, "{bytes}");
+    }
+}

@@ -1,10 +1,13 @@
 //! The options for basic and external authentication.
 
+use std::collections::HashSet;
+
 use http::{HeaderName, HeaderValue, Method};
 use keelson_client::Key;
 use keelson_machinery::names::is_dns1123_subdomain;
 
 use super::secrets::{Purpose, Reference};
+use crate::limits::HEADERS_MAX;
 use crate::routing::snippet::authenticator_headers;
 use crate::routing::template::Template;
 use crate::routing::values::{OptionError, boolean, header_name, header_value, token};
@@ -152,7 +155,15 @@ impl Login {
 /// The headers that frame or address a request stay the proxy's.
 fn response_headers(value: &str) -> Result<Vec<HeaderName>, OptionError> {
     let names = value.split(',').flat_map(str::split_whitespace).map(header_name);
-    let names = names.collect::<Result<Vec<_>, _>>()?;
+    let (mut names, mut seen) = (names.collect::<Result<Vec<_>, _>>()?, HashSet::new());
+    // Each name copies all its values in the authenticator's answer.
+    names.retain(|name| seen.insert(name.clone()));
+    if names.len() > HEADERS_MAX {
+        return Err(OptionError::Invalid(
+            "at most as many headers as a request may have",
+        ));
+    }
+    names.shrink_to_fit();
     let framing = [
         "connection",
         "content-length",
@@ -199,5 +210,18 @@ impl AuthUrl {
             server,
             target: Template::parse(&format!("/{}", target.strip_prefix('/').unwrap_or(target)))?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_headers_are_distinct_and_limited() {
+        assert_eq!(response_headers(&"a, A,b,".repeat(1_000)).unwrap(), ["a", "b"]);
+        let list = |count| String::from_iter((0..count).map(|number| format!("h{number},")));
+        assert!(response_headers(&list(HEADERS_MAX)).is_ok());
+        assert!(response_headers(&list(HEADERS_MAX + 1)).is_err());
     }
 }
