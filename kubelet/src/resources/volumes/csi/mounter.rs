@@ -353,7 +353,7 @@ impl Csi {
             volume_id: id.handle.clone(),
             staging_target_path: text(&place),
         };
-        check_references(&place)?;
+        check_references(&place).await?;
         self.done.lock().remove(&place);
         // An upgraded driver may have dropped staging, and would refuse the call for ever.
         if driver.capabilities.stages {
@@ -508,8 +508,10 @@ fn write(saved: &Saved, label: &str, directory: &Path) -> Result<(), Error> {
 }
 
 /// A volume that the host has mounted elsewhere must not be detached and given to another node.
-fn check_references(place: &Path) -> Result<(), Error> {
-    let mut others = mount::references(place).map_err(|error| Error::Path(place.into(), error))?;
+async fn check_references(place: &Path) -> Result<(), Error> {
+    let own = place.to_owned();
+    let others = mount::off_thread(move || mount::references(&own)).await;
+    let mut others = others.map_err(|error| Error::Path(place.into(), error))?;
     // These are copies of the kubelet's directory, or other volumes on the same network share.
     others.retain(|point| !point.contains("/plugins/kubernetes.io/") && !point.contains(names::DIRECTORY));
     if others.is_empty() {
