@@ -4,7 +4,7 @@
 //! say whether it concerns one object or all of them, so the next round also tries other objects.
 
 use jiff::Timestamp;
-use keelson_controller::{Action, Budget, Failure, Plan};
+use keelson_controller::{Action, Budget, Failure, Plan, Verb};
 
 /// The most plans that `separate` makes. Each can cost a refused request.
 const PLANS_MAX: usize = 16;
@@ -30,6 +30,11 @@ impl<'a> Refusals<'a> {
 
     pub(crate) fn any(self) -> bool {
         self.all().next().is_some()
+    }
+
+    /// Whether the stored status may lack the previous round's changes, also because of a conflict.
+    pub(crate) fn has_failed_update(self) -> bool {
+        self.failures.iter().any(|failure| failure.verb == Verb::Update)
     }
 
     /// After a refusal, gives another item the first place.

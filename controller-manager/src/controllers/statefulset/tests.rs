@@ -166,6 +166,33 @@ fn current_replicas_exclude_the_pod_that_an_update_deletes() {
 }
 
 #[test]
+fn replacement_gets_the_new_revision_after_a_failed_status() {
+    let mut set = set(2, "OrderedReady");
+    let update = revision(&set);
+    let new = update.metadata.name.clone().unwrap();
+    let mut current = ControllerRevision::clone(&update);
+    (current.metadata.name, current.metadata.labels) = (Some("old".into()), None);
+    (current.data, current.revision) = (None, Default::default());
+    set.status = object(json!({"replicas": 2, "currentRevision": "old", "currentReplicas": 2}));
+    let (pods, revisions) = ([pod(0, "old", "Running", true)], [Arc::new(current), update]);
+    let failed = [keelson_controller::Failure {
+        verb: Verb::Update,
+        kind: "StatefulSet".to_owned(),
+        code: 409,
+        message: String::new(),
+        namespace_terminating: false,
+    }];
+    for (failures, expected) in [(&failed[..0], "old"), (&failed, &new)] {
+        let plan = plan_for(&Observed {
+            refusals: Refusals::new(failures, crate::testing::at(1000)),
+            ..observed(&set, &pods, &revisions)
+        });
+        let created = plan.actions.iter().find(|action| action.target.name == "db-1");
+        assert_eq!(created.unwrap().body["metadata"]["labels"][HASH_LABEL], expected);
+    }
+}
+
+#[test]
 fn a_pod_has_its_identity() {
     let set = set(1, "OrderedReady");
     let revision = revision(&set);

@@ -220,6 +220,12 @@ impl Walk<'_> {
         }
         match rolling.and_then(|r| r.partition) {
             Some(partition) => ordinal < start.saturating_add(partition),
+            // The stored count may still include the pod that the update has deleted.
+            None if self.seen.refusals.has_failed_update() => {
+                let live = self.seen.pods.iter().filter(|pod| !is_terminating(pod));
+                let current = live.filter(|pod| revision_of(pod) == Some(&self.revisions.current));
+                ordinal < start.saturating_add(current.count() as i32)
+            }
             None => {
                 let current = self.seen.set.status.as_ref().and_then(|s| s.current_replicas);
                 ordinal < start.saturating_add(current.unwrap_or(0))
