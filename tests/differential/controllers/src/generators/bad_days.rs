@@ -47,7 +47,7 @@ pub fn days(seed: u64, count: usize) -> Vec<Case> {
             None => refuse_briefly(&mut script),
         }
         for (operations, troubles) in script.case.steps.iter_mut().zip(&shared) {
-            operations.retain(|operation| !upsets_upstream(operation, troubles));
+            operations.retain(|operation| !upsets_upstream(family, operation, troubles));
         }
         finish(script.case, &shared)
     });
@@ -55,12 +55,18 @@ pub fn days(seed: u64, count: usize) -> Vec<Case> {
 }
 
 /// Whether upstream's result is wrong in some runs if the operation meets this trouble.
-fn upsets_upstream(operation: &Operation, troubles: &[Trouble]) -> bool {
+fn upsets_upstream(family: &str, operation: &Operation, troubles: &[Trouble]) -> bool {
     match operation {
+        // No edit follows this schedule. On either side, any stray sync then starts a Job for its past time.
+        Operation::Patch { patch, .. } if patch["spec"]["schedule"] == job::yearly(job::LAST_HOUR) => true,
         // It misses a due Job if one list shows both a new schedule and the edit that follows it.
         Operation::Patch { patch, .. } => {
             patch["spec"]["schedule"].is_string() && troubles.contains(&Trouble::ApiOutage)
         }
+        // It repeats the creation of a ReplicaSet that it cannot see yet, and each attempt is charged to the quota.
+        Operation::Create { kind, .. } if family == "quota" && kind == "Deployment" => troubles
+            .iter()
+            .any(|one| matches!(one, Trouble::LateWatch { resource, .. } if resource == "/replicasets")),
         // A starting garbage collector releases an owner before it knows all dependents, and then deletes those.
         Operation::Delete { propagation, .. } => {
             propagation != "Background" && troubles.contains(&Trouble::Restart)
@@ -119,6 +125,7 @@ pub fn refuse_briefly(script: &mut Script) {
     // preemptor loses its room to another pod, and needs one more victim.
     let methods = match script.case.removals_max {
         Some(_) => &["DELETE"][..],
+        None if script.case.steps.iter().flatten().any(needs_status_writes) => &["POST", "DELETE", "PATCH"],
         None => &["POST", "DELETE", "PUT", "PATCH"],
     };
     for step in 1..script.case.steps.len() {
@@ -127,6 +134,17 @@ pub fn refuse_briefly(script: &mut Script) {
             let refusal = refusal(script, method, "", Some(times));
             script.case.steps[step].insert(0, refusal);
         }
+    }
+}
+
+/// Whether upstream goes wrong after this operation if the workload's status is refused once.
+fn needs_status_writes(operation: &Operation) -> bool {
+    match operation {
+        // It counts the pods that it has stopped after a Job's success as failed.
+        Operation::Create { object, .. } => !object["spec"]["successPolicy"].is_null(),
+        // Without a partition, it gives the replacement of an outdated pod the old revision again.
+        Operation::Patch { patch, .. } => patch["spec"]["updateStrategy"] == json!({"type": "RollingUpdate"}),
+        _ => false,
     }
 }
 
