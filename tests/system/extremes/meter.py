@@ -105,6 +105,9 @@ class Meter:
 
 def restart(programs: Programs, names: set[str]) -> None:
     """Makes the supervisor start programs anew, which ends their work and frees the memory that they have kept."""
+    if names & {"kube-apiserver", "kube-store"}:
+        # These end by themselves if the API is down for longer than they may take to renew their Leases.
+        names = names | {"kube-scheduler", "kube-controller-manager"}
     old = {name: pid for name, pid in pids().items() if name in names}
     for ending in (signal.SIGTERM, signal.SIGKILL):
         for pid in old.values():

@@ -41,8 +41,12 @@ BATCH = 6
 TEMPLATE_FIELDS = re.compile(r"template\.(metadata\.labels|spec\.tolerations|spec\.containers\.0\.env)$")
 # The fields of these have the type and the code of `containers`.
 OTHER_CONTAINERS = re.compile(r"(init|ephemeral)Containers\.")
-NAMES_A_LIMIT = re.compile(r"\b(than|at most|between|exceeds?|limit|max\w*|range|up to)\b.{0,60}[\d`]", re.IGNORECASE)
+NAMES_A_LIMIT = re.compile(r"\b(than|at most|under|between|exceeds?|limit|max\w*|range|up to)\b.{0,60}[\d`]", re.IGNORECASE)
 API_SERVER = "kube-apiserver"
+
+
+def without_long_values(message: str) -> str:
+    return re.sub(r'"[^"]*"', lambda quoted: quoted[0] if len(quoted[0]) < 42 else '""', message)
 
 
 class Survey:
@@ -99,7 +103,7 @@ class Survey:
             # Only the API server sees a dry run.
             result.costs = {key: cost for key, cost in result.costs.items() if key[0] == API_SERVER}
             self.judge(case, result)
-            if is_legal and not NAMES_A_LIMIT.search(re.sub(r'"[^"]{40,}"', '""', result.refusal)):
+            if is_legal and not NAMES_A_LIMIT.search(without_long_values(result.refusal)):
                 self.report.fail(f"{case}: the refusal names no limit: {shortened(result.refusal)}")
         return ()
 
