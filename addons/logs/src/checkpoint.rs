@@ -1,9 +1,8 @@
 //! The file that stores how far each log has been shipped.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::Path;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,11 +38,7 @@ impl Checkpoint {
     }
 
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        let staged = dir.join(FILE).with_extension("new");
-        let mut file = File::create(&staged)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_data()?;
-        fs::rename(staged, dir.join(FILE))
+        keelson_base::durable::replace(&dir.join(FILE), serde_json::to_vec(self)?, 0o666)
     }
 }
 

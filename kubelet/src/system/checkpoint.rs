@@ -1,10 +1,8 @@
 //! JSON state files that survive a crash or a power loss.
 
 use serde::{Serialize, de::DeserializeOwned};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::{fs, io};
 
 /// Reads a checkpoint; a missing file gives the default value.
 pub fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
@@ -16,19 +14,7 @@ pub fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
 
 /// Replaces a checkpoint atomically. Only the owner can read it.
 pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    fs::create_dir_all(directory)?;
-    let temporary = path.with_extension("tmp");
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(&serde_json::to_vec(value)?)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    File::open(directory)?.sync_all()
+    keelson_base::durable::replace(path, serde_json::to_vec(value)?, 0o600)
 }
 
 /// Reads the checkpoint `name` in every pod's directory, by pod uid.

@@ -79,10 +79,7 @@ impl Cause {
     }
 
     fn write(&self, path: &Path) -> io::Result<()> {
-        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        let staged = path.with_extension("new");
-        std::fs::write(&staged, serde_json::to_vec(self)?)?;
-        std::fs::rename(staged, path)
+        crate::durable::replace(path, serde_json::to_vec(self)?, 0o666)
     }
 }
 

@@ -2,8 +2,6 @@
 
 use anyhow::Context;
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The certificate and key, made when missing.
@@ -14,7 +12,6 @@ pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(Pa
     if is_written(&cert) && is_written(&key) {
         return Ok((cert, key));
     }
-    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut names = vec![name.to_owned()];
     names.extend(ips.iter().cloned());
     let mut params = rcgen::CertificateParams::new(names)?;
@@ -39,29 +36,8 @@ pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let write = || {
-        let path = std::path::absolute(path)?;
-        let staged = path.with_file_name(format!(".{}.tmp", path.file_name().unwrap_or_default().display()));
-        let mut file = fs::OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .mode(mode)
-            .open(&staged)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(staged, &path)?;
-        // The directory may be new as well.
-        path.ancestors()
-            .skip(1)
-            .take(2)
-            .try_for_each(|dir| match fs::File::open(dir)?.sync_all() {
-                // A read-only parent, such as a root file system on squashfs.
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => Ok(()),
-                outcome => outcome,
-            })
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    keelson_base::durable::replace(path, text, mode)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! The serving certificate in `--cert-dir`, generated on first start if the directory has none.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
 use super::{parse_key, render_key};
+use crate::durable;
 
 /// The paths of `NAME.crt` and `NAME.key` in `dir`. If the certificate is missing, one is generated for `hosts`.
 /// Its file also holds the CA that signed it, so clients can use the file as their CA bundle.
@@ -19,18 +18,16 @@ pub fn certificate_in(dir: &Path, name: &str, hosts: Vec<String>) -> io::Result<
     if cert.try_exists()? {
         return Ok((cert, key));
     }
-    fs::create_dir_all(dir)?;
     // An existing key is kept, whether it is the operator's or left from an interrupted start.
     if !key.try_exists()? {
-        write(
+        durable::replace(
             &key,
-            &render_key(&KeyPair::generate().map_err(io::Error::other)?),
+            render_key(&KeyPair::generate().map_err(io::Error::other)?),
             0o600,
         )?;
     }
     let chain = sign(name, hosts, &fs::read_to_string(&key)?).map_err(io::Error::other)?;
-    write(&cert, &chain, 0o644)?;
-    File::open(dir)?.sync_all()?;
+    durable::replace(&cert, chain, 0o644)?;
     tracing::info!(path = %cert.display(), "generated a self-signed serving certificate");
     Ok((cert, key))
 }
@@ -49,19 +46,6 @@ fn sign(name: &str, hosts: Vec<String>, key_pem: &str) -> Result<String, rcgen::
         .signed_by(&parse_key(key_pem)?, &Issuer::new(ca, ca_key))?
         .pem()
         + &ca_pem)
-}
-
-fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&temporary)?;
-    file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }
 
 #[cfg(test)]

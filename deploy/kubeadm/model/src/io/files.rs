@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use keelson_base::durable::create_directories;
 use tempfile::NamedTempFile;
 
 /// Reads a text file; the error names it.
@@ -135,10 +136,7 @@ pub fn sync_entry(path: &Path) -> anyhow::Result<()> {
 
 /// Creates a directory and its missing parents durably.
 pub fn create_dirs(dir: &Path) -> anyhow::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-    missing.into_iter().try_for_each(sync_entry)
+    create_directories(dir, 0o777).with_context(|| format!("create {}", dir.display()))
 }
 
 /// Like `create_dirs`, with mode 0700 for the directory itself. An existing one is left as it is.
