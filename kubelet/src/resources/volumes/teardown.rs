@@ -63,7 +63,7 @@ pub(super) fn unmount_pod(dir: &Path) -> io::Result<()> {
     mount::unmount_below(dir)?;
     for plugin in directories(&dir.join("volumes"))? {
         if plugin.ends_with(names::DIRECTORY) {
-            // A power cut can truncate `vol_data.json`, so that no driver has unpublished the volume.
+            // Without a readable `vol_data.json`, no driver has unpublished the volume.
             for volume in directories(&plugin)? {
                 mount::remove_empty(&volume.join("mount"))?;
             }

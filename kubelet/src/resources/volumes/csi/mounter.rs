@@ -198,7 +198,7 @@ impl Csi {
         let request = self.with_tokens(request, pod, spec).await?;
         let directory = names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name);
         let is_first_attempt = Saved::read(&directory).is_none();
-        write(&saved, &source.label, &directory)?;
+        write(saved, &source.label, &directory, driver).await?;
         let published = driver.node_publish(request).await;
         if is_refused(&published) && is_first_attempt {
             // The removal fails if the driver has left a mount, which it must then unpublish.
@@ -250,7 +250,7 @@ impl Csi {
         };
         let is_first_attempt = Saved::read(&directory).is_none();
         self.held.staged(id);
-        write(&saved, label.as_ref().unwrap_or(&source.label), &directory)?;
+        write(saved, label.as_ref().unwrap_or(&source.label), &directory, driver).await?;
         mount::create_mount_point(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let staged = driver.node_stage(request).await;
         // The removal fails if the driver has left a mount, which it must then unstage.
@@ -502,9 +502,16 @@ pub(super) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn write(saved: &Saved, label: &str, directory: &Path) -> Result<(), Error> {
-    let written = saved.write_with_label(directory, label);
-    written.map_err(|error| Error::Save(directory.into(), error))
+async fn write(saved: Saved, label: &str, directory: &Path, driver: &Driver) -> Result<(), Error> {
+    let (label, own, driver) = (label.to_owned(), directory.to_owned(), driver.clone());
+    let written = mount::off_thread(move || {
+        // As in `remove`, the volume's lock stays held.
+        let _driver = driver;
+        saved.write_with_label(&own, &label)
+    });
+    written
+        .await
+        .map_err(|error| Error::Save(directory.into(), error))
 }
 
 /// A volume that the host has mounted elsewhere must not be detached and given to another node.

@@ -1,11 +1,12 @@
 //! `vol_data.json`: the data needed to unmount a volume after a kubelet restart.
 
+use keelson_base::durable;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// The temporary name of `FILE`.
+/// The temporary name of `FILE` in releases before 0.6.
 const FRESH: &str = ".vol_data.json";
 const FILE: &str = "vol_data.json";
 
@@ -54,17 +55,16 @@ impl Saved {
         (!saved.driver.is_empty() && !saved.handle.is_empty()).then_some(saved)
     }
 
-    /// Puts it there in one step, with the directory where that is missing.
+    /// Puts it there durably and in one step, with the directory where that is missing.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         self.write_with_label(directory, "")
     }
 
     pub(crate) fn write_with_label(&self, directory: &Path, label: &str) -> io::Result<()> {
         let (saved, label) = (self.clone(), label.to_owned());
-        crate::resources::volumes::layout::create_private(directory)?;
-        let fresh = directory.join(FRESH);
-        fs::write(&fresh, serde_json::to_string(&Labelled { saved, label })? + "\n")?;
-        fs::rename(fresh, directory.join(FILE))
+        let text = serde_json::to_string(&Labelled { saved, label })? + "\n";
+        durable::create_directories(directory, 0o750)?;
+        durable::replace(&directory.join(FILE), text, 0o666)
     }
 
     /// Removes the file, what is left of the volume's place, and the directory.
@@ -73,8 +73,9 @@ impl Saved {
         // Drivers publish directories or files, and may leave them.
         let left = fs::remove_dir(&place).or_else(|_| fs::remove_file(&place));
         left.or_else(ignore_missing)?;
-        for file in [FRESH, FILE] {
-            fs::remove_file(directory.join(file)).or_else(ignore_missing)?;
+        let file = directory.join(FILE);
+        for path in [directory.join(FRESH), durable::staging_path(&file), file] {
+            fs::remove_file(path).or_else(ignore_missing)?;
         }
         fs::remove_dir(directory).or_else(ignore_missing)
     }
