@@ -77,8 +77,7 @@ fn node_name(flags: &Flags) -> Result<String> {
     if let Some(name) = &flags.hostname_override {
         return Ok(name.trim().to_lowercase());
     }
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
-    Ok(host.trim().to_lowercase())
+    Ok(keelson_base::host::node_name()?)
 }
 
 async fn serve(flags: &Flags, health: &Health, registry: &Registry, shutdown: &Shutdown) -> Result<()> {

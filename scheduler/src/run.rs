@@ -60,8 +60,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     serve(&flags, user_agent, &client, checks(&synced), registry, &shutdown).await?;
     keelson_base::notify::ready();
 
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let recorder = Recorder::start(client.clone(), host.trim().to_owned());
+    let host = keelson_base::host::name().unwrap_or_default();
+    let recorder = Recorder::start(client.clone(), host);
     let context = driver::Context {
         client: client.clone(),
         recorder,

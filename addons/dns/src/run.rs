@@ -36,11 +36,7 @@ const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let node = match flags.node_name.clone() {
         Some(name) => name,
-        None => {
-            let host =
-                std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
-            host.trim().to_lowercase()
-        }
+        None => keelson_base::host::node_name()?,
     };
     let domain = format!("{}.", flags.cluster_domain.trim_end_matches('.'));
     let domain = Name::from_ascii(&domain).with_context(|| format!("--cluster-domain {domain}"))?;

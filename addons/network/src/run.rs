@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec, NodeStatus};
 use keelson_base::Shutdown;
 use keelson_client::Recorder;
@@ -75,10 +75,9 @@ pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()>
 
 async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
     let flags = &command.flags;
-    let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").map(|h| h.trim().to_lowercase());
     let name = match flags.node_name.clone() {
         Some(name) => name,
-        None => host().context("cannot read the hostname")?,
+        None => keelson_base::host::node_name()?,
     };
     let publication = watch::Sender::default();
     let encryption = Encryption::new(flags, command.encryption, publication.clone()).await?;

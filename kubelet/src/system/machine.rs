@@ -79,8 +79,7 @@ fn os_image(release: &str) -> String {
 
 /// The machine's host name, lower case, as upstream names nodes.
 pub fn hostname() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name.trim().to_lowercase()
+    keelson_base::host::node_name().unwrap_or_default()
 }
 
 /// The source address of the default route, in the preferred family if the host has one.

@@ -14,6 +14,7 @@ pub mod files;
 mod footprint;
 pub mod headers;
 pub mod health;
+pub mod host;
 pub mod kubeconfig;
 pub mod listener;
 pub mod log_lines;

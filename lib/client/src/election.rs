@@ -40,11 +40,11 @@ pub struct Config {
 impl Config {
     /// Upstream's durations (15 s, 10 s, 2 s) and an identity made from the host name.
     pub fn new(namespace: &str, name: &str) -> Self {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let host = keelson_base::host::name().unwrap_or_default();
         Self {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            identity: format!("{}_{}", host.trim(), uuid::Uuid::new_v4()),
+            identity: format!("{host}_{}", uuid::Uuid::new_v4()),
             lease_duration: Duration::from_secs(15),
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),

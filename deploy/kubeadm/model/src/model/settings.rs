@@ -285,8 +285,7 @@ pub fn source_towards_endpoint(endpoint: &str) -> Option<IpAddr> {
 
 /// The host's name in the form of a node's.
 pub fn default_node_name() -> anyhow::Result<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").context("read the host's name")?;
-    Ok(name.trim().to_lowercase())
+    Ok(keelson_base::host::node_name()?)
 }
 
 #[cfg(test)]

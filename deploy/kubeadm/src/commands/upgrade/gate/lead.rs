@@ -12,7 +12,6 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::json;
 
-use crate::io::files;
 use crate::model::settings::Settings;
 use crate::operations::api;
 use crate::render::units;
@@ -46,7 +45,7 @@ pub(super) fn changed(old: &Settings, new: &Settings) -> Vec<&'static str> {
 
 /// The Lease of a unit, if another host holds it. A unit that elects under another name, or not at all, has none.
 pub(super) async fn held_elsewhere(client: &Client, unit: &str) -> Option<Lease> {
-    let (host, leases) = (host_name().ok()?, leases(client));
+    let (host, leases) = (keelson_base::host::name().ok()?, leases(client));
     let held = async || -> anyhow::Result<Option<Lease>> {
         let lease = leases.get_opt(unit).await?;
         ensure!(
@@ -78,7 +77,7 @@ pub(super) async fn take(client: &Client, unit: &str, lease: &Lease) -> anyhow::
 pub(super) async fn reserve(client: &Client, unit: &str, taken: &Lease) -> anyhow::Result<()> {
     let reserved = json!({
         "metadata": {"resourceVersion": taken.metadata.resource_version},
-        "spec": {"holderIdentity": election::reservation(&host_name()?), "leaseDurationSeconds": RESERVATION_S},
+        "spec": {"holderIdentity": election::reservation(&keelson_base::host::name()?), "leaseDurationSeconds": RESERVATION_S},
     });
     leases(client)
         .patch(unit, &PatchParams::default(), &Patch::Merge(reserved))
@@ -95,11 +94,6 @@ fn holder(lease: &Lease) -> &str {
     let spec = lease.spec.as_ref();
     spec.and_then(|spec| spec.holder_identity.as_deref())
         .unwrap_or_default()
-}
-
-fn host_name() -> anyhow::Result<String> {
-    let name = files::read("/proc/sys/kernel/hostname".as_ref())?;
-    Ok(name.trim().to_owned())
 }
 
 fn is_leader(holder: &str, host: &str) -> bool {
