@@ -14,7 +14,6 @@ mod protobuf;
 mod schema;
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt::Write as _;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::LazyLock;
 
@@ -280,11 +279,7 @@ fn digest(path: &str, version: &str, published: Published<'_>, others: &[&Other]
         hasher.update([1]);
         hasher.update(other.stamp());
     }
-    let mut text = String::with_capacity(128);
-    for byte in hasher.finalize() {
-        write!(text, "{byte:02X}").expect("writing to a string cannot fail");
-    }
-    text
+    hex::encode_upper(hasher.finalize())
 }
 
 /// The paths of the documents of OpenAPI v3.

@@ -65,7 +65,7 @@ fn bundle(root_ca: &str) -> Option<ClusterTrustBundle> {
     bundle.spec.signer_name = Some(SIGNER.to_owned());
     bundle.spec.trust_bundle = crate::config::pem_bundle(&certificates);
     let digest = Sha256::digest(&bundle.spec.trust_bundle);
-    let hex: String = digest[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&digest[..12]);
     bundle.metadata.name = Some(format!("{}:{hex}", SIGNER.replace('/', ":")));
     (!certificates.is_empty()).then_some(bundle)
 }

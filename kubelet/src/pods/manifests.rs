@@ -253,7 +253,7 @@ pub(super) fn parse(text: &str, node: &str) -> Result<Pod, ManifestError> {
     }
     let mut pod: Pod = keelson_machinery::yaml::from_str(text)?;
     let digest = Sha256::digest(format!("{node}\n{text}"));
-    let hash: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(&digest[..16]);
     let name = pod
         .metadata
         .name

@@ -340,7 +340,7 @@ fn aggregated_document(
     let slot = &documents.aggregated[usize::from(core)];
     let build = || {
         let document = aggregated::document(&documents.groups, &documents.discovered, core).to_string();
-        let etag = format!("\"{}\"", hex_upper(&Sha512::digest(&document)));
+        let etag = format!("\"{}\"", hex::encode_upper(Sha512::digest(&document)));
         (Bytes::from(document), etag)
     };
     let (bytes, etag) = aside_if(slot.get().is_none(), || slot.get_or_init(build));
@@ -374,8 +374,4 @@ fn aggregated_document(
         .headers_mut()
         .insert(VARY, HeaderValue::from_static("Accept"));
     response
-}
-
-fn hex_upper(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }

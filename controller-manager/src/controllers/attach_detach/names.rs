@@ -30,8 +30,7 @@ pub(super) fn is_of_disk(object: &VolumeAttachment, volume: &PersistentVolume) -
 
 fn hashed(handle: &str, driver: &str, node: &str) -> String {
     let digest = Sha256::digest([handle, driver, node].concat());
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("csi-{hex}")
+    format!("csi-{}", hex::encode(digest))
 }
 
 /// Whether an attachment has a name that this controller gives. Others were created by hand and are left alone.

@@ -122,7 +122,7 @@ fn fingerprint(settings: &Settings) -> anyhow::Result<String> {
     let advice = "the dashboard has not started on this node: see 'kubeadm status'";
     let chain = keelson_base::tls::load_certs(&path).context(advice)?;
     let hash = Sha256::digest(chain.first().context(advice)?);
-    Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(hash))
 }
 
 #[cfg(test)]

@@ -52,8 +52,7 @@ impl Grant {
                 }
             })
             .collect();
-        let hash = Sha256::digest(&self.role);
-        let hash: String = hash[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(&Sha256::digest(&self.role)[..4]);
         let scope = self.namespace.as_ref().map(|name| format!(".{name}"));
         format!("dashboard-{readable}-{hash}{}", scope.unwrap_or_default())
     }

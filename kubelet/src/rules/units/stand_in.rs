@@ -82,7 +82,7 @@ pub(crate) fn of(unit: &Unit, node: &str, dns_service: Option<&Service>) -> Opti
         status: None,
     };
     let digest = Sha256::digest(serde_json::to_vec(&pod).ok()?);
-    let hash: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(&digest[..16]);
     pod.metadata.uid = Some(hash.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(pod::CONFIG_HASH.into(), hash);

@@ -72,14 +72,10 @@ fn formatted(verb: char, places: usize, value: &Value, budget: &mut Budget) -> R
         ('o', Value::Uint(number)) => format!("{number:o}"),
         ('b', Value::Uint(number)) => format!("{number:b}"),
         ('b', Value::Bool(value)) => u8::from(*value).to_string(),
-        ('x', Value::String(text)) => hexadecimal(text.as_bytes()),
-        ('x', Value::Bytes(bytes)) => hexadecimal(bytes),
+        ('x', Value::String(text)) => hex::encode(text.as_bytes()),
+        ('x', Value::Bytes(bytes)) => hex::encode(bytes),
         _ => return Err(refused()),
     })
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// With commas between thousands.

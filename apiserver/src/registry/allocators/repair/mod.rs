@@ -195,7 +195,7 @@ fn event(service: &Value, what: Repaired, finding: &Finding, now: Timestamp) -> 
         Repaired::Ports => ("portallocator-repair-controller", "PortAllocation"),
     };
     let digest = Sha256::digest(format!("{}/{}", meta::uid(service), finding.note));
-    let hash: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&digest[..8]);
     json!({
         "metadata": {"name": format!("{}.{hash}", meta::name(service)), "namespace": meta::namespace(service)},
         "involvedObject": {

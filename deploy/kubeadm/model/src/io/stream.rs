@@ -84,12 +84,7 @@ impl Hash {
     }
 
     fn finish(self) -> String {
-        self.0
-            .finish()
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect()
+        hex::encode(self.0.finish())
     }
 }
 

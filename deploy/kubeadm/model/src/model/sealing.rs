@@ -47,7 +47,7 @@ impl Key {
     }
 
     pub fn reveal(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 
     fn cipher(&self) -> anyhow::Result<LessSafeKey> {

@@ -23,8 +23,7 @@ pub fn inline_handle(pod_uid: &str, volume: &str) -> String {
 }
 
 fn hash(parts: &[&str]) -> String {
-    let digest = Sha256::digest(parts.concat());
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(parts.concat()))
 }
 
 /// Where all volumes are staged, a directory for each driver.

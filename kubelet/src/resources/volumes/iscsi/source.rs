@@ -52,10 +52,7 @@ impl Lun {
 }
 
 pub(super) fn short_hash(text: &str) -> String {
-    Sha256::digest(text)[..16]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(&Sha256::digest(text)[..16])
 }
 
 /// A volume as one pod uses it.
