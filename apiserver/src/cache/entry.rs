@@ -49,6 +49,9 @@ enum Parsed {
     Outline(Arc<Value>),
 }
 
+/// A smaller object is cheap enough to parse for each read.
+const OUTLINED_BYTES_MIN: usize = 32 << 10;
+
 /// Marks an entry that stands in for an object that exists but cannot be decrypted or decoded.
 #[derive(Debug)]
 pub struct Unreadable {
@@ -107,6 +110,21 @@ impl Entry {
             Parsed::Outline(outline) => Some(outline.clone()),
             _ => None,
         }
+    }
+
+    /// The outline that `make` gives. That of a large object is made only once.
+    pub(crate) fn outline_or(&self, make: impl FnOnce() -> Value) -> Arc<Value> {
+        if let Some(outline) = self.outline() {
+            return outline;
+        }
+        let outline = Arc::new(make());
+        if self.text.len() >= OUTLINED_BYTES_MIN {
+            let mut parsed = self.parsed.write();
+            if matches!(*parsed, Parsed::NotKept) {
+                *parsed = Parsed::Outline(outline.clone());
+            }
+        }
+        outline
     }
 
     /// Stands in for an unreadable object, so that reads fail instead of reporting it absent.
@@ -556,5 +574,17 @@ mod tests {
         assert_eq!(first.as_ptr(), second.as_ptr(), "the same bytes");
         let other = event.frame(FrameKind::Json, EventType::Deleted, make).unwrap();
         assert_ne!(first.as_ptr(), other.as_ptr());
+    }
+
+    #[test]
+    fn only_a_large_object_keeps_its_outline() {
+        for (bytes, second) in [(1, 2), (OUTLINED_BYTES_MIN, 1)] {
+            let data = "x".repeat(bytes);
+            let entry = entry(&format!(r#"{{"metadata":{{"name":"b"}},"data":"{data}"}}"#), 1);
+            assert_eq!(*entry.outline_or(|| 1.into()), 1);
+            assert_eq!(*entry.outline_or(|| 2.into()), second);
+            entry.retire();
+            assert_eq!(entry.outline(), None);
+        }
     }
 }

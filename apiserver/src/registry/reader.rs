@@ -150,8 +150,21 @@ impl ObjectReader for CacheReader {
         mention: &str,
         test: &dyn Fn(&Value) -> bool,
     ) -> bool {
+        self.pod_entries(namespace, node, mention)
+            .any(|entry| without_field_sets(&entry).is_some_and(|pod| test(&pod)))
+    }
+
+    fn has_indexed_pod_on_node(
+        &self,
+        namespace: &str,
+        node: &str,
+        mention: &str,
+        index: fn(&Value) -> Value,
+        key: &str,
+    ) -> bool {
         self.pod_entries(namespace, node, mention).any(|entry| {
-            serde_json::from_slice(&entry.text.with_stretches_as(b"{}")).is_ok_and(|pod| test(&pod))
+            let make = || without_field_sets(&entry).map_or(Value::Null, |pod| index(&pod));
+            entry.outline_or(make).get(key).is_some()
         })
     }
 
@@ -164,6 +177,10 @@ impl ObjectReader for CacheReader {
         let entries = self.built_in.get(resource)?.written_since(generation)?;
         Some(readable(&entries))
     }
+}
+
+fn without_field_sets(entry: &Entry) -> Option<Value> {
+    serde_json::from_slice(&entry.text.with_stretches_as(b"{}")).ok()
 }
 
 /// Reads CRDs as their [outlines](outline).

@@ -50,6 +50,20 @@ pub trait ObjectReader: Send + Sync {
             .any(|pod| test(pod))
     }
 
+    /// Whether `index` gives an object with the member `key` for one of [`Self::pods_on_node`].
+    ///
+    /// The result for a large pod may be kept, so all calls must pass the same `index`.
+    fn has_indexed_pod_on_node(
+        &self,
+        namespace: &str,
+        node: &str,
+        mention: &str,
+        index: fn(&Value) -> Value,
+        key: &str,
+    ) -> bool {
+        self.has_pod_on_node(namespace, node, mention, &|pod| index(pod).get(key).is_some())
+    }
+
     /// All CRDs, for their names, versions and status. Their schemas, labels and annotations may be left out.
     fn crd_outlines(&self) -> Vec<Arc<Value>> {
         let definitions = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");

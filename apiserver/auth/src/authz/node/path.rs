@@ -1,9 +1,9 @@
 //! Finds the relationship between a node and an object through the pods bound to the node.
 
 use keelson_machinery::{GroupResource, ObjectReader};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use crate::pod_references::{Referenced, is_mirror, refers};
+use crate::pod_references::{Referenced, is_mirror, visit};
 
 /// What the object is, and so how the node can reach it.
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +43,29 @@ pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: 
     }
 }
 
-/// Mirror pods are made by nodes and give them nothing.
 fn by_pod(reader: &dyn ObjectReader, node: &str, kind: Referenced, namespace: &str, name: &str) -> bool {
-    let uses = |pod: &Value| !is_mirror(pod) && refers(pod, kind, name);
-    reader.has_pod_on_node(namespace, node, mentioned(kind, name), &uses)
+    reader.has_indexed_pod_on_node(
+        namespace,
+        node,
+        mentioned(kind, name),
+        references,
+        &key(kind, name),
+    )
+}
+
+/// An object with a member for each reference. Mirror pods are made by nodes and give them nothing.
+fn references(pod: &Value) -> Value {
+    let mut all = Map::new();
+    if !is_mirror(pod) {
+        visit(pod, &mut |kind, name| {
+            _ = all.insert(key(kind, name), Value::Null)
+        });
+    }
+    all.into()
+}
+
+fn key(kind: Referenced, name: &str) -> String {
+    format!("{kind:?}/{name}")
 }
 
 /// What the text of a pod that refers to the object holds: its name, but for claims, which pods may leave to be made up.
