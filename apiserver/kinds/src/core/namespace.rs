@@ -48,8 +48,7 @@ impl Kind for Namespace {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        let finalizers = old["spec"]["finalizers"].clone();
-        set::put(set::object(new, "spec"), "finalizers", finalizers);
+        set::copy(set::object(new, "spec"), &old["spec"], "finalizers");
         set::copy(new, old, "status");
     }
 

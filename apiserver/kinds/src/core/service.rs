@@ -126,7 +126,8 @@ impl Kind for Service {
         let service = Cursor::root(new);
         // Upstream checks addresses first, when it allocates them, and stops if they are invalid.
         let mut addresses = FieldErrors::default();
-        ips::fields(&mut addresses, &service.child("spec"));
+        let before = old.map_or(&Value::Null, |old| &old["spec"]);
+        ips::fields(&mut addresses, &service.child("spec"), before);
         let stored = old.is_some_and(|old| {
             ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]
                 .iter()

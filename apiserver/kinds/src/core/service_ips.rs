@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use keelson_machinery::{Cursor, FieldErrors, Value};
+use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use super::service;
@@ -165,8 +165,8 @@ pub fn set_families(spec: &mut Value) {
     set::zero(spec, "ipFamilies", vec![family]);
 }
 
-/// `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` against each other.
-pub fn fields(e: &mut FieldErrors, c: &Cursor) {
+/// `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` against each other. `old` is the stored spec, or null.
+pub fn fields(e: &mut FieldErrors, c: &Cursor, old: &Value) {
     if c.child("type").str() == "ExternalName" {
         return;
     }
@@ -193,9 +193,9 @@ pub fn fields(e: &mut FieldErrors, c: &Cursor) {
         &c.child("ipFamilyPolicy"),
         &["PreferDualStack", "RequireDualStack", "SingleStack"],
     );
-    if addresses(e, &list) && !is_headless(c.value()) {
+    if addresses(e, &list, &old["clusterIPs"]) && !is_headless(c.value()) {
         for (index, (ip, family)) in list.items().zip(&distinct).enumerate() {
-            if ["IPv4", "IPv6"].contains(family) && (*family == "IPv6") != ip.str().contains(':') {
+            if ["IPv4", "IPv6"].contains(family) && (*family == "IPv6") != is_ipv6(&ip) {
                 let detail = format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
                 check::invalid_str(e, &ip, detail);
             }
@@ -203,7 +203,14 @@ pub fn fields(e: &mut FieldErrors, c: &Cursor) {
     }
 }
 
-fn addresses(e: &mut FieldErrors, list: &Cursor) -> bool {
+/// An IPv4-mapped address counts as IPv4.
+fn is_ipv6(ip: &Cursor) -> bool {
+    names::parse_ip_sloppy(ip.str()).is_some_and(|ip| ip.to_canonical().is_ipv6())
+}
+
+/// A `stored` address may keep a legacy form, such as leading zeros, while the second one comes or goes.
+fn addresses(e: &mut FieldErrors, list: &Cursor, stored: &Value) -> bool {
+    let stored = cells::texts(stored);
     let mut valid = true;
     for (index, ip) in list.items().enumerate() {
         if index == 0 && ip.str() == "None" {
@@ -213,12 +220,12 @@ fn addresses(e: &mut FieldErrors, list: &Cursor) -> bool {
             }
             continue;
         }
-        valid &= check::ip(e, &ip);
+        valid &= stored.contains(ip.str()) || check::ip(e, &ip);
     }
     if list.len() > 2 {
         check::invalid(e, list, "may only hold up to 2 values");
     }
-    let sixes = list.items().filter(|ip| ip.str().contains(':')).count();
+    let sixes = list.items().filter(is_ipv6).count();
     if valid && list.len() > 1 && (sixes == 0 || sixes == list.len()) {
         check::invalid(e, list, "may specify no more than one IP for each IP family");
     }

@@ -346,3 +346,36 @@ fn rows_show_architecture_default_class_and_migration_status() {
         assert_eq!(cells.get(column), Some(&json!(expected)));
     }
 }
+
+#[test]
+fn finalized_namespace_gains_no_null_in_an_update() {
+    let namespaces = find("", "namespaces").unwrap();
+    let mut old = created(namespaces, json!({}));
+    old["spec"] = json!({});
+    let new = updated(namespaces, &old, "/spec", json!({"finalizers": ["a.example/b"]}));
+    assert_eq!(new["spec"], json!({}));
+}
+
+#[test]
+fn legacy_cluster_ip_stays_while_a_second_one_comes_or_goes() {
+    let services = find("", "services").unwrap();
+    let with = |addresses: Value, families: Value, policy: &str| {
+        let spec = json!({"clusterIP": addresses[0], "clusterIPs": addresses, "ipFamilies": families,
+            "ipFamilyPolicy": policy});
+        created(services, spec)
+    };
+    for legacy in ["10.01.0.7", "::ffff:10.1.0.7"] {
+        let single = with(json!([legacy]), json!(["IPv4"]), "SingleStack");
+        let dual = |second: &str| {
+            with(
+                json!([legacy, second]),
+                json!(["IPv4", "IPv6"]),
+                "RequireDualStack",
+            )
+        };
+        assert_error(&services.validate(&single, Some(&dual("fd00::7"))), "");
+        assert_error(&services.validate(&dual("fd00::7"), Some(&single)), "");
+        assert!(!services.validate(&dual("10.1.0.8"), Some(&single)).is_empty());
+        assert!(!services.validate(&single, None).is_empty());
+    }
+}

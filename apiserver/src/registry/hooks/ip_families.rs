@@ -26,9 +26,10 @@ pub fn assign(
         && ["ipFamilyPolicy", "ipFamilies"]
             .iter()
             .all(|field| spec[field] == old[field]);
-    let is_malformed = items(requested)
+    let known = BOTH
         .iter()
-        .any(|family| !BOTH.iter().any(|known| family == known));
+        .filter(|known| items(requested).iter().any(|family| family == *known));
+    let is_malformed = known.count() < items(requested).len();
     if spec["type"] == "ExternalName"
         || is_unchanged
         || is_malformed
@@ -136,8 +137,16 @@ fn has_invalid_addresses(spec: &Value, requested: &Value) -> bool {
                     .is_some_and(|family| family != of(address))
         })
     };
+    let family = |ip: &Value| ip.as_str()?.parse().ok().map(of);
+    let addresses = items(&spec["clusterIPs"]);
+    let is_one_per_family = match addresses {
+        [] | [_] => true,
+        [first, second] => family(first).zip(family(second)).is_some_and(|(a, b)| a != b),
+        _ => false,
+    };
     spec["clusterIP"] != spec["clusterIPs"][0]
-        || items(&spec["clusterIPs"]).iter().enumerate().any(is_invalid)
+        || !is_one_per_family
+        || addresses.iter().enumerate().any(is_invalid)
 }
 
 fn items(list: &Value) -> &[Value] {
@@ -146,4 +155,26 @@ fn items(list: &Value) -> &[Value] {
 
 fn path(field: &str) -> Path {
     Path::new("spec").child(field)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn malformed_lists_are_left_to_validation() {
+        for (addresses, families) in [
+            (json!(["10.1.0.7", "10.1.0.8"]), json!(null)),
+            (json!(["10.1.0.7", "None"]), json!(null)),
+            (json!(["10.1.0.7", "fd00::7", "10.1.0.8"]), json!(null)),
+            (json!(["fd00::7"]), json!(["IPv6", "IPv6"])),
+        ] {
+            let sent =
+                json!({"ipFamilyPolicy": "SingleStack", "clusterIP": addresses[0], "clusterIPs": addresses});
+            let mut spec = sent.clone();
+            assert_eq!(assign(&mut spec, &families, &Value::Null, &BOTH), Ok(()));
+            assert_eq!(spec, sent);
+        }
+    }
 }
