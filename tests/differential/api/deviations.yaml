@@ -39,13 +39,10 @@ differences:
   - {reason: wording, why: 'If no alternative matches, each server picks the closest one to report in its own way.',
      case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error$, either: '^\w+: \S+\.default\b'}
 
-  - {reason: released-feature, why: &why3 'With these gates on, upstream would also require spec.os for a stop signal, and set a default for maxUnavailable.',
+  - {reason: released-feature, why: &why3 'With its gate on, upstream would also require spec.os for a stop signal.',
      case: /stopSignal=, at: '/(f:)?stopSignal$', upstream: ^$}
   - {reason: released-feature, why: *why3, case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
   - {reason: released-feature, why: *why3, case: /stopSignal=, at: ^(code|error)$, keelson: '\.stopSignal: '}
-  - {reason: released-feature, why: *why3, case: '^StatefulSet.*maxUnavailable', at: '/(f:)?maxUnavailable$', upstream: ^$}
-  - {reason: released-feature, why: *why3, case: '^StatefulSet [^C].*maxUnavailable', at: ^/metadata/generation$, upstream: ^1$, keelson: ^2$}
-  - {reason: released-feature, why: *why3, case: '^StatefulSet.*maxUnavailable', at: '^(code|error)$', keelson: 'rollingUpdate\.maxUnavailable: '}
 
   - reason: upstream-bug
     shownBy: 'LimitRange Create /spec/limits=[]'

@@ -7,7 +7,7 @@ upstreamFlags:
   - --feature-gates=MutableCSINodeAllocatableCount=true,ResourceHealthStatus=true,ClearingNominatedNodeNameAfterBinding=true
   - --feature-gates=DRADeviceTaints=true,DRAPartitionableDevices=true,DRAConsumableCapacity=true,DRAExtendedResource=true,DRADeviceBindingConditions=true
   - --feature-gates=ClusterTrustBundle=true,ClusterTrustBundleProjection=true,PodCertificateRequest=true,HPAScaleToZero=true
-  - --feature-gates=SELinuxMount=true
+  - --feature-gates=SELinuxMount=true,MaxUnavailableStatefulSet=true
   - --runtime-config=certificates.k8s.io/v1beta1=true,resource.k8s.io/v1alpha3=true
 
 wording:
@@ -30,6 +30,22 @@ wording:
   - {reason: version, why: *why1, at: '', upstream: '"integer": failed rule', ignore: '("integer"|\d+): failed rule'}
 
 differences:
+  - {reason: version, why: 'CSIDrivers gained a field with a default.',
+     at: 'spec/(f:)?preventPodSchedulingIfMissing$', upstream: ^$, keelson: '^(false|\{\})$'}
+  - {reason: version, why: 'These warnings about drivers are new.',
+     at: ^warning$, keelson: 'serviceAccountTokenInSecrets is unset|driver names should be lowercase'}
+  - {reason: version, why: 'The path of a RuntimeClass''s tolerations no longer repeats the name.',
+     case: ^RuntimeClass, at: ^error$, alongside: 'scheduling\.tolerations\.tolerations\[', either: '^\w+: scheduling(\.tolerations)+\['}
+  - {reason: version, why: 'A bad claim name in a pod''s status is reported at its own field.',
+     at: ^error$, alongside: '\]\.resourceClaimName: Invalid', either: '^\w+: status\.resourceClaimStatuses\[\d+\]\.(name|resourceClaimName): Invalid'}
+  - {reason: version, why: 'Overlong lists of restart rules and exit codes are counted in items.',
+     at: ^error$, alongside: 'restartPolicyRules\S*: Too many', either: '^\w+: \S+restartPolicyRules\S*: Too (long|many)'}
+  - {reason: version, why: 'Restart rules gained an action.',
+     at: ^error$, alongside: '"Restart", "RestartAllContainers"$', either: 'supported values: "Restart"(, "RestartAllContainers")?$'}
+  - {reason: version, why: 'An autoscaler without maxReplicas and a RuntimeClass without a handler are reported as incomplete.',
+     at: ^error$, either: '^\w+: spec\.maxReplicas: (Required value|.*must be greater than (0|or equal to 1)$)|^\w+: handler: (Required value|Invalid value: "": a lowercase)'}
+  - {reason: version, why: 'DRA: a bad key is reported at its map.', case: ^ResourceSlice, at: ^error$,
+     either: '(?s)^\w+: spec\.\S+\.(attributes|capacity|counters)(\[.*\])?: (Too long|Required value: the|Invalid value: ".*": a (valid C|lowercase RFC)|Invalid value: ".*": must (be no more|not contain dots))'}
   - {reason: version, why: 'These warnings are new.',
      at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|"ResourceQuota .* should be less than limits'}
   - {reason: version, why: 'The cell of a ServiceAccount''s Secrets column.',

@@ -532,6 +532,24 @@ fn actions(e: &mut FieldErrors, list: &Cursor) {
     }
 }
 
+/// A JSONPath. Only its subscripts are checked, so that no path of a newer controller is refused.
+fn field_reference(e: &mut FieldErrors, c: &Cursor) {
+    let path = c.str().trim();
+    if path.is_empty() {
+        return e.required(c.path(), "");
+    }
+    let is_index = |text: &str| {
+        text.chars()
+            .all(|letter| letter.is_ascii_digit() || "-:,* ".contains(letter))
+    };
+    let is_closed_index = |rest: &str| rest.split_once(']').is_some_and(|(inside, _)| is_index(inside));
+    // Quoted names and filters may hold any text.
+    let is_plain = !path.contains(['\'', '"', '?', '\\']);
+    if is_plain && !path.split('[').skip(1).all(is_closed_index) {
+        e.invalid(c.path(), path, "invalid JSONPath: invalid array index");
+    }
+}
+
 const STATUS: Status = Status {
     kept: &["spec"],
     kept_metadata: strategy::USER_METADATA,
@@ -539,7 +557,7 @@ const STATUS: Status = Status {
         let status = Cursor::root(new).child("status");
         for warning in status.child("typeChecking").child("expressionWarnings").items() {
             check::required(e, &warning.child("warning"));
-            check::required(e, &warning.child("fieldRef"));
+            field_reference(e, &warning.child("fieldRef"));
         }
         check::conditions(e, &status.child("conditions"));
     },

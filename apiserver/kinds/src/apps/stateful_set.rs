@@ -47,6 +47,7 @@ impl Kind for StatefulSet {
             && let Some(rolling) = set::some(strategy, "rollingUpdate")
         {
             set::absent(rolling, "partition", 0);
+            set::absent(rolling, "maxUnavailable", 1);
         }
         let retention = set::object(spec, "persistentVolumeClaimRetentionPolicy");
         set::zero(retention, "whenDeleted", "Retain");

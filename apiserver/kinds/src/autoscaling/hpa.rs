@@ -81,8 +81,10 @@ impl Kind for HorizontalPodAutoscaler {
         let spec = Cursor::root(new).child("spec");
         let (min, max) = (spec.child("minReplicas"), spec.child("maxReplicas"));
         check::non_negative(&mut e, &min);
-        if max.i64().unwrap_or(0) < 1 {
-            check::invalid_int(&mut e, &max, "must be greater than 0");
+        match max.i64().unwrap_or(0) {
+            0 => e.required(max.path(), "must be set and greater than 0"),
+            ..0 => check::invalid_int(&mut e, &max, "must be greater than or equal to 1"),
+            1.. => {}
         }
         if min.i64().is_some_and(|count| max.i64().unwrap_or(0) < count) {
             check::invalid_int(&mut e, &max, "must be greater than or equal to `minReplicas`");
@@ -285,7 +287,7 @@ mod tests {
                 hpa(json!({"scaleTargetRef": {}, "maxReplicas": 0}))
             ),
             [
-                "spec.maxReplicas: Invalid value: 0: must be greater than 0",
+                "spec.maxReplicas: Required value: must be set and greater than 0",
                 "spec.maxReplicas: Invalid value: 0: must be greater than or equal to `minReplicas`",
                 "spec.scaleTargetRef.kind: Required value",
                 "spec.scaleTargetRef.name: Required value",

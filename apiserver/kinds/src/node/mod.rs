@@ -27,7 +27,7 @@ impl Kind for RuntimeClass {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let class = Cursor::root(new);
         let handler = class.child("handler");
-        check::named(&mut e, &handler, names::is_dns1123_label);
+        check::required_name(&mut e, &handler, names::is_dns1123_label);
         if let Some(old) = old {
             check::immutable(&mut e, &handler, &Cursor::root(&old["handler"]));
         }

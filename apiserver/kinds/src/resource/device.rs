@@ -29,12 +29,12 @@ pub fn device(e: &mut FieldErrors, c: &Cursor, places: bool) {
         e.invalid(c.path(), properties, detail);
     }
     for (name, value) in attributes.entries() {
-        rules::qualified_name(e, value.path(), name);
+        rules::qualified_name(e, attributes.path(), name);
         attribute(e, &value);
     }
     let shared = c.child("allowMultipleAllocations").bool() == Some(true);
     for (name, amount) in capacity.entries() {
-        rules::qualified_name(e, amount.path(), name);
+        rules::qualified_name(e, capacity.path(), name);
         let policy = amount.child("requestPolicy");
         match shared {
             _ if policy.is_absent() => {}
@@ -66,9 +66,9 @@ pub fn counters(e: &mut FieldErrors, c: &Cursor, name: &str) {
     if counters.is_empty() {
         e.required(counters.path(), "");
     } else if rules::bounded(e, &counters, COUNTERS_MAX) {
-        for (name, counter) in counters.entries() {
+        for (name, _) in counters.entries() {
             for message in names::is_dns1123_label(name) {
-                e.invalid(counter.path(), name, message);
+                e.invalid(counters.path(), name, message);
             }
         }
     }

@@ -46,3 +46,20 @@ fn deleted_claim_is_not_pending() {
     claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     assert_eq!(kind.cells(&claim, jiff::Timestamp::UNIX_EPOCH)[1], "deleted");
 }
+
+#[test]
+fn type_warning_refers_to_a_path() {
+    let kind = find("admissionregistration.k8s.io", "validatingadmissionpolicies").unwrap();
+    let (status, old) = (kind.subresource("status").unwrap(), created(kind, json!({})));
+    for (path, errors) in [
+        ("spec.validations[10].expression", 0),
+        ("a['b]']", 0),
+        ("a[b]", 1),
+        ("a[1", 1),
+        (" ", 1),
+    ] {
+        let mut new = old.clone();
+        new["status"] = json!({"typeChecking": {"expressionWarnings": [{"fieldRef": path, "warning": "a"}]}});
+        assert_eq!(status.validate(&new, &old).0.len(), errors, "{path}");
+    }
+}

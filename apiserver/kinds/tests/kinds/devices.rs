@@ -155,7 +155,7 @@ fn devices_of_a_slice() {
             {"name": "d", "attributes": {"a-b": {"string": "x", "int": 1}, "v": {"version": "1"}}},
             {"name": "d", "allNodes": true, "taints": [{"key": "a", "effect": "Never"}]}]})),
         [
-            "spec.devices[0].attributes[a-b]: Invalid value: \"a-b\": a valid C identifier must start with \
+            "spec.devices[0].attributes: Invalid value: \"a-b\": a valid C identifier must start with \
              alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. \
              'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')",
             "spec.devices[0].attributes[a-b]: Invalid value: {\"int\":1,\"string\":\"x\"}: exactly one \

@@ -84,3 +84,42 @@ fn empty_pod_level_resources_do_not_decide_the_qos_class() {
     pod["spec"]["resources"] = json!({});
     assert_eq!(created(pod)["status"]["qosClass"], "Guaranteed");
 }
+
+#[test]
+fn stateful_set_replaces_one_pod_at_a_time_by_default() {
+    let set = crate::strategies::created(find("apps", "statefulsets").unwrap(), json!({}));
+    assert_eq!(
+        set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"],
+        1
+    );
+}
+
+#[test]
+fn empty_handler_is_reported_as_missing() {
+    let classes = find("node.k8s.io", "runtimeclasses").unwrap();
+    let mut class = sample(classes);
+    class["handler"] = "".into();
+    assert!(
+        classes
+            .validate(&class, None)
+            .to_string()
+            .contains("handler: Required value")
+    );
+}
+
+#[test]
+fn bad_key_of_a_device_is_reported_at_its_map() {
+    let slices = find("resource.k8s.io", "resourceslices").unwrap();
+    let device = json!({"name": "a", "attributes": {"a-b": {"int": 1}}, "capacity": {"a-b": {"value": "1"}},
+        "consumesCounters": [{"counterSet": "a", "counters": {"A": {"value": "1"}}}]});
+    let errors = slices.validate(
+        &crate::strategies::created(slices, json!({"devices": [device]})),
+        None,
+    );
+    for map in ["attributes", "capacity", "counters"] {
+        assert!(
+            errors.0.iter().any(|error| error.field.ends_with(map)),
+            "{errors}"
+        );
+    }
+}
