@@ -23,6 +23,9 @@ use numbers::Range;
 /// Roughly the most errors reported for one object.
 const ERRORS_MAX: usize = 1_000;
 
+/// The type of error for a rule that could not be evaluated. The value neither passes nor fails that rule.
+const UNDECIDED: ErrorType = ErrorType::Internal;
+
 /// An update that leaves these unchanged is still validated: the old object was converted to the request's version.
 pub(super) const TYPE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
 
@@ -372,12 +375,10 @@ impl Rules {
             match pattern.is_match_charged(text) {
                 Ok(true) => {}
                 Ok(false) => invalid(e, path, text, &format!("should match '{}'", pattern.as_str())),
-                Err(why) => invalid(
-                    e,
-                    path,
-                    text,
-                    &format!("cannot be matched against its pattern: {why}"),
-                ),
+                Err(why) => {
+                    let detail = format!("{path} in body cannot be matched against its pattern: {why}");
+                    e.push(UNDECIDED, &Path::new(path), None, detail);
+                }
             }
         }
         if let Some(format) = &self.format

@@ -2,7 +2,7 @@
 
 use keelson_machinery::{FieldErrors, Path, Value};
 
-use super::Rules;
+use super::{Rules, UNDECIDED};
 use crate::cells::list;
 
 #[derive(Debug, Default)]
@@ -35,27 +35,15 @@ impl Junctors {
         };
         if !self.any.is_empty() {
             let failures: Vec<FieldErrors> = self.any.iter().map(errors).collect();
-            if failures.iter().all(|errors| !errors.is_empty()) {
+            if failures.iter().all(|errors| !errors.is_empty()) && !report_undecided(&failures, e) {
                 broken(e, path, "must validate at least one schema (anyOf)");
                 e.extend(nearest(failures));
             }
         }
         if !self.one.is_empty() {
             let failures: Vec<FieldErrors> = self.one.iter().map(errors).collect();
-            let valid = failures.iter().filter(|errors| errors.is_empty()).count();
-            let found = match valid {
-                0 => "Found none valid".to_owned(),
-                _ => format!("Found {valid} valid alternatives"),
-            };
-            if valid != 1 {
-                broken(
-                    e,
-                    path,
-                    &format!("must validate one and only one schema (oneOf). {found}"),
-                );
-            }
-            if valid == 0 {
-                e.extend(nearest(failures));
+            if !report_undecided(&failures, e) {
+                require_one(path, failures, e);
             }
         }
         let failed: Vec<FieldErrors> = self
@@ -73,9 +61,36 @@ impl Junctors {
             failed.into_iter().for_each(|errors| e.extend(errors));
             broken(e, path, &format!("must validate all the schemas (allOf){none}"));
         }
-        if self.not.as_ref().is_some_and(|not| errors(not).is_empty()) {
-            broken(e, path, "must not validate the schema (not)");
+        match self.not.as_ref().map(errors) {
+            Some(found) if found.is_empty() => broken(e, path, "must not validate the schema (not)"),
+            found => _ = report_undecided(found.as_slice(), e),
         }
+    }
+}
+
+/// Adds the first error of a rule that could not be evaluated, and returns whether there is one. Such an alternative must not count
+/// as a mismatch, because a mismatch can let the value pass.
+fn report_undecided(failures: &[FieldErrors], e: &mut FieldErrors) -> bool {
+    let mut errors = failures.iter().flat_map(|errors| &errors.0);
+    let undecided = errors.find(|error| error.kind == UNDECIDED);
+    e.extend(FieldErrors(Vec::from_iter(undecided.cloned())));
+    undecided.is_some()
+}
+
+fn require_one(path: &str, failures: Vec<FieldErrors>, e: &mut FieldErrors) {
+    let valid = failures.iter().filter(|errors| errors.is_empty()).count();
+    let found = match valid {
+        0 => "Found none valid".to_owned(),
+        1 => return,
+        _ => format!("Found {valid} valid alternatives"),
+    };
+    broken(
+        e,
+        path,
+        &format!("must validate one and only one schema (oneOf). {found}"),
+    );
+    if valid == 0 {
+        e.extend(nearest(failures));
     }
 }
 

@@ -239,3 +239,23 @@ fn patterns_share_the_work_of_a_request() {
         "{found:?}"
     );
 }
+
+#[test]
+fn pattern_that_cannot_be_evaluated_is_not_a_mismatch() {
+    let (pattern, short) = (json!({"pattern": "^a+$"}), json!({"maxLength": 1}));
+    for schema in [
+        json!({"not": pattern}),
+        json!({"oneOf": [pattern, {}]}),
+        json!({"not": {"anyOf": [short, pattern]}}),
+        json!({"not": {"allOf": [pattern]}}),
+        json!({"not": {"oneOf": [short, pattern]}}),
+    ] {
+        let work = keelson_cel::Work::for_request();
+        work.cancel();
+        let found = work.run(|| errors(of_field(schema.clone()), json!({"f": "aa"}), None));
+        assert!(
+            matches!(&found[..], [only] if only.contains("f in body cannot be matched")),
+            "{schema}: {found:?}"
+        );
+    }
+}
