@@ -177,15 +177,25 @@ impl Set {
 
     /// Calls `each` with every path, printed as upstream prints paths: `.spec.containers[name="a"].image`.
     pub fn each_path(&self, each: &mut impl FnMut(&str)) {
+        if self.member {
+            each("");
+        }
         self.each_below(&mut String::new(), each);
     }
 
+    /// As upstream, the members of one level come before those below it.
     fn each_below(&self, path: &mut String, each: &mut impl FnMut(&str)) {
-        if self.member {
+        let length = path.len();
+        for (element, _) in self.children.iter().filter(|(_, child)| child.member) {
+            push_element(path, element);
             each(path);
+            path.truncate(length);
         }
-        for (element, child) in &self.children {
-            let length = path.len();
+        for (element, child) in self
+            .children
+            .iter()
+            .filter(|(_, child)| !child.children.is_empty())
+        {
             push_element(path, element);
             child.each_below(path, each);
             path.truncate(length);

@@ -448,3 +448,19 @@ fn map_that_replaces_a_scalar_is_owned_with_its_entries() {
         )]
     );
 }
+
+#[test]
+fn conflicts_of_one_level_come_before_deeper_ones() {
+    let config = |text: &str| {
+        let mut config = config_map(json!({"a": text}));
+        config["immutable"] = (text == "old").into();
+        config
+    };
+    let live = apply(None, &config("old"), config_maps(), "one", false, "", NOW).unwrap();
+    let refusal = apply(Some(&live), &config("new"), config_maps(), "two", false, "", NOW).unwrap_err();
+    assert!(
+        refusal.message.ends_with("- .immutable\n- .data.a"),
+        "{}",
+        refusal.message
+    );
+}
