@@ -10,6 +10,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 use serde_json::json;
 
 use super::approval::Approval;
+use super::schema::Waiver;
 use super::{beta, ca_bundle, lifecycle, schema};
 use crate::admissionregistration::{client_config, review_versions};
 use crate::kind::{Column, Kind, Subresource, resource};
@@ -52,6 +53,10 @@ impl Kind for CustomResourceDefinition {
             .and_then(|config| set::some(config, "service"));
         if let Some(service) = service {
             set::absent(service, "port", 443);
+        }
+        let stored: Vec<Value> = storage_versions(obj).take(1).collect();
+        if !stored.is_empty() && cells::list(&obj["status"]["storedVersions"]).is_empty() {
+            set::put(set::object(obj, "status"), "storedVersions", json!(stored));
         }
     }
 
@@ -186,6 +191,16 @@ fn spec_errors(definition: &Value) -> FieldErrors {
     let mut stored = json!({"spec": definition["spec"]});
     beta::to_beta(&mut stored);
     spec(&mut e, &Cursor::root(&stored).child("spec"));
+    let preserve = Cursor::root(definition)
+        .child("spec")
+        .child("preserveUnknownFields");
+    if preserve.bool() == Some(true) && schemas(definition).any(schema::has_defaults) {
+        check::invalid(
+            &mut e,
+            &preserve,
+            "must be false in order to use defaults in the schema",
+        );
+    }
     if let Some(approval) = Approval::of(definition) {
         approval.validate(&mut e);
     }
@@ -204,7 +219,10 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
     };
     let mut e = spec_errors(new);
     if !e.is_empty() && !e.is_full() {
-        let mut existing: HashSet<String> = spec_errors(old).0.iter().map(identity).collect();
+        let stored = spec_errors(old).0;
+        let waived: HashSet<Waiver> = stored.iter().filter_map(Waiver::of).collect();
+        e.0.retain(|error| Waiver::of(error).is_none_or(|rule| !waived.contains(&rule)));
+        let mut existing: HashSet<String> = stored.iter().map(identity).collect();
         // Extensions work only in a structural schema, so the first one ends the exemption from its rules.
         if schemas(new).any(schema::uses_extensions) && !schemas(old).any(schema::uses_extensions) {
             for root in schemas(old) {
@@ -243,6 +261,9 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
         }
     }
     versions::validate(e, spec);
+    for name in ["plural", "singular", "kind", "listKind"] {
+        check::required(e, &spec.child("names").child(name));
+    }
     resource_names(e, &spec.child("names"));
     conversion(e, &spec.child("conversion"));
 }
@@ -254,15 +275,15 @@ fn dns_label(e: &mut FieldErrors, name: &Cursor) {
     }
 }
 
+/// Checks the names that are given.
 fn resource_names(e: &mut FieldErrors, c: &Cursor) {
     for name in [c.child("plural"), c.child("singular")] {
-        if check::required(e, &name) {
+        if !name.is_zero() {
             dns_label(e, &name);
         }
     }
     let (kind, list_kind) = (c.child("kind"), c.child("listKind"));
     for name in [&kind, &list_kind] {
-        check::required(e, name);
         custom::validate_kind(e, name);
     }
     for name in c.child("shortNames").items().chain(c.child("categories").items()) {
@@ -358,7 +379,7 @@ fn stored_versions(e: &mut FieldErrors, obj: &Value) {
 const STATUS: Status = Status {
     kept: &["spec"],
     kept_metadata: &[],
-    validate: |new, _, e| stored_versions(e, new),
+    validate: |new, _, e| resource_names(e, &Cursor::root(new).child("status").child("acceptedNames")),
 };
 
 #[cfg(test)]
@@ -484,5 +505,68 @@ mod tests {
         assert!(introduced_errors(&plain, &plain).is_empty());
         assert_eq!(introduced_errors(&extended, &plain).0.len(), 1);
         assert!(introduced_errors(&extended, &extended).is_empty());
+    }
+
+    /// A stored CRD with these properties.
+    fn with_properties(properties: Value) -> Value {
+        let mut crd = crontabs();
+        CustomResourceDefinition.set_defaults(&mut crd);
+        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = properties;
+        crd
+    }
+
+    #[test]
+    fn stored_crd_that_breaks_a_younger_rule_may_break_it_again() {
+        let list = |kind: &str, items: Value| json!({"type": "array", "x-kubernetes-list-type": kind, "items": items});
+        let mut keyed = list(
+            "map",
+            json!({"type": "object", "properties": {"k": {"type": "string"}}}),
+        );
+        keyed["x-kubernetes-list-map-keys"] = json!(["k"]);
+        let faults = [
+            json!({"type": "text"}),
+            list("set", json!({"type": "object"})),
+            keyed,
+        ];
+        for stored in &faults {
+            let old = with_properties(json!({"a": stored}));
+            for added in &faults {
+                let mut new = with_properties(json!({"b": added}));
+                assert_eq!(
+                    introduced_errors(&new, &old).is_empty(),
+                    added == stored,
+                    "{added}"
+                );
+                let root = &mut new["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+                root["x-kubernetes-validations"] = json!([{"rule": "nothing"}]);
+                assert!(!introduced_errors(&new, &old).is_empty(), "{added}");
+            }
+        }
+    }
+
+    #[test]
+    fn first_default_requires_pruning() {
+        let mut old = with_properties(json!({"a": {"type": "string"}}));
+        let mut new = with_properties(json!({"a": {"type": "string", "default": "x"}}));
+        for crd in [&mut old, &mut new] {
+            crd["spec"]["preserveUnknownFields"] = true.into();
+        }
+        assert_eq!(introduced_errors(&new, &old).0.len(), 1);
+        assert!(introduced_errors(&new, &new).is_empty());
+    }
+
+    #[test]
+    fn status_has_valid_names_and_any_stored_versions() {
+        let fields = |status: Value| {
+            let (mut crd, mut e) = (crontabs(), FieldErrors::default());
+            crd["status"] = status;
+            (STATUS.validate)(&crd, &crd, &mut e);
+            Vec::from_iter(e.0.into_iter().map(|error| error.field))
+        };
+        assert_eq!(
+            fields(json!({"acceptedNames": {"plural": "a/b"}})),
+            ["status.acceptedNames.plural"]
+        );
+        assert_eq!(fields(json!({"storedVersions": ["v0"]})), [""; 0]);
     }
 }

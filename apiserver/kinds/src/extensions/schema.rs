@@ -10,12 +10,15 @@ mod list_types;
 mod structure;
 #[cfg(test)]
 mod tests;
+mod waivers;
 
 use keelson_cel::Work;
 use keelson_cel::schema::{Declaration, Untyped};
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use crate::{check, custom};
+
+pub(super) use waivers::Waiver;
 
 /// How deeply schemas may nest.
 const DEPTH_MAX: usize = 64;
@@ -84,6 +87,12 @@ pub(super) fn why_unreadable(root: &Cursor) -> Option<String> {
 pub(super) fn structural_errors(root: &Cursor) -> FieldErrors {
     let validate = || structure::validate(root);
     all_nodes(root).map_or_else(FieldErrors::default, |_| Work::for_request().run(validate))
+}
+
+/// Whether a schema has a default value anywhere.
+pub(super) fn has_defaults(root: &Value) -> bool {
+    let nodes = all_nodes(&Cursor::root(root)).unwrap_or_default();
+    nodes.iter().any(|node| is_set(node, "default"))
 }
 
 /// Whether a schema uses an extension that requires it to be structural.

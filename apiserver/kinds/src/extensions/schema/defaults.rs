@@ -72,13 +72,10 @@ fn readable_metadata(e: &mut FieldErrors, c: &Cursor, schema: &Value, is_resourc
     }
     for (name, field) in c.entries() {
         if name != "metadata" || !(is_resource || is_set(schema, EMBEDDED)) {
-            let declared = schema["properties"].get(name);
-            readable_metadata(
-                e,
-                &field,
-                declared.unwrap_or(&schema["additionalProperties"]),
-                false,
-            );
+            match schema["properties"].get(name) {
+                Some(declared) => readable_metadata(e, &c.child(name), declared, false),
+                None => readable_metadata(e, &field, &schema["additionalProperties"], false),
+            }
         } else if let Err(why) = decode::normalize(&mut field.value().clone(), &types::object_meta()) {
             check::invalid(e, &c.child(name), why);
         }

@@ -5,7 +5,7 @@ use keelson_machinery::{Cursor, FieldErrors};
 
 use super::cel_rules::{self, Compiler, Scope};
 use super::{EMBEDDED, LIST_TYPE, PRESERVE, RESOURCE_FIELDS, UNSUPPORTED, VALIDATIONS};
-use super::{alternatives, is_set, list_types, subschema};
+use super::{Waiver, alternatives, is_set, list_types, subschema};
 use crate::check;
 
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
@@ -53,9 +53,10 @@ impl Walk {
         for rule in rules.items() {
             cel_rules::validate_fields(&mut self.errors, &rule, c.value());
         }
-        // Type errors caused by a broken schema would only confuse.
+        // Type errors caused by a broken schema would only confuse. An error that may be waived must not hide those of the rules.
+        let mut found = self.errors.0[before..].iter();
         if let Some(compiler) = &mut self.compiler
-            && self.errors.0.len() == before
+            && found.all(|error| Waiver::of(error).is_some())
         {
             compiler.check(&rules, c.value(), &context.scope);
         }

@@ -7,6 +7,11 @@ use keelson_machinery::{Cursor, FieldErrors};
 use super::{LIST_KEYS, LIST_TYPE, MAP_TYPE, expect, is_set, property, subschema};
 use crate::{cells, check};
 
+/// The starts of the messages by which [`super::Waiver`] recognizes its rules.
+pub(super) const ATOMIC_ITEM: &str = "must be atomic as item of a list with";
+pub(super) const IN_MAP_KEYS: &str = "this property is in";
+pub(super) const NULLABLE_ITEM: &str = "cannot be nullable when";
+
 pub(super) fn validate(e: &mut FieldErrors, c: &Cursor) {
     let schema = c.value();
     if is_set(schema, MAP_TYPE) {
@@ -38,7 +43,7 @@ pub(super) fn validate(e: &mut FieldErrors, c: &Cursor) {
     if is_set(items.value(), "nullable") {
         e.forbidden(
             items.child("nullable").path(),
-            format!("cannot be nullable when {LIST_TYPE} is {list_type}"),
+            format!("{NULLABLE_ITEM} {LIST_TYPE} is {list_type}"),
         );
     }
 }
@@ -51,7 +56,7 @@ fn set_items(e: &mut FieldErrors, items: &Cursor) {
         _ => return,
     };
     if schema[keyword] != "atomic" {
-        let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+        let detail = format!("{ATOMIC_ITEM} {LIST_TYPE}=set");
         e.invalid(items.child(keyword).path(), schema[LIST_TYPE].clone(), detail);
     }
 }
@@ -98,7 +103,7 @@ fn map_items(e: &mut FieldErrors, c: &Cursor) {
 }
 
 fn mandatory_keys(e: &mut FieldErrors, keys: &Cursor, items: &Cursor) {
-    let reason = format!("this property is in {LIST_KEYS}, so it");
+    let reason = format!("{IN_MAP_KEYS} {LIST_KEYS}, so it");
     for key in keys.items() {
         let field = property(items, key.str());
         let required = cells::list(&items.value()["required"]).contains(key.value());

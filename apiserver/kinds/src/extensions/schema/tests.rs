@@ -111,3 +111,10 @@ fn default_resource_has_the_types_of_metadata() {
         );
     }
 }
+
+#[test]
+fn error_in_a_default_names_its_property() {
+    let found = errors(&json!({"type": "object", "default": {"pod": {"metadata": 1}},
+        "properties": {"pod": {"type": "object", EMBEDDED: true, PRESERVE: true}}}));
+    assert!(found.contains("default.pod.metadata: Invalid value"), "{found}");
+}
