@@ -1,6 +1,7 @@
 //! Parses and validates CredentialProviderConfig (kubelet.config.k8s.io).
 
 use crate::settings::file;
+use keelson_machinery::names::is_qualified_name;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -69,6 +70,16 @@ pub struct TokenAttributes {
     pub required_service_account_annotation_keys: Vec<String>,
     #[serde(default)]
     pub optional_service_account_annotation_keys: Vec<String>,
+}
+
+impl TokenAttributes {
+    /// The annotation keys that are invalid or listed again.
+    fn doubtful_keys(&self) -> impl Iterator<Item = &String> {
+        let mut seen = BTreeSet::new();
+        let required = self.required_service_account_annotation_keys.iter();
+        let keys = required.chain(&self.optional_service_account_annotation_keys);
+        keys.filter(move |key| !seen.insert(*key) || !is_qualified_name(&key.to_lowercase()).is_empty())
+    }
 }
 
 /// The scope in which a response to a token is reused.
@@ -214,6 +225,12 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, Error> {
             let why = "Forbidden: requireServiceAccount cannot be false when it is set";
             return wrong("tokenAttributes.requiredServiceAccountAnnotationKeys", why.into());
         }
+        for key in token.doubtful_keys() {
+            tracing::warn!(
+                provider = row.name,
+                "tokenAttributes: the annotation key {key:?} is invalid or repeated"
+            );
+        }
     }
     let kept_for = file::duration("defaultCacheDuration", Some(&row.default_cache_duration))?;
     let env = row.env.unwrap_or_default();
@@ -266,5 +283,17 @@ mod tests {
         }
         let old = row("name: x, matchImages: [a], defaultCacheDuration: 0s, apiVersion: v1");
         assert!(old.unwrap_err().to_string().contains("Unsupported value: \"v1\""));
+    }
+
+    #[test]
+    fn invalid_and_repeated_annotation_keys_are_found() {
+        let token = TokenAttributes {
+            service_account_token_audience: "registry".into(),
+            cache_type: CacheType::Token,
+            require_service_account: true,
+            required_service_account_annotation_keys: vec!["A.test/role".into(), "team".into()],
+            optional_service_account_annotation_keys: vec!["team".into(), "a b".into()],
+        };
+        assert_eq!(Vec::from_iter(token.doubtful_keys()), ["team", "a b"]);
     }
 }

@@ -11,6 +11,12 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
     let age = |text: &Option<String>| file::duration("", text.as_deref()).ok().flatten();
     let ages = age(&file.image_minimum_gc_age).zip(age(&file.image_maximum_gc_age));
     let log_size = super::given(&file.container_log_max_size);
+    let enforces = |level: &str| {
+        file.enforce_node_allocatable
+            .iter()
+            .flatten()
+            .any(|one| one == level)
+    };
     let checks = [
         (
             !matches!(
@@ -32,12 +38,11 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
             "enableSystemLogQuery has no effect without enableSystemLogHandler",
         ),
         (
-            file.cgroups_per_qos == Some(false)
-                && file
-                    .enforce_node_allocatable
-                    .iter()
-                    .flatten()
-                    .any(|level| level == "pods"),
+            enforces("none") && enforces("pods"),
+            "enforceNodeAllocatable: none has no effect beside pods",
+        ),
+        (
+            file.cgroups_per_qos == Some(false) && enforces("pods"),
             "enforceNodeAllocatable has no effect without cgroupsPerQOS",
         ),
         (
@@ -47,6 +52,14 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
         (
             file.serialize_image_pulls && file.max_parallel_image_pulls > Some(1),
             "maxParallelImagePulls has no effect with serializeImagePulls",
+        ),
+        (
+            file.max_parallel_image_pulls == Some(0),
+            "maxParallelImagePulls is 0; using the default",
+        ),
+        (
+            file.node_status_max_images.is_some_and(|most| most < -1),
+            "nodeStatusMaxImages is less than -1; reporting all images",
         ),
         (
             file.node_lease_duration_seconds.is_some_and(i32::is_negative),
@@ -109,6 +122,12 @@ mod tests {
                 "nodeLeaseDurationSeconds",
                 json!({"nodeLeaseDurationSeconds": -1}),
             ),
+            (
+                "enforceNodeAllocatable",
+                json!({"enforceNodeAllocatable": ["none", "pods"]}),
+            ),
+            ("maxParallelImagePulls", json!({"maxParallelImagePulls": 0})),
+            ("nodeStatusMaxImages", json!({"nodeStatusMaxImages": -5})),
             ("oomScoreAdj", json!({"oomScoreAdj": -2000})),
             (
                 "preloadedImages",

@@ -29,6 +29,12 @@ const CHOICES: [(&str, &[&str]); 2] = [
     ),
 ];
 
+/// Lists, with the fields that each item needs and that tell the items apart.
+const KEYS: [(&str, &[&str]); 2] = [
+    ("defaultConstraints", &["topologyKey", "whenUnsatisfiable"]),
+    ("resources", &["name"]),
+];
+
 const AFFINITY_TERMS: [&str; 2] = [
     "addedAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms.*",
     "addedAffinity.preferredDuringSchedulingIgnoredDuringExecution.*.preference",
@@ -69,8 +75,17 @@ fn of_profile(profile: &ProfileFile) -> Vec<String> {
         if !seen.insert(name) {
             problems.push(format!("pluginConfig {name} occurs twice"));
         }
+        if let Some(kind) = args["kind"].as_str()
+            && !kind.is_empty()
+            && kind.strip_suffix("Args") != Some(name)
+        {
+            problems.push(format!(
+                "pluginConfig {name}: the kind {kind} is read as {name}Args"
+            ));
+        }
         let of_args = invalid_values(args)
             .into_iter()
+            .chain(invalid_keys(args))
             .chain(contradictions(args).map(str::to_owned));
         problems.extend(of_args.map(|problem| format!("pluginConfig {name}: {problem}")));
     }
@@ -104,6 +119,18 @@ fn invalid_values(args: &Value) -> Vec<String> {
         }
     }
     problems
+}
+
+fn invalid_keys(args: &Value) -> impl Iterator<Item = String> {
+    KEYS.into_iter().filter_map(|(list, fields)| {
+        let mut seen = HashSet::new();
+        let mut items = args[list].as_array().into_iter().flatten();
+        let is_sound = items.all(|item| {
+            let key: Option<Vec<&str>> = fields.iter().map(|field| item[field].as_str()).collect();
+            key.is_some_and(|key| seen.insert(key))
+        });
+        (!is_sound).then(|| format!("each item of {list} needs its own {}", fields.join(" and ")))
+    })
 }
 
 fn contradictions(args: &Value) -> impl Iterator<Item = &'static str> {

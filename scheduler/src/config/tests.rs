@@ -192,6 +192,18 @@ fn ignored_and_invalid_entries_warn() {
             args("PodTopologySpread", "defaultingType: list"),
             "defaultingType is",
         ),
+        (constraint("topologyKey: a"), "needs its own topologyKey and"),
+        (
+            args(
+                "NodeResourcesBalancedAllocation",
+                "resources: [{name: a}, {name: a}]",
+            ),
+            "needs its own name",
+        ),
+        (
+            args("NodeAffinity", "kind: VolumeBindingArgs"),
+            "is read as NodeAffinityArgs",
+        ),
         (args("DynamicResources", "bindingTimeout: 10ms"), "at least 1s"),
         (
             constraint("topologyKey: a, whenUnsatisfiable: Never"),
