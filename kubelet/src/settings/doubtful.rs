@@ -11,12 +11,7 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
     let age = |text: &Option<String>| file::duration("", text.as_deref()).ok().flatten();
     let ages = age(&file.image_minimum_gc_age).zip(age(&file.image_maximum_gc_age));
     let log_size = super::given(&file.container_log_max_size);
-    let enforces = |level: &str| {
-        file.enforce_node_allocatable
-            .iter()
-            .flatten()
-            .any(|one| one == level)
-    };
+    let enforces = |level| is_enforced(file, level);
     let checks = [
         (
             !matches!(
@@ -79,6 +74,11 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
     checks
         .into_iter()
         .filter_map(|(holds, warning)| holds.then_some(warning))
+}
+
+fn is_enforced(file: &KubeletConfiguration, level: &str) -> bool {
+    let mut levels = file.enforce_node_allocatable.iter().flatten();
+    levels.any(|one| one == level)
 }
 
 #[cfg(test)]
