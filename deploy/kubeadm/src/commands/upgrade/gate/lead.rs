@@ -75,9 +75,10 @@ pub(super) async fn take(client: &Client, unit: &str, lease: &Lease) -> anyhow::
 
 /// Passes the Lease on to this host's unit.
 pub(super) async fn reserve(client: &Client, unit: &str, taken: &Lease) -> anyhow::Result<()> {
+    let holder = election::reservation(&keelson_base::host::name()?);
     let reserved = json!({
         "metadata": {"resourceVersion": taken.metadata.resource_version},
-        "spec": {"holderIdentity": election::reservation(&keelson_base::host::name()?), "leaseDurationSeconds": RESERVATION_S},
+        "spec": {"holderIdentity": holder, "leaseDurationSeconds": RESERVATION_S},
     });
     leases(client)
         .patch(unit, &PatchParams::default(), &Patch::Merge(reserved))
