@@ -11,6 +11,8 @@ def normalize:
 | del(.status.terminatingReplicas)
 # It also lacks the totals of a pod, which are empty here.
 | del(.status.resources | select(. == {}))
+# Its gate for this default is off.
+| if .kind == "StatefulSet" then del(.spec.updateStrategy.rollingUpdate.maxUnavailable | select(. == 1)) else . end
 # It gives no reason for this condition.
 | del(.status.conditions[]? | select(.type == "PodReadyToStartContainers") | .reason, .message)
 # The only annotation here is last-change-trigger-time, which depends on the last event.
