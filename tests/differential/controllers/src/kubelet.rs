@@ -80,9 +80,10 @@ pub fn render_status(pod: &Value, action: &PodAction, clock: Clock) -> Option<Va
         PodAction::RecentlyReady => (true, format_time(clock.run_start), None),
         PodAction::Unready { .. } => (false, clock.long_ago(0), None),
         PodAction::Exit { code, .. } => (false, clock.long_ago(0), Some(code)),
+        // Keelson takes a time that is more than ten minutes ahead for a wrong clock, and does not back off.
         PodAction::RecentlyFailed => (
             false,
-            format_time(clock.run_start + SignedDuration::from_hours(24)),
+            format_time(clock.run_start + SignedDuration::from_mins(9)),
             Some(1),
         ),
         PodAction::FinishDeletion => (false, clock.long_ago(0), Some(137)),
