@@ -57,8 +57,6 @@ pub fn days(seed: u64, count: usize) -> Vec<Case> {
 /// Whether upstream's result is wrong in some runs if the operation meets this trouble.
 fn upsets_upstream(family: &str, operation: &Operation, troubles: &[Trouble]) -> bool {
     match operation {
-        // No edit follows this schedule. On either side, any stray sync then starts a Job for its past time.
-        Operation::Patch { patch, .. } if patch["spec"]["schedule"] == job::yearly(job::LAST_HOUR) => true,
         // It misses a due Job if one list shows both a new schedule and the edit that follows it.
         Operation::Patch { patch, .. } => {
             patch["spec"]["schedule"].is_string() && troubles.contains(&Trouble::ApiOutage)
@@ -125,7 +123,7 @@ pub fn refuse_briefly(script: &mut Script) {
     // preemptor loses its room to another pod, and needs one more victim.
     let methods = match script.case.removals_max {
         Some(_) => &["DELETE"][..],
-        None if script.case.steps.iter().flatten().any(needs_status_writes) => &["POST", "DELETE", "PATCH"],
+        None if script.case.steps.iter().flatten().any(has_success_policy) => &["POST", "DELETE", "PATCH"],
         None => &["POST", "DELETE", "PUT", "PATCH"],
     };
     for step in 1..script.case.steps.len() {
@@ -137,15 +135,9 @@ pub fn refuse_briefly(script: &mut Script) {
     }
 }
 
-/// Whether upstream goes wrong after this operation if the workload's status is refused once.
-fn needs_status_writes(operation: &Operation) -> bool {
-    match operation {
-        // It counts the pods that it has stopped after a Job's success as failed.
-        Operation::Create { object, .. } => !object["spec"]["successPolicy"].is_null(),
-        // Without a partition, it gives the replacement of an outdated pod the old revision again.
-        Operation::Patch { patch, .. } => patch["spec"]["updateStrategy"] == json!({"type": "RollingUpdate"}),
-        _ => false,
-    }
+/// If the status of such a Job is refused once, upstream counts the pods that it has stopped after the success as failed.
+fn has_success_policy(operation: &Operation) -> bool {
+    matches!(operation, Operation::Create { object, .. } if !object["spec"]["successPolicy"].is_null())
 }
 
 /// Refuses one kind of write for several steps. An edit of the workload then cuts the controller's backoff short.

@@ -143,11 +143,8 @@ fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     script.step(finish_deletions());
 }
 
-/// The hour of a CronJob's last schedule.
-pub const LAST_HOUR: u32 = 23;
-
 /// A schedule for 1 January or 1 July, whichever is further away, so that it never fires during a run.
-pub fn yearly(hour: u32) -> String {
+fn yearly(hour: u32) -> String {
     static MONTH: LazyLock<u32> = LazyLock::new(|| match jiff::Zoned::now().month() {
         4..=9 => 1,
         _ => 7,
@@ -200,7 +197,7 @@ pub fn cron_job(script: &mut Script) {
             one_pod(random, PodState::Active, exit)
         }
     });
-    script.step(patch_spec(KIND, json!({"schedule": yearly(LAST_HOUR)})));
+    script.step(patch_spec(KIND, json!({"schedule": yearly(23)})));
     let delete = delete_workload(KIND, &mut script.random);
     script.step(delete);
 }

@@ -31,6 +31,11 @@ pub fn generate(script: &mut Script) {
     spec["volumeClaimTemplates"] = random.maybe(60, json!([claim]));
     let recreate = random.chance(25).then(|| Operation::create(KIND, object.clone()));
     let is_on_delete = object["spec"]["updateStrategy"]["type"] == "OnDelete";
+    // Without a partition, upstream can give the old revision to the replacement of a pod that goes at once.
+    let rolling = match object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 0 {
+        true => json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}),
+        false => json!({"type": "RollingUpdate"}),
+    };
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
     // The reference version never completes such an update, so the strategy changes before it could.
@@ -40,10 +45,7 @@ pub fn generate(script: &mut Script) {
             pod_incident(&mut script.random),
         ];
         steps.into_iter().for_each(|step| script.step(step));
-        script.step(patch_spec(
-            KIND,
-            json!({"updateStrategy": {"type": "RollingUpdate"}}),
-        ));
+        script.step(patch_spec(KIND, json!({"updateStrategy": rolling})));
     }
     script.fill(2, |random| match random.below(16) {
         0..=3 => all_ready(),
