@@ -37,3 +37,4 @@ pub use planner::{Controller, Goal, Planner};
 pub use queue::Queue;
 pub use runtime::{drive, run, run_planner};
 pub use served::until_served;
+pub use slow_pass::is_running as is_slow_pass;

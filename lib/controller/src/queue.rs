@@ -240,12 +240,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
             return self.add(key);
         }
         let at = Instant::now() + pause.min(limits::DELAY_MAX);
-        let mut state = self.state.lock();
-        // A source can leave out such a key, but a pass that is under way has listed it before the event.
-        if origin == Origin::Event && pause > limits::SLOW_PASS_PERIOD {
-            state.pass.retain(|listed| *listed != key);
-        }
-        state.add_at(key, at, origin);
+        self.state.lock().add_at(key, at, origin);
         self.changed.notify_one();
     }
 
@@ -415,15 +410,6 @@ mod tests {
             .map(|(key, cause)| (key, cause == Cause::SlowPass))
             .collect();
         assert_eq!(offered, [('a', false), ('i', true), ('l', true)]);
-    }
-
-    #[test]
-    fn pass_that_is_under_way_does_not_undercut_a_long_delay() {
-        let queue = Queue::default();
-        queue.state.lock().pass = vec!['a', 'b'];
-        queue.add_after('b', 2 * limits::SLOW_PASS_PERIOD);
-        let offered = std::iter::from_fn(|| taken(&mut queue.state.lock()));
-        assert_eq!(Vec::from_iter(offered), ['a']);
     }
 
     #[test]

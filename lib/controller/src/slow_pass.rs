@@ -22,7 +22,7 @@ fn read_pass<T>(read: impl FnOnce(&Pass) -> T) -> Option<T> {
 }
 
 /// Whether the current task is a visit of the slow pass.
-pub(crate) fn is_running() -> bool {
+pub fn is_running() -> bool {
     read_pass(|_| ()).is_some()
 }
 

@@ -38,8 +38,7 @@ pub fn start(context: &Context) {
     let jobs = context.informer::<Job>();
     jobs.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
-    let edited: Arc<Mutex<HashSet<Key>>> = Arc::default();
-    let (own, waiting) = (queue.clone(), edited.clone());
+    let own = queue.clone();
     crons.on(move |event| {
         let delay = match event {
             Event::Modified { old, new } => delay_after_edit(&old.spec, new, Timestamp::now()),
@@ -47,19 +46,11 @@ pub fn start(context: &Context) {
         };
         let key = Key::of(event.object().as_ref());
         match delay {
-            Some(delay) => {
-                waiting.lock().insert(key.clone());
-                own.add_after(key, delay);
-            }
+            Some(delay) => own.add_after(key, delay),
             None => own.add(key),
         }
     });
-    let (all, waiting) = (crons.clone(), edited.clone());
-    queue.add_source(move || {
-        let mut keys = triggers::keys(&all.list());
-        keys.retain(|key| !waiting.lock().contains(key));
-        keys
-    });
+    triggers::on_slow_pass(&crons, &queue, |_| true);
     triggers::on_owned(&jobs, &queue, "CronJob");
     // A Job that the CronJob does not own can still be active, or have the name of the next one.
     triggers::on_change(&jobs, &queue, |event| {
@@ -71,7 +62,8 @@ pub fn start(context: &Context) {
             .then(|| Key::new(&job.namespace, cron))
     });
     let workers = context.config.concurrent.cron_job_syncs;
-    context.run_planner(CronJobs { crons, jobs, edited }, queue, NAME, workers);
+    let planned = Planned::default();
+    context.run_planner(CronJobs { crons, jobs, planned }, queue, NAME, workers);
 }
 
 /// A changed schedule takes effect at its next time, so that the edit itself does not start a Job for a past one.
@@ -91,8 +83,23 @@ fn time_to_next(times: &Times, now: Timestamp) -> Option<Duration> {
 struct CronJobs {
     crons: Informer<CronJob>,
     jobs: Informer<Job>,
-    /// The CronJobs whose schedule has changed since their last plan. The slow pass leaves them out.
-    edited: Arc<Mutex<HashSet<Key>>>,
+    planned: Planned,
+}
+
+/// The schedule and time zone of each CronJob's last plan.
+#[derive(Default)]
+struct Planned(Mutex<HashMap<Key, (String, Option<String>)>>);
+
+impl Planned {
+    /// Whether to plan now. The slow pass must not be the first to see a new schedule, which waits for its next time.
+    fn admits(&self, key: &Key, spec: &CronJobSpec, is_slow_pass: bool) -> bool {
+        let (mut all, schedule) = (self.0.lock(), (spec.schedule.clone(), spec.time_zone.clone()));
+        if is_slow_pass {
+            return all.get(key) == Some(&schedule);
+        }
+        all.insert(key.clone(), schedule);
+        true
+    }
 }
 
 impl Planner for CronJobs {
@@ -101,10 +108,16 @@ impl Planner for CronJobs {
     }
 
     fn plans(&self, key: &Key, now: Now, _: &[Failure]) -> Vec<Plan> {
-        self.edited.lock().remove(key);
         let Some(cron) = self.crons.get_key(key) else {
+            self.planned.0.lock().remove(key);
             return Vec::new();
         };
+        if !self
+            .planned
+            .admits(key, &cron.spec, keelson_controller::is_slow_pass())
+        {
+            return Vec::new();
+        }
         let uid = cron.metadata.uid.as_deref().unwrap_or_default();
         let find = |name: &str| self.jobs.get(&key.namespace, name);
         let mut jobs = self.jobs.by_index(owner::INDEX, uid);

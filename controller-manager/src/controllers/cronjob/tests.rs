@@ -278,3 +278,18 @@ fn finished_job_stays_until_its_scheduled_time_is_stored() {
     let done = job_at(&cron, "2026-01-01T00:01:00Z", Some("Complete"));
     assert_eq!(decide(&cron, &[done], at("2026-01-01T00:01:30Z")).actions, []);
 }
+
+#[test]
+fn slow_pass_skips_a_schedule_that_no_other_plan_has_seen() {
+    let (planned, key) = (Planned::default(), Key::new("n", "a"));
+    let admits = |schedule: &str, is_slow_pass| {
+        let spec = CronJobSpec {
+            schedule: schedule.to_owned(),
+            ..CronJobSpec::default()
+        };
+        planned.admits(&key, &spec, is_slow_pass)
+    };
+    assert!(admits("@daily", false) && admits("@daily", true));
+    assert!(!admits("@hourly", true) && !admits("@hourly", true));
+    assert!(admits("@hourly", false) && admits("@hourly", true));
+}
