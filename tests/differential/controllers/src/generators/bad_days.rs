@@ -7,7 +7,7 @@ use super::{
     Generator, STEPS, Script, daemonset, disruption, garbage, generate, job, quota, replicas, scheduling,
     services, statefulset, taints,
 };
-use crate::case::{Case, Operation};
+use crate::case::{Case, Operation, PodAction};
 use crate::trouble::{Refusal, Trouble};
 
 /// Days take the families in turn. Some have writes that are refused for several steps: the kind of the workload,
@@ -65,6 +65,8 @@ fn upsets_upstream(family: &str, operation: &Operation, troubles: &[Trouble]) ->
         Operation::Create { kind, .. } if family == "quota" && kind == "Deployment" => troubles
             .iter()
             .any(|one| matches!(one, Trouble::LateWatch { resource, .. } if resource == "/replicasets")),
+        // Only Keelson's clock is stepped, which would end this backoff on one side.
+        Operation::Pods(_, PodAction::RecentlyFailed) => true,
         // A starting garbage collector releases an owner before it knows all dependents, and then deletes those.
         Operation::Delete { propagation, .. } => {
             propagation != "Background" && troubles.contains(&Trouble::Restart)
