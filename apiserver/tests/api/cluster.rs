@@ -15,6 +15,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use keelson_base::{Shutdown, tls};
 use keelson_proto::etcd::etcdserverpb as pb;
+pub use keelson_testkit::free_port;
 use kube_apiserver::options::Options;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
@@ -212,23 +213,6 @@ impl Drop for Store {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
-}
-
-/// A free TCP port that stays so until the caller uses it.
-///
-/// It is below the ports that the kernel gives to other sockets. A UDP socket of the same number, which lives as long as
-/// this process, keeps other tests from choosing it.
-pub fn free_port() -> u16 {
-    let reserve = |port: &u16| {
-        let Ok(claim) = std::net::UdpSocket::bind(("127.0.0.1", *port)) else {
-            return false;
-        };
-        std::net::TcpListener::bind(("127.0.0.1", *port))
-            .map(|_| std::mem::forget(claim))
-            .is_ok()
-    };
-    let mut candidates = std::iter::repeat_with(|| rand::random_range(20_000..30_000)).take(1000);
-    candidates.find(reserve).expect("some port is free")
 }
 
 /// An API server in this process.

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Arc;
@@ -148,7 +147,7 @@ impl Server {
                     .with_context(|| format!("start {:?}", command.get_program()))?,
             ))
         };
-        let [port, clients, peers] = free_ports()?;
+        let [port, clients, peers] = [(); 3].map(|()| keelson_testkit::free_port());
         let [clients, peers] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
         let store = spawn(Command::new(store).arg("--data-dir=data").args([
             format!("--listen-client-urls={clients}"),
@@ -285,13 +284,6 @@ fn client_with_new_certificate(directory: &Path) -> Result<Client> {
 }
 
 /// All are held until all are known, so that no two are the same.
-fn free_ports() -> Result<[u16; 3]> {
-    let bind = || TcpListener::bind("127.0.0.1:0");
-    let [first, second, third] = [bind()?, bind()?, bind()?];
-    let port = |listener: &TcpListener| listener.local_addr().map(|address| address.port());
-    Ok([port(&first)?, port(&second)?, port(&third)?])
-}
-
 fn build_directory() -> Result<PathBuf> {
     let program = std::env::current_exe()?;
     let found = program

@@ -1,7 +1,6 @@
 //! Upstream's API server and etcd on loopback, with the controller manager and the scheduler under test.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -80,10 +79,7 @@ struct Fixture {
 impl ControlPlane {
     pub async fn start(programs: &Programs, cases: &[Case]) -> Result<Self> {
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
-        let [port, clients, peers] =
-            listeners.map(|listener| Ok::<_, anyhow::Error>(listener?.local_addr()?.port()));
-        let (port, clients, peers) = (port?, clients?, peers?);
+        let [port, clients, peers] = [(); 3].map(|()| keelson_testkit::free_port());
         let token = format!("{:x}", rand::random::<u128>());
         // Each thread needs its own connections.
         let client = || Api::new(port, identity.cert.der(), &token);
