@@ -8,7 +8,7 @@ use super::objects::{
 };
 use super::random::Random;
 use super::replicas::finish;
-use crate::case::Operation;
+use crate::case::{Operation, PodAction};
 
 const KIND: &str = "StatefulSet";
 
@@ -31,11 +31,7 @@ pub fn generate(script: &mut Script) {
     spec["volumeClaimTemplates"] = random.maybe(60, json!([claim]));
     let recreate = random.chance(25).then(|| Operation::create(KIND, object.clone()));
     let is_on_delete = object["spec"]["updateStrategy"]["type"] == "OnDelete";
-    // Without a partition, upstream can give the old revision to the replacement of a pod that goes at once.
-    let rolling = match object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 0 {
-        true => json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}),
-        false => json!({"type": "RollingUpdate"}),
-    };
+    let has_no_grace = object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 0;
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
     // The reference version never completes such an update, so the strategy changes before it could.
@@ -45,8 +41,9 @@ pub fn generate(script: &mut Script) {
             pod_incident(&mut script.random),
         ];
         steps.into_iter().for_each(|step| script.step(step));
-        script.step(patch_spec(KIND, json!({"updateStrategy": rolling})));
+        script.step(rolling_update(json!({"type": "RollingUpdate"})));
     }
+    let later = script.case.steps.len();
     script.fill(2, |random| match random.below(16) {
         0..=3 => all_ready(),
         4..=5 => finish_deletions(),
@@ -65,7 +62,17 @@ pub fn generate(script: &mut Script) {
         }
         _ => pod_incident(random),
     });
+    // Without a partition, upstream can give the old revision to the replacement of a pod that goes at once.
+    let is_exit = |operation: &Operation| matches!(operation, Operation::Pods(_, PodAction::Exit { .. }));
+    if is_on_delete && (has_no_grace || script.case.steps[later..].iter().flatten().any(is_exit)) {
+        script.case.steps[later - 1] =
+            rolling_update(json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}));
+    }
     finish(script, KIND, recreate);
+}
+
+fn rolling_update(strategy: Value) -> Vec<Operation> {
+    patch_spec(KIND, json!({"updateStrategy": strategy}))
 }
 
 fn retention(random: &mut Random) -> Value {
