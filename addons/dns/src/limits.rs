@@ -27,6 +27,8 @@ pub const ALIASES_MAX: usize = 8;
 pub const PUBLISH_RETRY: Duration = Duration::from_secs(5);
 /// The least time between two such writes, in case two servers have one node name.
 pub(crate) const PUBLISH_PAUSE: Duration = Duration::from_secs(1);
+/// How often this node's Service and EndpointSlice, as the watches show them, are compared with the wanted ones.
+pub(crate) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a resolver that failed is tried last.
 pub const RESOLVER_PENALTY: Duration = Duration::from_secs(30);
 /// Forwarded responses in the cache, each of at most `UDP_MAX` bytes.

@@ -28,6 +28,13 @@ pub struct Publication {
     pub metrics_port: u16,
 }
 
+/// The published objects as the watches last showed them.
+#[derive(Default)]
+pub(crate) struct Seen {
+    pub(crate) has_service: bool,
+    pub(crate) slice: Option<EndpointSlice>,
+}
+
 impl Publication {
     /// The name of this node's slice.
     pub fn slice_name(&self) -> String {
@@ -93,6 +100,19 @@ impl Publication {
         }))
     }
 
+    /// Whether the watches show what [`Self::publish`] writes, or on standby what [`Self::withdraw`] leaves.
+    pub(crate) fn is_settled(&self, seen: &Seen, stands_by: bool) -> bool {
+        let Some(present) = &seen.slice else {
+            return stands_by;
+        };
+        !stands_by
+            && seen.has_service
+            && present.metadata.owner_references.is_some()
+            && self
+                .slice(None)
+                .is_ok_and(|wanted| has_content_of(present, &wanted))
+    }
+
     /// Writes both as far as they are not as they shall be.
     pub async fn publish(&self, client: &Client) -> anyhow::Result<()> {
         let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
@@ -108,11 +128,9 @@ impl Publication {
                 slices.create(&PostParams::default(), &wanted).await?;
             }
             Some(present) => {
-                let same = present.endpoints == wanted.endpoints
-                    && present.ports == wanted.ports
-                    && present.metadata.labels == wanted.metadata.labels
-                    && present.metadata.owner_references == wanted.metadata.owner_references;
-                if !same {
+                if !has_content_of(&present, &wanted)
+                    || present.metadata.owner_references != wanted.metadata.owner_references
+                {
                     wanted.metadata.resource_version = present.metadata.resource_version;
                     slices
                         .replace(&self.slice_name(), &PostParams::default(), &wanted)
@@ -131,6 +149,12 @@ impl Publication {
             other => other.map(|_| ()),
         }
     }
+}
+
+fn has_content_of(present: &EndpointSlice, wanted: &EndpointSlice) -> bool {
+    present.endpoints == wanted.endpoints
+        && present.ports == wanted.ports
+        && present.metadata.labels == wanted.metadata.labels
 }
 
 /// Another node may create the Service first. Without permission to create it, the slice is still published.
@@ -153,15 +177,46 @@ fn check_service_creation<T>(created: Result<T, kube::Error>) -> Result<(), kube
 mod tests {
     use super::*;
 
-    #[test]
-    fn published_objects_are_well_formed() {
-        let publication = Publication {
+    fn publication() -> Publication {
+        Publication {
             node: "n1".into(),
             address: "10.0.0.1".parse().unwrap(),
             cluster_ip: "10.96.0.10".parse().unwrap(),
             port: 53,
             metrics_port: 9153,
+        }
+    }
+
+    #[test]
+    fn slow_pass_finds_work_only_if_the_objects_differ() {
+        let publication = publication();
+        let moved = Publication {
+            address: "10.0.0.2".parse().unwrap(),
+            ..publication.clone()
         };
+        let owned = || publication.slice(Some("uid")).ok();
+        for (has_service, slice, stands_by, expected) in [
+            (true, owned(), false, true),
+            (true, None, true, true),
+            (true, owned(), true, false),
+            (true, None, false, false),
+            (false, owned(), false, false),
+            (true, publication.slice(None).ok(), false, false),
+            (true, moved.slice(Some("uid")).ok(), false, false),
+        ] {
+            let seen = Seen { has_service, slice };
+            assert_eq!(
+                publication.is_settled(&seen, stands_by),
+                expected,
+                "{:?}",
+                seen.slice
+            );
+        }
+    }
+
+    #[test]
+    fn published_objects_are_well_formed() {
+        let publication = publication();
         let service = publication.service().unwrap();
         assert_eq!(service.spec.unwrap().cluster_ip.as_deref(), Some("10.96.0.10"));
         let slice = publication.slice(Some("uid")).unwrap();

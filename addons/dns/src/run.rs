@@ -21,8 +21,8 @@ use tokio::sync::Notify;
 
 use crate::flags::Flags;
 use crate::forward::Forwarder;
-use crate::limits::{PUBLISH_PAUSE, PUBLISH_RETRY};
-use crate::publish::{NAMESPACE, Publication, SERVICE};
+use crate::limits::{PUBLISH_PAUSE, PUBLISH_RETRY, SLOW_PASS_INTERVAL};
+use crate::publish::{NAMESPACE, Publication, SERVICE, Seen};
 use crate::server::{self, Server};
 use crate::standby::Standby;
 use crate::zone::{Key, ServiceFacts, SliceFacts, Zone};
@@ -164,6 +164,7 @@ async fn keep_published(client: &Client, publication: &Publication, watched: &Wa
         tokio::select! {
             _ = async { tokio::join!(watched.unpublished.notified(), tokio::time::sleep(PUBLISH_PAUSE)) } => {}
             () = tokio::time::sleep(PUBLISH_RETRY), if failed => {}
+            () = slow_pass(publication, watched) => {}
             () = shutdown.wait() => break,
         }
     }
@@ -175,6 +176,17 @@ async fn keep_published(client: &Client, publication: &Publication, watched: &Wa
     }
 }
 
+/// Returns once the watches show objects that need a write, such as a slice that was published before its Node existed.
+async fn slow_pass(publication: &Publication, watched: &Watched) {
+    loop {
+        tokio::time::sleep(SLOW_PASS_INTERVAL).await;
+        let stands_by = watched.standby.lock().is_active();
+        if !publication.is_settled(&watched.seen.lock(), stands_by) {
+            return;
+        }
+    }
+}
+
 /// The zone and what keeps it up to date.
 #[derive(Clone, Default)]
 struct Watched {
@@ -183,6 +195,7 @@ struct Watched {
     ready: Arc<AtomicBool>,
     became_ready: Arc<Notify>,
     standby: Arc<Mutex<Standby>>,
+    seen: Arc<Mutex<Seen>>,
     /// Our Service was deleted, our EndpointSlice was changed by another, or the standby has begun or ended.
     unpublished: Arc<Notify>,
 }
@@ -202,10 +215,11 @@ impl Watched {
         let services = changes::<Service>(Api::all(client.clone()), config(), namespaced_key);
         self.follow(services, move |watched, change| match change {
             Ok(service) => {
-                if namespaced_key(&service) == own_service
-                    && watched.standby.lock().set_service(Some(&service))
-                {
-                    watched.unpublished.notify_one();
+                if namespaced_key(&service) == own_service {
+                    watched.seen.lock().has_service = true;
+                    if watched.standby.lock().set_service(Some(&service)) {
+                        watched.unpublished.notify_one();
+                    }
                 }
                 let facts = ServiceFacts::new(&service);
                 watched
@@ -216,6 +230,7 @@ impl Watched {
             Err(gone) => {
                 watched.zone.write().set_service(key(&gone), None);
                 if gone == own_service {
+                    watched.seen.lock().has_service = false;
                     watched.standby.lock().set_service(None);
                     watched.unpublished.notify_one();
                 }
@@ -240,10 +255,13 @@ impl Watched {
                 let facts = slice.as_ref().map(SliceFacts::new);
                 watched.zone.write().set_slice(key(owner), name, facts);
             }
-            if let Some(name) = id.strip_prefix(of_own_service.as_str())
-                && (watched.standby.lock().set_slice(name, slice.as_ref()) || name == own_slice)
-            {
-                watched.unpublished.notify_one();
+            if let Some(name) = id.strip_prefix(of_own_service.as_str()) {
+                if name == own_slice {
+                    watched.seen.lock().slice.clone_from(&slice);
+                }
+                if watched.standby.lock().set_slice(name, slice.as_ref()) || name == own_slice {
+                    watched.unpublished.notify_one();
+                }
             }
         });
         let namespaces = changes::<Namespace>(Api::all(client.clone()), config(), namespaced_key);
