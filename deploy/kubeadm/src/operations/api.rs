@@ -127,6 +127,11 @@ pub(crate) fn is_found<T>(outcome: kube::Result<T>) -> kube::Result<bool> {
     }
 }
 
+/// The agent's client for this node's own API server. With it, a node that has left the store cannot write outdated data.
+pub(crate) async fn connect_locally(settings: &Settings) -> anyhow::Result<Client> {
+    connect(&own_conf(&settings.layout), Some(&settings.local_server())).await
+}
+
 /// Repeats an attempt until it succeeds; after `limit`, fails with the last error.
 pub async fn retry<T>(
     limit: Duration,

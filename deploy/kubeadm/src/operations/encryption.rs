@@ -153,6 +153,12 @@ pub async fn published(client: &Client, settings: &Settings) -> anyhow::Result<C
     Ok(config_maps(client).create(&PostParams::default(), &first).await?)
 }
 
+/// Whether this node's file has the keys of this version of the ConfigMap.
+pub(crate) fn is_installed(settings: &Settings, published: &ConfigMap) -> bool {
+    let own = files::read(&settings.layout.pki_file(FILE));
+    own.is_ok_and(|own| unseal(settings, published).is_ok_and(|text| text == own))
+}
+
 /// Brings this node's file up to date with a consistent read.
 pub async fn fetch(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     if !is_managed(&settings.cluster) {

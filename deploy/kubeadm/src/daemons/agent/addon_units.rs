@@ -1,32 +1,37 @@
 //! Keeps this node's optional add-on units and their credentials in line with the cluster's choice.
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use kube::Client;
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::duty::{Run, ShownElsewhere};
 use crate::certificates::kubeconfig;
 use crate::host::{certs, hardening, services, unit_holds};
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
-use crate::operations::addons::credentials;
-use crate::operations::repairs;
+use crate::operations::addons::{credentials, placement};
 use crate::operations::status::Problems;
 use crate::render::units;
 
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    run.follow_config_map(optional::CONFIG_MAP, async |found, _| {
+        let (is_recorded, enabled) = (found.is_some(), placement::enabled_here(found, &run.settings));
+        run.enabled_addons.send_if_modified(|known| {
+            is_recorded && known.replace(enabled.clone()).as_ref() != Some(&enabled)
+        });
+        reconcile(run, &enabled).await
+    })
+    .await
+}
+
 /// Installs the enabled add-ons and removes the others. One that fails does not hold the rest back.
-pub async fn reconcile(
-    client: &Client,
-    settings: &Settings,
-    enabled: &[Optional],
-    outcome: &watch::Sender<Problems>,
-) -> anyhow::Result<()> {
-    ensure!(
-        !settings.layout.rollback().exists(),
-        "an upgrade of this node is in progress"
-    );
+async fn reconcile(run: &Run, enabled: &[Optional]) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
+    if settings.layout.rollback().exists() {
+        return Err(anyhow!("an upgrade of this node is in progress").context(ShownElsewhere));
+    }
     let (mut ready, mut unwanted, mut problems) = (Vec::new(), Vec::new(), Problems::new());
     for addon in optional::ALL {
         if !enabled.contains(&addon) || !(addon.on_workers || settings.node.control_plane) {
@@ -46,15 +51,17 @@ pub async fn reconcile(
     for unit in applied.iter().flatten() {
         let message =
             format!("Started {unit}, which was stopped; 'systemctl disable --now {unit}' keeps it off");
-        repairs::record_on_node(client, settings, "AddOnStarted", &message).await;
+        run.record("AddOnStarted", &message).await;
     }
     problems.extend(
         applied
             .err()
             .map(|error| (units::AGENT.to_owned(), format!("{error:#}"))),
     );
-    outcome.send_replace(problems.clone());
-    ensure!(problems.is_empty(), "{problems:?}");
+    run.report(problems.clone());
+    if !problems.is_empty() {
+        return Err(anyhow!("{problems:?}").context(ShownElsewhere));
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use futures::stream::{LocalBoxStream, SelectAll};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Node;
@@ -15,30 +16,31 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::json;
 
+use super::duty::Run;
 use crate::host::store_client::{Member, Store};
 use crate::io::text::describe;
 use crate::model::cluster::{CONTROL_NODES, ControlNodes};
 use crate::model::settings::Settings;
 use crate::model::store::peer_url;
-use crate::operations::{cluster, repairs};
+use crate::operations::{api, cluster, repairs};
 use crate::render::objects;
 
 /// The store's members cannot be watched. They are read this often, and only while a listed node has no Node.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn follow(client: &Client, settings: &Settings) -> anyhow::Result<()> {
-    // Without members, a deleted Node does not tell whether its machine is gone.
-    if !settings.has_store() {
-        return std::future::pending().await;
-    }
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let client = api::connect_locally(&run.settings).await?;
+    run.lasting(follow(&client, &run.settings)).await
+}
+
+async fn follow(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let mut lists = watch_object(cluster::config_maps(client), CONTROL_NODES);
     let mut nodes = SelectAll::<LocalBoxStream<'static, anyhow::Result<(String, bool)>>>::new();
     let (mut roster, mut version) = (Roster::default(), None::<String>);
     loop {
         tokio::select! {
             next = lists.try_next() => {
-                let Some(list) = next? else { return Ok(()) };
-                let list = list.unwrap_or_default();
+                let list = next?.context("the watch has ended")?.unwrap_or_default();
                 version.clone_from(&list.metadata.resource_version);
                 let mut listed = cluster::parse_control_nodes(list)?;
                 listed.remove(&settings.node.name);

@@ -6,20 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::stream::SelectAll;
+use futures::{Stream, TryStreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use keelson_client::{Event, Informer, await_condition, informer, watch_object};
+use k8s_openapi::api::core::v1::{Node, Service};
+use keelson_client::{await_condition, watch_object};
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::runtime::watcher;
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-use super::findings::Findings;
-use super::holds::{unless_held, until};
-use super::{Failures, RETRY_DELAY, on_change, repeat};
+use super::duty::{Cause, Run};
 use crate::host::cri;
 use crate::host::images;
 use crate::host::images::archive::Archive;
@@ -27,13 +25,13 @@ use crate::host::images::program::Program;
 use crate::io::files;
 use crate::io::progress::Progress;
 use crate::model::addons::DNS;
-use crate::model::holds::{DNS_PODS, IMAGES, is_held};
 use crate::model::settings::Settings;
 use crate::operations::dns_pods::{self as pods, NAMESPACE, SERVICE};
 use crate::operations::{api, versions};
 use crate::render::dns_pods::{self, IMAGE, NAME, RELEASE_KEY};
 
-const IMAGE_TASK: &str = "DNS image";
+/// Batches the events of many nodes, and of a label that another program keeps removing.
+const BATCH_PERIOD: Duration = Duration::from_secs(1);
 /// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 const NO_SELECTOR: &str = "the Service kube-dns is missing or selects no pods, so the DNS pods get no queries; \
@@ -42,48 +40,25 @@ const NO_RIGHTS: &str = "the ServiceAccount, a role or a binding keelson-dns is 
     follow Services; run 'kubeadm init phase addon coredns', then \
     'kubectl -n kube-system rollout restart deployment keelson-dns'";
 
-/// Only a control node has `nodes`.
-pub(super) async fn run(
-    client: &Client,
-    settings: &Settings,
-    nodes: Option<&Informer<Node>>,
-    failures: &Failures,
-    findings: &Findings,
-) {
-    let (has_pods, control_plane) = (dns_pods::apply_to(&settings.cluster), settings.node.control_plane);
-    tokio::join!(
-        async {
-            if has_pods {
-                let task =
-                    async || unless_held(settings, IMAGES, provide_image(client, settings, findings)).await;
-                repeat("provide the DNS image", RETRY_DELAY * 10, task).await;
-            }
-        },
-        async {
-            if control_plane {
-                let update =
-                    async |_: Option<ConfigMap>| failures.note("DNS pods", pods::update(client).await);
-                let task = async || {
-                    unless_held(
-                        settings,
-                        DNS_PODS,
-                        on_change(client, versions::CONFIG_MAP, &update),
-                    )
-                    .await
-                };
-                repeat("update the DNS pods", RETRY_DELAY, task).await;
-            }
-        },
-        async {
-            if has_pods && let Some(nodes) = nodes {
-                follow_pods(client, settings, nodes, findings).await;
-            }
-        },
-    );
+/// Applies each version of the cluster's settings once, so an operator's changes to the pods last until the next.
+pub(super) async fn update_pods(run: &Run) -> anyhow::Result<()> {
+    run.follow_config_map(versions::CONFIG_MAP, async |_, cause| match cause {
+        Cause::NewVersion => pods::update(&run.client).await,
+        Cause::SlowPass => Ok(()),
+    })
+    .await
+}
+
+pub(super) async fn provide_image(run: &Run) -> anyhow::Result<()> {
+    loop {
+        provide_image_once(run).await?;
+        run.pause(BATCH_PERIOD * 10).await;
+    }
 }
 
 /// Returns when the image or the label has to be checked again.
-async fn provide_image(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+async fn provide_image_once(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
     let (nodes, name) = (Api::<Node>::all(client.clone()), &settings.node.name);
     // The import takes time and disk space, so it waits until a pod could use the image.
     let selects_pods = |service: Option<&Service>| {
@@ -91,30 +66,23 @@ async fn provide_image(client: &Client, settings: &Settings, findings: &Findings
             .and_then(|service| service.spec.as_ref())
             .is_some_and(|spec| spec.selector.is_some())
     };
-    await_condition(
-        Api::<Service>::namespaced(client.clone(), NAMESPACE),
-        SERVICE,
-        selects_pods,
-    )
-    .await?;
-    await_condition(nodes.clone(), name, |node: Option<&Node>| {
-        node.is_some_and(api::is_ready)
-    })
-    .await?;
-    import(settings)
-        .await
-        .inspect_err(|error| findings.fail(IMAGE_TASK, error))?;
-    findings.replace(IMAGE_TASK, Vec::new());
+    let services = Api::<Service>::namespaced(client.clone(), NAMESPACE);
+    run.lasting(await_condition(services, SERVICE, selects_pods))
+        .await?;
+    let is_ready = |node: Option<&Node>| node.is_some_and(api::is_ready);
+    let node = run
+        .lasting(await_condition(nodes.clone(), name, is_ready))
+        .await?;
+    import(settings).await?;
     let release = dns_pods::release();
-    let label = Patch::Merge(json!({"metadata": {"labels": {RELEASE_KEY: release}}}));
-    nodes.patch(name, &PatchParams::default(), &label).await?;
     let is_unlabelled =
         |node: Option<&Node>| node.and_then(|node| node.labels().get(RELEASE_KEY)) != Some(&release);
-    if let Ok(outcome) =
-        tokio::time::timeout(RECHECK_INTERVAL, await_condition(nodes, name, is_unlabelled)).await
-    {
-        outcome?;
+    if is_unlabelled(node.as_ref()) {
+        let label = Patch::Merge(json!({"metadata": {"labels": {RELEASE_KEY: release}}}));
+        nodes.patch(name, &PatchParams::default(), &label).await?;
     }
+    let unlabelled = tokio::time::timeout(RECHECK_INTERVAL, await_condition(nodes, name, is_unlabelled));
+    run.wait_for(unlabelled).await.ok().transpose()?;
     Ok(())
 }
 
@@ -144,42 +112,62 @@ async fn import(settings: &Settings) -> anyhow::Result<()> {
     files::write_public(&record, &stamp)
 }
 
-/// Reports why no pod serves, and restarts the pods once the nodes have another release. Never returns.
-async fn follow_pods(client: &Client, settings: &Settings, nodes: &Informer<Node>, findings: &Findings) {
-    let named = watcher::Config::default().fields(&keelson_client::watcher::name_selector(NAME));
-    let deployments = informer(pods::deployments(client), named);
-    let changed = Arc::new(Notify::new());
-    let (deployment_changed, node_changed) = (changed.clone(), changed.clone());
-    deployments.on(move |_| deployment_changed.notify_one());
-    nodes.on(move |event| {
-        let is_same = |old: &Node, new: &Node| old.status == new.status && old.labels() == new.labels();
-        if !matches!(event, Event::Modified { old, new } if is_same(old, new)) {
-            node_changed.notify_one();
-        }
-    });
-    tokio::join!(nodes.synced(), deployments.synced());
-    let parts = Part::all();
-    let watches = futures::future::join_all(parts.iter().map(|part| part.follow(client, &changed)));
-    let restarts = repeat("restart the DNS pods", RETRY_DELAY, async || {
-        let deployment = deployments.get(NAMESPACE, NAME);
-        let mut with_image = nodes.list();
-        with_image.retain(|node| node.labels().contains_key(RELEASE_KEY));
+/// Restarts the pods once the nodes have another release.
+pub(super) async fn restart_pods(run: &Run) -> anyhow::Result<()> {
+    follow_pods(
+        run,
+        futures::stream::pending(),
+        async |deployment, with_image| match deployment.and_then(|found| new_release(found, with_image)) {
+            Some(release) => pods::restart_for(&run.client, &release).await,
+            None => Ok(()),
+        },
+    )
+    .await
+}
+
+/// Reports why no pod serves.
+pub(super) async fn explain_pods(run: &Run) -> anyhow::Result<()> {
+    let (parts, mut changes) = (Part::all(), SelectAll::new());
+    for part in &parts {
+        let name = part.sample["metadata"]["name"].as_str().unwrap_or_default();
+        let versions = watch_object(api::api_of(&run.client, &part.sample)?, name);
+        let mut versions = versions.map_ok(move |version| part.observe(version.as_ref()));
+        versions.try_next().await?;
+        changes.push(versions);
+    }
+    follow_pods(run, changes, async |deployment, with_image| {
         let lacking = parts.iter().find_map(Part::notice);
-        findings.set_dns_notice(notice(deployment.as_deref(), lacking, !with_image.is_empty()));
-        if let Some(release) = deployment.and_then(|found| new_release(&found, &with_image)) {
-            if is_held(&settings.layout, DNS_PODS) {
-                tokio::select! {
-                    () = until(settings, DNS_PODS, false) => {}
-                    () = changed.notified() => {}
-                }
-                return Ok(());
-            }
-            pods::restart_for(client, &release).await?;
-        }
-        changed.notified().await;
+        run.findings
+            .set_dns_notice(notice(deployment, lacking, !with_image.is_empty()));
         Ok(())
-    });
-    tokio::join!(watches, restarts);
+    })
+    .await
+}
+
+/// Runs a pass with the Deployment and the nodes that have the image, whenever those or `others` change.
+async fn follow_pods(
+    run: &Run,
+    mut others: impl Stream<Item = watcher::Result<()>> + Unpin,
+    pass: impl AsyncFn(Option<&Deployment>, &[Arc<Node>]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut node_changes = run.nodes().synced().await;
+    let mut versions = watch_object(pods::deployments(&run.client), NAME);
+    let mut deployment = versions.try_next().await?.flatten();
+    loop {
+        let mut with_image = run.nodes().objects.list();
+        with_image.retain(|node| node.labels().contains_key(RELEASE_KEY));
+        pass(deployment.as_ref(), &with_image).await?;
+        let change = async {
+            tokio::select! {
+                biased;
+                next = versions.try_next() => deployment = next?.flatten(),
+                next = others.try_next() => next.map(drop)?,
+                _ = node_changes.changed() => tokio::time::sleep(BATCH_PERIOD).await,
+            }
+            anyhow::Ok(())
+        };
+        run.wait(change).await.transpose()?;
+    }
 }
 
 /// An object without which the pods stay ready but do not serve. The operator may have withdrawn it, so it is
@@ -200,20 +188,6 @@ impl Part {
             is_lacking: AtomicBool::new(false),
         };
         samples.into_iter().map(part).collect()
-    }
-
-    /// Never returns.
-    async fn follow(&self, client: &Client, changed: &Notify) {
-        repeat("follow the objects of the DNS pods", RETRY_DELAY, async || {
-            let name = self.sample["metadata"]["name"].as_str().unwrap_or_default();
-            let mut versions = watch_object(api::api_of(client, &self.sample)?, name);
-            while let Some(version) = versions.try_next().await? {
-                self.observe(version.as_ref());
-                changed.notify_one();
-            }
-            Ok(())
-        })
-        .await;
     }
 
     fn is_service(&self) -> bool {

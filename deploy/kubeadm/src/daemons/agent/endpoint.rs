@@ -1,13 +1,34 @@
 //! Follows the cluster's endpoint when the one in `admin.conf` is dead, as after the first control node has moved.
 
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::duty::{Run, ShownElsewhere};
 use crate::certificates::kubeconfig;
 use crate::host::certs;
 use crate::model::cluster::Cluster;
 use crate::model::settings::Settings;
 use crate::operations::api;
 
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let checks = &run.findings.checks;
+    loop {
+        if checks.has_endpoint_failed() {
+            let outcome = tokio::time::timeout(ATTEMPT_LIMIT, follow(run)).await;
+            outcome.context(ShownElsewhere)?.context(ShownElsewhere)?;
+            run.pause(PAUSE).await;
+        }
+        run.wait(checks.endpoint_failed.notified()).await;
+    }
+}
+
 /// Does nothing unless the cluster now has another endpoint than this node's settings, and that one works.
-pub(super) async fn follow(client: &kube::Client, settings: &Settings) -> anyhow::Result<()> {
+async fn follow(run: &Run) -> anyhow::Result<()> {
+    let settings = &*run.settings;
     let (layout, cluster) = (
         &settings.layout,
         Cluster::fetch(&api::admin(settings).await?).await?,
@@ -32,6 +53,6 @@ pub(super) async fn follow(client: &kube::Client, settings: &Settings) -> anyhow
         files.try_for_each(|file| kubeconfig::retarget(&moved, file))
     })
     .await??;
-    crate::operations::repairs::record_on_node(client, settings, "EndpointFollowed", &message).await;
+    run.record("EndpointFollowed", &message).await;
     Ok(())
 }

@@ -1,19 +1,23 @@
-//! What the agent's checks and its tasks for images, registries and manifests add to the node's report.
+//! What the agent's checks and its duties add to the node's report.
 
 use std::collections::BTreeMap;
 
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
-use crate::io::text::describe;
 use crate::model::addons::DNS;
 use crate::operations::status::{Advisories, Problems, Published};
 
-/// Rows of one task. A report holds few, and the components must fit too.
+/// Rows of one duty, and rows of failing duties. A report holds few, and the components must fit too.
 const ROWS_MAX: usize = 6;
 
 #[derive(Default)]
 pub(super) struct Entries {
-    problems: BTreeMap<&'static str, Problems>,
+    /// By duty, its rows about single items.
+    problems: BTreeMap<String, Problems>,
+    /// The duties that keep failing.
+    failures: Problems,
     registries_version: Option<String>,
     advisories: Advisories,
     dns_notice: Option<&'static str>,
@@ -22,39 +26,58 @@ pub(super) struct Entries {
 #[derive(Default)]
 pub(super) struct Findings {
     entries: watch::Sender<Entries>,
-    pub checks: super::checks::Results,
+    pub(super) checks: super::check_results::Results,
+    /// The consecutive failures of each duty.
+    pub(super) failure_counts: Family<[(&'static str, String); 1], Gauge>,
+}
+
+/// One row for each failed item of a duty, such as a file, up to a bound.
+pub(super) fn item_rows(duty: &str, failures: &[(String, String)]) -> Problems {
+    let rows = failures.iter().take(ROWS_MAX);
+    let mut rows = Problems::from_iter(rows.map(|(item, cause)| (format!("{duty}/{item}"), cause.clone())));
+    if let more @ 1.. = failures.len().saturating_sub(ROWS_MAX) {
+        rows.insert(
+            duty.to_owned(),
+            format!("{more} more files have failed; fix the others to see them"),
+        );
+    }
+    rows
 }
 
 impl Findings {
-    /// Replaces a task's rows with one for each failed item, and logs those that are new.
-    pub(super) fn replace(&self, task: &'static str, failures: Vec<(String, String)>) {
-        let more = failures.len().saturating_sub(ROWS_MAX);
-        let rows = failures.into_iter().take(ROWS_MAX);
-        let mut rows: Problems = rows
-            .map(|(item, cause)| (format!("{task}/{item}"), cause))
-            .collect();
-        if more > 0 {
-            rows.insert(
-                task.to_owned(),
-                format!("{more} more files have failed; fix the others to see them"),
-            );
-        }
-        self.set(task, rows);
-    }
-
-    /// Replaces a task's rows with one for the task as a whole.
-    pub(super) fn fail(&self, task: &'static str, error: &anyhow::Error) {
-        self.set(task, [(task.to_owned(), describe(error))].into());
-    }
-
-    fn set(&self, task: &'static str, rows: Problems) {
+    /// Replaces a duty's rows about single items, and logs those that are new.
+    pub(super) fn set_rows(&self, duty: &str, rows: Problems) {
         self.entries.send_if_modified(|entries| {
-            let before = entries.problems.entry(task).or_default();
+            let before = entries.problems.entry(duty.to_owned()).or_default();
             for (row, cause) in rows.iter().filter(|(row, cause)| before.get(*row) != Some(cause)) {
                 tracing::warn!(row, cause, "reporting a failure");
             }
             std::mem::replace(before, rows.clone()) != rows
         });
+    }
+
+    pub(super) fn set_failures(&self, duty: &str, count: u32, row: Option<String>) {
+        let labels = [("duty", duty.to_owned())];
+        self.failure_counts.get_or_create(&labels).set(count.into());
+        self.entries.send_if_modified(|entries| match row {
+            Some(row) => entries.failures.insert(duty.to_owned(), row.clone()) != Some(row),
+            None => entries.failures.remove(duty).is_some(),
+        });
+    }
+
+    /// Removes the rows of a held duty and of its parts, which can no longer take them back.
+    pub(super) fn withdraw(&self, duty: &str) {
+        self.entries.send_modify(|entries| {
+            entries.problems.remove(duty);
+        });
+        let is_own = |name: &&String| {
+            name.strip_prefix(duty)
+                .is_some_and(|end| end.is_empty() || end.starts_with('/'))
+        };
+        let failing = Vec::from_iter(self.entries.borrow().failures.keys().filter(is_own).cloned());
+        for name in failing.iter().map(String::as_str).chain([duty]) {
+            self.set_failures(name, 0, None);
+        }
     }
 
     /// Records which version of the registry setting this node has handled.
@@ -95,13 +118,15 @@ impl Findings {
                 .notices
                 .insert(DNS.unit.to_owned(), notice.to_owned());
         }
-        published.report.problems.extend(
-            entries
-                .problems
-                .values()
-                .flatten()
-                .map(|(row, cause)| (row.clone(), cause.clone())),
-        );
+        let rows = entries
+            .problems
+            .values()
+            .flatten()
+            .chain(entries.failures.iter().take(ROWS_MAX));
+        published
+            .report
+            .problems
+            .extend(rows.map(|(row, cause)| (row.clone(), cause.clone())));
         published
             .facts
             .registries_version

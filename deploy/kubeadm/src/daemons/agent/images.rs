@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Client;
 use serde::{Deserialize, Serialize};
 
-use super::findings::Findings;
+use super::duty::Run;
+use super::findings::item_rows;
 use crate::host::cri;
 use crate::host::images::{self, archive::Archive};
 use crate::io::files;
@@ -21,10 +21,8 @@ use crate::io::text::describe;
 use crate::io::watch::Listing;
 use crate::model::settings::Settings;
 use crate::operations::image_transfer::{self, Offers};
-use crate::operations::repairs;
 use crate::render::dns_pods;
 
-const TASK: &str = "images";
 const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2"];
 /// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
 /// A mount over the directory has no event either.
@@ -41,18 +39,13 @@ struct Imported {
 type Record = BTreeMap<String, Imported>;
 
 /// Imports each archive that is new or changed, or one of whose images has gone. Needs no API server.
-pub(super) async fn follow_directory(
-    client: &Client,
-    settings: &Settings,
-    findings: &Findings,
-) -> anyhow::Result<()> {
-    let dir = settings.layout.image_archives();
+pub(super) async fn follow_directory(run: &Run) -> anyhow::Result<()> {
+    let dir = run.settings.layout.image_archives();
     loop {
-        let listing = Listing::of(&dir).inspect_err(|error| findings.fail(TASK, error))?;
+        let listing = Listing::of(&dir)?;
         let archives = Vec::from_iter(listing.files.iter().filter(|path| is_archive(path)));
-        let problems = import_all(client, settings, &archives).await;
-        findings.replace(TASK, problems.inspect_err(|error| findings.fail(TASK, error))?);
-        listing.changes_within(RECHECK_INTERVAL).await?;
+        run.report(item_rows(&run.policy.name, &import_all(run, &archives).await?));
+        run.wait_for(listing.changes_within(RECHECK_INTERVAL)).await?;
     }
 }
 
@@ -62,11 +55,8 @@ fn is_archive(path: &Path) -> bool {
 }
 
 /// Returns the cause of each failure, by file.
-async fn import_all(
-    client: &Client,
-    settings: &Settings,
-    archives: &[&PathBuf],
-) -> anyhow::Result<Vec<(String, String)>> {
+async fn import_all(run: &Run, archives: &[&PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
+    let settings = &run.settings;
     let record_file = settings.layout.kubelet().join("keelson-imported-archives.json");
     // A lost or damaged record only repeats the imports.
     let text = files::read(&record_file).unwrap_or_default();
@@ -84,7 +74,7 @@ async fn import_all(
             Ok(imported) => {
                 if known.is_some() && intact.is_none() {
                     let message = format!("Imported {key} again, because one of its images had gone");
-                    repairs::record_on_node(client, settings, "ImagesRestored", &message).await;
+                    run.record("ImagesRestored", &message).await;
                 }
                 after.insert(key, imported);
             }
@@ -129,13 +119,18 @@ async fn import_if_changed(
     Ok(Imported { stamp, images: names })
 }
 
-/// Accepts each signed offer to this node once. `handled` holds the IDs of the previous version of the ConfigMap.
-pub(super) async fn accept_offers(
-    settings: &Settings,
-    found: ConfigMap,
-    findings: &Findings,
-    handled: &RefCell<Vec<u32>>,
-) -> anyhow::Result<()> {
+pub(super) async fn follow_offers(run: &Run) -> anyhow::Result<()> {
+    run.follow_config_map(crate::model::images::CONFIG_MAP, async |found, _| {
+        accept_offers(run, found.unwrap_or_default()).await
+    })
+    .await
+}
+
+/// Accepts each signed offer to this node once.
+async fn accept_offers(run: &Run, found: ConfigMap) -> anyhow::Result<()> {
+    let (settings, findings) = (&run.settings, &run.findings);
+    // The IDs in the previous version of the ConfigMap.
+    let handled = run.kept(RefCell::<Vec<u32>>::default);
     let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
     let offers = Offers::to(
         &settings.node.name,

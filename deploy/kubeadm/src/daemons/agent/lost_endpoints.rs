@@ -8,159 +8,104 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
-use keelson_client::informer::informer_trimmed;
-use keelson_client::{Event, Informer, informer};
+use keelson_client::informer;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher;
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use tokio::sync::Notify;
 
-use super::holds::unless_held;
-use super::{Failures, RETRY_DELAY, repeat};
+use super::duty::{Run, SLOW_PASS_INTERVAL};
+use super::state::Cache;
 use crate::model::addons::optional::INGRESS;
-use crate::model::holds::LOST_NODES;
-use crate::model::settings::Settings;
 use crate::operations::{api, repairs};
 
-/// The Services whose slices the nodes publish, as status row, namespace and name.
-/// The instances of the metrics add-on withdraw each other.
-const SERVICES: [(&str, &str, &str); 2] = [
-    ("DNS endpoints", "kube-system", "kube-dns"),
-    ("ingress endpoints", INGRESS.unit, INGRESS.unit),
-];
 const OVERRULE_LIFETIME: Duration = Duration::from_secs(60);
 /// Batches the events of many nodes. A lost node's endpoint may lose traffic for this long.
 const BATCH_PERIOD: Duration = Duration::from_millis(100);
+/// Lets the watch show the writes of a pass.
+const PAUSE_AFTER_WRITES: Duration = Duration::from_secs(1);
 
-/// The labels and readiness of all Nodes. The watch lasts as long as the process.
-pub(super) fn watch_nodes(client: &Client) -> Informer<Node> {
-    let nodes = Api::all(keelson_client::relevant_changes_only(client.clone()));
-    informer_trimmed(nodes, watcher::Config::default(), trim)
+pub(super) async fn of_dns(run: &Run) -> anyhow::Result<()> {
+    follow(run, "kube-system", "kube-dns").await
 }
 
-pub(super) async fn run(client: &Client, settings: &Settings, nodes: &Informer<Node>, failures: &Failures) {
-    let tasks = SERVICES.map(|(task, namespace, name)| async move {
-        let follower = Follower::start(client, settings, nodes, namespace, name);
-        repeat("mark the endpoints of lost nodes", RETRY_DELAY, async || {
-            unless_held(settings, LOST_NODES, follower.follow(task, failures)).await
-        })
-        .await;
-    });
-    futures::future::join_all(tasks).await;
+/// The metrics add-on has no such duty, because its instances withdraw each other.
+pub(super) async fn of_ingress(run: &Run) -> anyhow::Result<()> {
+    follow(run, INGRESS.unit, INGRESS.unit).await
 }
 
-/// Keeps of a Node only its identity, its labels and whether it is ready.
-fn trim(node: &mut Node) {
-    let conditions = node.status.take().and_then(|status| status.conditions);
-    let ready = conditions
-        .into_iter()
-        .flatten()
-        .filter(|one| one.type_ == "Ready");
-    let bare = ready.map(|one| NodeCondition {
-        type_: one.type_,
-        status: one.status,
-        ..NodeCondition::default()
-    });
-    node.status = Some(NodeStatus {
-        conditions: Some(bare.collect()),
-        ..NodeStatus::default()
-    });
-    (node.spec, node.metadata.annotations) = (None, None);
-}
-
-struct Follower<'a> {
-    client: &'a Client,
-    settings: &'a Settings,
-    api: Api<EndpointSlice>,
-    slices: Informer<EndpointSlice>,
-    nodes: &'a Informer<Node>,
-    changed: Arc<Notify>,
-}
-
-impl<'a> Follower<'a> {
-    fn start(
-        client: &'a Client,
-        settings: &'a Settings,
-        nodes: &'a Informer<Node>,
-        namespace: &str,
-        service: &str,
-    ) -> Self {
-        let api = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
-        let of_service = watcher::Config::default().labels(&format!("kubernetes.io/service-name={service}"));
-        let slices = informer(api.clone(), of_service);
-        let changed = Arc::new(Notify::new());
-        let (slice_changed, node_changed) = (changed.clone(), changed.clone());
-        slices.on(move |_| slice_changed.notify_one());
-        nodes.on(move |event| {
-            if !matches!(event, Event::Modified { old, new } if old.status == new.status) {
-                node_changed.notify_one();
+async fn follow(run: &Run, namespace: &str, service: &str) -> anyhow::Result<()> {
+    let api = Api::<EndpointSlice>::namespaced(run.client.clone(), namespace);
+    let of_service = watcher::Config::default().labels(&format!("kubernetes.io/service-name={service}"));
+    let (nodes, slices) = (
+        run.nodes(),
+        run.kept(|| Cache::new(informer(api.clone(), of_service), |_, _| false)),
+    );
+    let (mut node_changes, mut slice_changes) = tokio::join!(nodes.synced(), slices.synced());
+    let is_lost = |name: &str| {
+        nodes
+            .objects
+            .get("", name)
+            .is_some_and(|node| api::is_silent(&node))
+    };
+    let mut marks = Marks::default();
+    loop {
+        let mut outcome = Ok(());
+        let changes = marks.plan(&slices.objects.list(), is_lost, Instant::now());
+        let pause = if changes.is_empty() {
+            BATCH_PERIOD
+        } else {
+            PAUSE_AFTER_WRITES
+        };
+        for (slice, is_ready) in changes {
+            match write(run, &api, &slice, is_ready).await {
+                Ok(true) if !is_ready => marks.note_unready(&slice),
+                Ok(_) => {}
+                Err(error) => outcome = Err(error),
             }
-        });
-        Self {
-            client,
-            settings,
-            api,
-            slices,
-            nodes,
-            changed,
+        }
+        outcome?;
+        run.wait_for(tokio::time::sleep(pause)).await;
+        let limit = if marks.has_overrule() {
+            OVERRULE_LIFETIME / 6
+        } else {
+            SLOW_PASS_INTERVAL
+        };
+        tokio::select! {
+            changed = node_changes.changed() => changed?,
+            changed = slice_changes.changed() => changed?,
+            () = tokio::time::sleep(limit) => {}
         }
     }
+}
 
-    async fn follow(&self, task: &'static str, failures: &Failures) -> anyhow::Result<()> {
-        tokio::join!(self.nodes.synced(), self.slices.synced());
-        let is_lost = |name: &str| self.nodes.get("", name).is_some_and(|node| api::is_silent(&node));
-        let mut marks = Marks::default();
-        loop {
-            let mut outcome = Ok(());
-            let changes = marks.plan(&self.slices.list(), is_lost, Instant::now());
-            // The longer pause lets the watch show the writes.
-            let pause = if changes.is_empty() {
-                BATCH_PERIOD
+/// False if the slice has changed since. The watch then delivers that.
+async fn write(
+    run: &Run,
+    api: &Api<EndpointSlice>,
+    slice: &EndpointSlice,
+    is_ready: bool,
+) -> anyhow::Result<bool> {
+    let (name, patch) = (slice.name_any(), Patch::Merge(readiness_patch(slice, is_ready)));
+    match api.patch(&name, &PatchParams::default(), &patch).await {
+        Ok(written) => {
+            let (reason, message) = if is_ready {
+                (
+                    "EndpointRestored",
+                    format!("Marked {name} ready, because its node is back"),
+                )
             } else {
-                RETRY_DELAY
+                (
+                    "EndpointWithdrawn",
+                    format!("Marked {name} unready, because its node is lost"),
+                )
             };
-            for (slice, is_ready) in changes {
-                match self.write(&slice, is_ready).await {
-                    Ok(true) if !is_ready => marks.note_unready(&slice),
-                    Ok(_) => {}
-                    Err(error) => outcome = Err(error),
-                }
-            }
-            failures.note(task, outcome)?;
-            tokio::time::sleep(pause).await;
-            if marks.has_overrule() {
-                _ = tokio::time::timeout(OVERRULE_LIFETIME / 6, self.changed.notified()).await;
-            } else {
-                self.changed.notified().await;
-            }
+            repairs::record(&run.client, &run.settings, &json!(written), reason, &message).await;
+            Ok(true)
         }
-    }
-
-    /// False if the slice has changed since. The watch then delivers that.
-    async fn write(&self, slice: &EndpointSlice, is_ready: bool) -> anyhow::Result<bool> {
-        let (name, patch) = (slice.name_any(), Patch::Merge(readiness_patch(slice, is_ready)));
-        match self.api.patch(&name, &PatchParams::default(), &patch).await {
-            Ok(written) => {
-                let (reason, message) = if is_ready {
-                    (
-                        "EndpointRestored",
-                        format!("Marked {name} ready, because its node is back"),
-                    )
-                } else {
-                    (
-                        "EndpointWithdrawn",
-                        format!("Marked {name} unready, because its node is lost"),
-                    )
-                };
-                repairs::record(self.client, self.settings, &json!(written), reason, &message).await;
-                Ok(true)
-            }
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
-            Err(error) => Err(error).with_context(|| format!("update EndpointSlice {name}")),
-        }
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("update EndpointSlice {name}")),
     }
 }
 

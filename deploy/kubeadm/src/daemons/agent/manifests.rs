@@ -5,20 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keelson_client::EventType;
-use kube::Client;
 use sha2::{Digest, Sha256};
 
-use super::findings::Findings;
+use super::duty::Run;
+use super::findings::item_rows;
 use crate::io::files;
 use crate::io::text::describe;
 use crate::io::watch::Listing;
 use crate::model::layout::Layout;
 use crate::model::manifests::{Applied, Mistake, Object, Record, is_manifest, parse};
-use crate::model::settings::Settings;
 use crate::operations::manifests::host::{ControlNode, ManifestHost};
 use crate::operations::manifests::{load_record, rejection, save_record};
 
-const TASK: &str = "manifests";
 /// The changed files of one pass. The rest follow in the next.
 const PASS_BYTES_MAX: usize = 64 << 20;
 /// A rejected object may only lack something that arrives later, such as a webhook's server.
@@ -58,20 +56,8 @@ pub(crate) struct Directory<'a, H> {
     mistakes: BTreeMap<String, Mistake>,
 }
 
-pub(super) async fn follow(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
-    let outcome = run(client, settings, findings).await;
-    // An outage of the API server has its own row in the status.
-    outcome.inspect_err(|error| {
-        if error
-            .downcast_ref()
-            .is_none_or(|error| matches!(error, kube::Error::Api(status) if status.code == 422))
-        {
-            findings.fail(TASK, error);
-        }
-    })
-}
-
-async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
     files::create_private_dir(&settings.layout.cluster_manifests())?;
     let host = ControlNode::new(client, settings);
     let mut directory = Directory::open(host, &settings.node.name, &settings.layout).await?;
@@ -94,15 +80,14 @@ async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyho
                 .host
                 .event(EventType::Warning, "ManifestFailed", message);
         }
-        findings.replace(TASK, failures.clone());
+        run.report(item_rows(&run.policy.name, &failures));
         reported = failures;
-        let changed = listing
-            .changes_within(if reported.is_empty() {
-                RESCAN_INTERVAL
-            } else {
-                delay
-            })
-            .await?;
+        let limit = if reported.is_empty() {
+            RESCAN_INTERVAL
+        } else {
+            delay
+        };
+        let changed = run.wait_for(listing.changes_within(limit)).await?;
         delay = if changed {
             RETRY_DELAY_MIN
         } else {

@@ -11,11 +11,10 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use super::{Failures, RETRY_DELAY, on_change, repeat};
+use super::duty::{Cause, Run};
 use crate::host::{hardening, services};
 use crate::io::files;
 use crate::model::addons::{NETWORK, optional};
-use crate::model::adoption;
 use crate::model::cluster::Cluster;
 use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
@@ -34,29 +33,20 @@ struct InvalidSwitch;
 #[error("the list of add-ons is missing: run 'kubeadm init phase addon optional' on a control node")]
 struct MissingAddons;
 
-pub(super) async fn run(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
-    // It restarts the agent when it finishes.
-    if adoption::is_unfinished(&settings.layout) {
-        return;
-    }
-    let in_cluster = async |found: Option<ConfigMap>| {
-        failures.note("network switch", switch_cluster(client, settings, found).await)
-    };
-    let on_node = async |found: Option<ConfigMap>| {
-        failures.note("pod network", switch_node(client, settings, found).await)
-    };
-    tokio::join!(
-        async {
-            if settings.node.control_plane {
-                let task = async || on_change(client, CONFIG_MAP, &in_cluster).await;
-                repeat("follow the switch of the pod network", RETRY_DELAY, task).await;
-            }
-        },
-        repeat("turn on the pod network", RETRY_DELAY, async || {
-            let follow = on_change(client, optional::CONFIG_MAP, &on_node);
-            super::holds::unless_held(settings, crate::model::holds::NETWORK_SWITCH, follow).await
-        }),
-    );
+pub(super) async fn in_cluster(run: &Run) -> anyhow::Result<()> {
+    run.follow_config_map(CONFIG_MAP, async |found, cause| match cause {
+        Cause::NewVersion => switch_cluster(&run.client, &run.settings, found).await,
+        // Each request takes effect once.
+        Cause::SlowPass => Ok(()),
+    })
+    .await
+}
+
+pub(super) async fn on_node(run: &Run) -> anyhow::Result<()> {
+    run.follow_config_map(optional::CONFIG_MAP, async |found, _| {
+        switch_node(&run.client, &run.settings, found).await
+    })
+    .await
 }
 
 /// The UID of a ConfigMap that asks for the network.

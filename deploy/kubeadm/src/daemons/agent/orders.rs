@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kube::Client;
-use tokio::sync::watch;
 
-use super::findings::Findings;
-use super::{Failures, RETRY_DELAY, packages, repeat};
+use super::duty::{Run, SLOW_PASS_INTERVAL};
 use crate::certificates::signed_order;
 use crate::host::orders;
 use crate::io::files;
@@ -18,48 +15,26 @@ use crate::model::settings::Settings;
 /// A unit that is killed changes no file, so it is checked while it has a job.
 const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The order annotation of this node's Node.
-pub(super) type Inbox = watch::Sender<Option<String>>;
-
 /// An interrupted job is resumed without the API.
-pub(super) async fn run(
-    client: &Client,
-    settings: &Settings,
-    inbox: &Inbox,
-    failures: &Failures,
-    findings: &Findings,
-) {
-    if !orders::are_supported(settings) {
-        return;
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let (settings, mut order) = (&run.settings, run.order.subscribe());
+    loop {
+        let is_held = holds::is_held(&settings.layout, holds::ROLLOUTS);
+        let text = order.borrow_and_update().clone();
+        let (listing, has_job) = watch_and_handle(settings, text).await?;
+        run.findings.request_report();
+        let limit = if has_job {
+            UNIT_CHECK_INTERVAL
+        } else {
+            SLOW_PASS_INTERVAL
+        };
+        tokio::select! {
+            biased;
+            changed = run.wait_for(listing.changes_within(limit)) => changed.map(drop)?,
+            changed = order.changed() => changed?,
+            () = super::holds::until(settings, holds::ROLLOUTS, !is_held) => {}
+        }
     }
-    let follow = repeat("follow orders", RETRY_DELAY * 3, async || {
-        loop {
-            let mut inbox = inbox.subscribe();
-            let is_held = holds::is_held(&settings.layout, holds::ROLLOUTS);
-            let text = inbox.borrow_and_update().clone();
-            let (listing, has_job) = failures.note("orders", watch_and_handle(settings, text).await)?;
-            findings.request_report();
-            let limit = if has_job {
-                UNIT_CHECK_INTERVAL
-            } else {
-                Duration::MAX
-            };
-            tokio::select! {
-                changed = listing.changes_within(limit) => changed.map(drop)?,
-                changed = inbox.changed() => changed?,
-                () = super::holds::until(settings, holds::ROLLOUTS, !is_held) => {}
-            }
-        }
-    });
-    let serve = async {
-        if settings.node.control_plane {
-            repeat("serve packages", RETRY_DELAY * 3, async || {
-                packages::serve(client, settings, findings).await
-            })
-            .await;
-        }
-    };
-    tokio::join!(follow, serve);
 }
 
 /// The watch begins first, so that the end of a job is not missed.

@@ -2,10 +2,10 @@
 //!
 //! It uses this node's own API server, so a node that has left the store cannot write its outdated copies.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::watch_object;
@@ -16,14 +16,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::findings::Findings;
-use super::holds::unless_held;
-use super::{RETRY_DELAY, departures, on_change, repeat};
+use super::duty::Run;
+use super::runner::run_part;
 use crate::certificates::pki;
 use crate::io::files;
 use crate::io::text::describe;
 use crate::model::cluster::CONTROL_NODES;
-use crate::model::holds;
 use crate::model::owned::{Copies, Marks};
 use crate::model::settings::Settings;
 use crate::operations::owned::{self, Collection};
@@ -32,63 +30,37 @@ use crate::operations::{api, cluster, identity, repairs};
 /// Bounds the memory that a list of large ConfigMaps takes.
 const PAGE_SIZE: u32 = 20;
 
-pub(super) async fn run(settings: &Settings, findings: &Findings) {
-    // Its rollback deletes objects. It restarts the agent when it finishes.
-    if crate::model::adoption::is_unfinished(&settings.layout) {
-        return;
-    }
-    repeat("follow kubeadm's objects", RETRY_DELAY * 3, async || {
-        let client = api::connect(&api::own_conf(&settings.layout), Some(&settings.local_server())).await?;
-        let keeper = Keeper {
-            client,
-            settings,
-            findings,
-            failures: RefCell::default(),
-        };
-        let collections = owned::collections(settings)?;
-        unless_held(settings, holds::OBJECTS, async {
-            keeper.run(&collections).await;
-            Ok(())
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (api::connect_locally(&run.settings).await?, &run.settings);
+    let (keeper, collections) = (&Keeper { client, settings }, owned::collections(settings)?);
+    let objects = collections.iter().map(|(key, collection)| {
+        run_part(run, key, async move |part| {
+            keeper.follow(part, key, collection).await
         })
-        .await
+    });
+    let node = run_part(run, "Node", async |part| keeper.follow_node(part).await);
+    run.wait_for(futures::future::join(futures::future::join_all(objects), node))
+        .await;
+    Ok(())
+}
+
+/// Lists the store's members that the list of control nodes lacks.
+pub(super) async fn complete_control_nodes(run: &Run) -> anyhow::Result<()> {
+    let client = &api::connect_locally(&run.settings).await?;
+    let versions = watch_object(cluster::config_maps(client), CONTROL_NODES);
+    run.follow(versions, async |found, _| match found {
+        Some(list) => cluster::list_store_members(client, &run.settings, list).await,
+        None => Ok(()),
     })
-    .await;
+    .await
 }
 
 struct Keeper<'a> {
     client: Client,
     settings: &'a Settings,
-    findings: &'a Findings,
-    /// By collection, why an object could not be restored.
-    failures: RefCell<BTreeMap<String, String>>,
 }
 
 impl Keeper<'_> {
-    async fn run(&self, collections: &BTreeMap<String, Collection>) {
-        let pause = RETRY_DELAY * 3;
-        let objects = collections.iter().map(|(key, collection)| {
-            repeat("restore deleted objects", pause, async move || {
-                self.follow(key, collection).await
-            })
-        });
-        tokio::join!(
-            futures::future::join_all(objects),
-            repeat("restore the Node's role", pause, async || self
-                .follow_node()
-                .await),
-            repeat("drop departed control nodes", pause, async || {
-                departures::follow(&self.client, self.settings).await
-            }),
-            repeat("complete the list of control nodes", pause, async || {
-                on_change(&self.client, CONTROL_NODES, async |found| match found {
-                    Some(list) => cluster::list_store_members(&self.client, self.settings, list).await,
-                    None => Ok(()),
-                })
-                .await
-            }),
-        );
-    }
-
     /// Every release's `reset` empties the kubelet's directory, so no copy reaches another cluster.
     fn path(&self, key: &str) -> PathBuf {
         self.settings
@@ -97,7 +69,7 @@ impl Keeper<'_> {
             .join(format!("keelson-objects/{key}.json"))
     }
 
-    async fn follow(&self, key: &str, collection: &Collection) -> anyhow::Result<()> {
+    async fn follow(&self, run: &Run, key: &str, collection: &Collection) -> anyhow::Result<()> {
         let (Collection { sample, names }, path) = (collection, self.path(key));
         let mut config = watcher::Config::default().page_size(PAGE_SIZE);
         if let Some(only) = names.first().filter(|_| names.len() == 1) {
@@ -114,13 +86,21 @@ impl Keeper<'_> {
                 ..object
             })
         };
+        let mut is_listing = true;
         loop {
-            let event = match events.try_next().await {
-                Ok(Some(event)) => event,
-                Ok(None) => return Ok(()),
+            // A slow pass does what the end of a list does.
+            let next = match is_listing {
+                true => events.try_next().await,
+                false => run
+                    .wait(events.try_next())
+                    .await
+                    .unwrap_or(Ok(Some(Event::InitDone))),
+            };
+            let event = match next {
+                Ok(event) => event.context("the watch has ended")?,
                 Err(error) => return self.regain_access(error, &copies, names).await,
             };
-            let is_listing = matches!(event, Event::Init | Event::InitApply(_));
+            is_listing = matches!(event, Event::Init | Event::InitApply(_));
             match event {
                 Event::Init => missing.clone_from(names),
                 Event::InitDone => {}
@@ -129,7 +109,7 @@ impl Keeper<'_> {
                     let object = typed(object);
                     unrecorded.push(object.clone());
                     match copies.lost_documents(&object) {
-                        Some(patch) => self.report(key, self.restore_documents(&object, patch).await)?,
+                        Some(patch) => self.restore_documents(&object, patch).await?,
                         None => copies.remember(object),
                     }
                 }
@@ -143,7 +123,7 @@ impl Keeper<'_> {
                 let outcome = self.restore(&mut copies, &std::mem::take(&mut missing)).await;
                 save(&path, &copies);
                 let recorded = self.record_exemptions(std::mem::take(&mut unrecorded)).await;
-                self.report(key, outcome.and(recorded))?;
+                outcome.and(recorded)?;
             }
         }
     }
@@ -203,41 +183,29 @@ impl Keeper<'_> {
         outcome
     }
 
-    fn report(&self, key: &str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
-        let mut failures = self.failures.borrow_mut();
-        match &outcome {
-            Ok(()) => failures.remove(key),
-            Err(error) => failures.insert(key.to_owned(), describe(error)),
-        };
-        self.findings
-            .replace(holds::OBJECTS, Vec::from_iter(failures.clone()));
-        outcome
-    }
-
-    async fn follow_node(&self) -> anyhow::Result<()> {
+    async fn follow_node(&self, run: &Run) -> anyhow::Result<()> {
         let (nodes, name) = (Api::<Node>::all(self.client.clone()), &self.settings.node.name);
-        let mut versions = watch_object(nodes.clone(), name);
         let path = self.path("Node");
-        while let Some(version) = versions.try_next().await? {
+        run.follow(watch_object(nodes.clone(), name), async |version, _| {
             let Some(node) = version.map(|node| json!(node)) else {
-                continue;
+                return Ok(());
             };
-            if let Some(patch) = load::<Marks>(&path).patch(&node) {
-                match nodes.patch(name, &Default::default(), &Patch::Merge(patch)).await {
-                    Ok(_) => {
-                        let message = "Restored the Node's control-plane role";
-                        repairs::record_on_node(&self.client, self.settings, "Restored", message).await;
-                    }
-                    // The watch delivers the newer version.
-                    Err(kube::Error::Api(status)) if status.code == 409 => {}
-                    Err(error) => return self.report("Node", Err(error.into())),
-                }
-            } else {
+            let Some(patch) = load::<Marks>(&path).patch(&node) else {
                 save(&path, &Marks::of(&node));
-                self.report("Node", Ok(()))?;
+                return Ok(());
+            };
+            match nodes.patch(name, &Default::default(), &Patch::Merge(patch)).await {
+                Ok(_) => {
+                    let message = "Restored the Node's control-plane role";
+                    repairs::record_on_node(&self.client, self.settings, "Restored", message).await;
+                }
+                // The watch delivers the newer version.
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                Err(error) => return Err(error.into()),
             }
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 }
 

@@ -13,31 +13,28 @@ use kube::Client;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use super::findings::Findings;
+use super::duty::{Run, SLOW_PASS_INTERVAL};
 use crate::io::files;
 use crate::io::stream::{self, Body};
 use crate::io::watch::Listing;
 use crate::model::orders::{CATCH_UP_LIFETIME, PORT};
-use crate::model::settings::Settings;
 use crate::operations::{expulsion, transfer};
 
-const TASK: &str = "packages";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const EXPULSION_CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(super) async fn serve(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+pub(super) async fn serve(run: &Run) -> anyhow::Result<()> {
     loop {
-        serve_until_change(client, settings, findings)
-            .await
-            .inspect_err(|error| findings.fail(TASK, error))?;
+        serve_until_change(run).await?;
     }
 }
 
-async fn serve_until_change(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+async fn serve_until_change(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
     let listing = Listing::of(&settings.layout.packages())?;
     if listing.files.is_empty() {
-        findings.replace(TASK, Vec::new());
-        return Ok(listing.changes_within(Duration::MAX).await.map(drop)?);
+        run.wait_for(listing.changes_within(SLOW_PASS_INTERVAL)).await?;
+        return Ok(());
     }
     for path in listing
         .files
@@ -51,7 +48,6 @@ async fn serve_until_change(client: &Client, settings: &Settings, findings: &Fin
         .await
         .with_context(|| format!("listen on {address}"))?;
     let acceptor = transfer::acceptor(&settings.layout)?;
-    findings.replace(TASK, Vec::new());
     let serve = |stream, connection| {
         serve_node(
             client.clone(),
@@ -63,7 +59,7 @@ async fn serve_until_change(client: &Client, settings: &Settings, findings: &Fin
     };
     tokio::select! {
         () = listener::accept(listener, Policy::new(transfer::CONNECTIONS_MAX), Default::default(), serve) => {}
-        changed = listing.changes_within(EXPIRY_INTERVAL) => changed.map(drop)?,
+        changed = run.wait_for(listing.changes_within(EXPIRY_INTERVAL)) => changed.map(drop)?,
     }
     Ok(())
 }

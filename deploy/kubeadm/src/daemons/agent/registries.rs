@@ -2,54 +2,50 @@
 
 use std::cell::RefCell;
 
-use futures::TryStreamExt;
+use anyhow::Context;
 use k8s_openapi::api::core::v1::Secret;
 use keelson_client::watch_object;
-use kube::{Client, ResourceExt};
+use kube::ResourceExt;
 
-use super::findings::Findings;
+use super::duty::{Cause, Run, ShownElsewhere};
 use crate::host::registries::{Undone, apply};
-use crate::model::holds;
+use crate::io::text::describe;
 use crate::model::registries::SECRET;
 use crate::model::settings::Settings;
 use crate::operations::registries::signature::{Refusal, Verifier};
 use crate::operations::registries::{ROW, parse, renew_signature, secrets};
+use crate::operations::status::Problems;
 
-/// A missing, unsigned or invalid setting leaves the previous one in effect. `refused` is the version not to try again.
-pub(super) async fn follow(
-    client: &Client,
-    settings: &Settings,
-    findings: &Findings,
-    refused: &RefCell<Option<String>>,
-) -> anyhow::Result<()> {
-    let mut versions = watch_object(secrets(client), SECRET);
-    while let Some(secret) = versions.try_next().await? {
-        // A change that has begun is completed, so the hold is obeyed only here.
-        if holds::is_held(&settings.layout, holds::REGISTRIES) {
-            super::holds::until(settings, holds::REGISTRIES, false).await;
-            return Ok(());
-        }
+/// A missing, unsigned or invalid setting leaves the previous one in effect.
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
+    // The version not to try again.
+    let refused = run.kept(RefCell::<Option<String>>::default);
+    run.follow(watch_object(secrets(client), SECRET), async |secret, cause| {
         let version = secret.as_ref().and_then(ResourceExt::resource_version);
         if version.is_none() || version != *refused.borrow() {
             let (outcome, is_final) = match &secret {
                 Some(secret) => install(settings, secret).await,
                 None => (Ok(()), false),
             };
-            match &outcome {
-                Ok(()) => findings.replace(ROW, Vec::new()),
-                Err(error) => findings.fail(ROW, error),
-            }
+            // The command that waits for this version reads the row, so both go into one report.
+            let row = outcome
+                .as_ref()
+                .err()
+                .map(|error| (ROW.to_owned(), describe(error)));
+            run.report(Problems::from_iter(row));
             refused.replace(version.clone().filter(|_| is_final));
-            findings.set_registries_version(version);
+            run.findings.set_registries_version(version);
             if !is_final {
-                outcome?;
+                outcome.context(ShownElsewhere)?;
             }
         }
-        if let Some(secret) = secret.filter(|_| settings.node.control_plane) {
-            renew_signature(client, settings, secret).await?;
+        match secret.filter(|_| settings.node.control_plane && cause == Cause::NewVersion) {
+            Some(secret) => renew_signature(client, settings, secret).await,
+            None => Ok(()),
         }
-    }
-    Ok(())
+    })
+    .await
 }
 
 /// Also returns whether another attempt would fail in the same way.

@@ -1,6 +1,5 @@
 //! Publishes the node's status in its Node, and takes the orders from there.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -10,31 +9,47 @@ use keelson_client::watch_object;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::watch;
 
-use super::findings::Findings;
-use super::orders::Inbox;
-use super::{Failures, REPORT_INTERVAL};
+use super::duty::Run;
+use super::state::Agent;
 use crate::model::orders;
 use crate::model::settings::Settings;
-use crate::operations::status::heartbeat::Heartbeat;
-use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
+use crate::operations::status::heartbeat::{self, Heartbeat};
+use crate::operations::status::{self, Health, Published, REPORT_LIFETIME};
 
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval while a unit is not healthy, which usually means that it is starting.
 const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
 
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    run.lasting(keep_published(run)).await
+}
+
 /// Returns when the Node's watch or a write fails.
-pub(super) async fn run(
-    client: &Client,
-    settings: &Arc<Settings>,
-    problems: watch::Receiver<Problems>,
-    failures: &Failures,
-    findings: &Findings,
-    inbox: &Inbox,
-) -> anyhow::Result<()> {
+async fn keep_published(agent: &Agent) -> anyhow::Result<()> {
     let (sender, latest) = watch::channel(None);
     tokio::select! {
-        ended = follow_node(client, &settings.node.name, &sender, inbox) => ended,
-        ended = publish(client, settings, latest, problems, failures, findings) => ended,
+        ended = follow_node(&agent.client, &agent.settings.node.name, &sender, &agent.order) => ended,
+        ended = publish(agent, latest) => ended,
     }
+}
+
+/// Marks the Node's report as expired, since nothing keeps it current from now on.
+pub(super) async fn withdraw(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
+    let withdraw = async {
+        match Published::of(&nodes.get(name).await?) {
+            Some(mut report) => {
+                report.facts.probe_addresses.clear();
+                report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await
+            }
+            None => Ok(()),
+        }
+    };
+    let both = futures::future::join(withdraw, heartbeat::withdraw(client, name));
+    let (report, beat) = tokio::time::timeout(WITHDRAW_TIMEOUT, both).await?;
+    report?;
+    Ok(beat?)
 }
 
 /// Keeps only the latest version. Each superseded one would look like an outdated report, and cause another write.
@@ -42,7 +57,7 @@ async fn follow_node(
     client: &Client,
     name: &str,
     latest: &watch::Sender<Option<Node>>,
-    inbox: &Inbox,
+    inbox: &watch::Sender<Option<String>>,
 ) -> anyhow::Result<()> {
     let mut versions = watch_object(Api::<Node>::all(client.clone()), name);
     while let Some(version) = versions.try_next().await? {
@@ -58,29 +73,20 @@ async fn follow_node(
 }
 
 /// Updates the Node's annotation whenever it differs from the local state, and keeps it from expiring.
-async fn publish(
-    client: &Client,
-    settings: &Arc<Settings>,
-    mut latest: watch::Receiver<Option<Node>>,
-    mut problems: watch::Receiver<Problems>,
-    failures: &Failures,
-    findings: &Findings,
-) -> anyhow::Result<()> {
+async fn publish(agent: &Agent, mut latest: watch::Receiver<Option<Node>>) -> anyhow::Result<()> {
+    let (client, settings, findings) = (&agent.client, &agent.settings, &agent.findings);
     let mut found = findings.subscribe();
     let nodes = Api::<Node>::all(client.clone());
     let (mut interval, mut heartbeat) = (REPORT_INTERVAL, Heartbeat::new(client));
     loop {
         tokio::select! {
             changed = latest.changed() => changed?,
-            _ = tokio::time::timeout(interval, problems.changed()) => {}
-            _ = found.changed() => {}
+            _ = tokio::time::timeout(interval, found.changed()) => {}
         }
         let Some(published) = latest.borrow_and_update().as_ref().map(Published::of) else {
             continue;
         };
         let mut current = status::local::measure(settings).await?;
-        current.report.problems.extend(problems.borrow().clone());
-        current.report.problems.extend(failures.lasting());
         findings.add_to(&mut current);
         let current = current.sanitized();
         let down = current
@@ -115,6 +121,7 @@ async fn publish(
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use http::{Method, Request, Response};
@@ -163,10 +170,10 @@ mod tests {
         settings.manager = ServiceManager::Supervisor;
         let (settings, writes) = (Arc::new(settings), Arc::new(AtomicUsize::new(0)));
         let client = client_with_queued_versions(writes.clone());
-        let (problems, inbox) = (watch::Sender::default(), Inbox::default());
-        let (failures, findings, mut order) = (Failures::default(), Findings::default(), inbox.subscribe());
+        let agent = Agent::new(client, settings, Vec::new());
+        let mut order = agent.order.subscribe();
         tokio::select! {
-            ended = run(&client, &settings, problems.subscribe(), &failures, &findings, &inbox) => panic!("{ended:?}"),
+            ended = keep_published(&agent) => panic!("{ended:?}"),
             _ = order.wait_for(Option::is_some) => {}
         }
         let writes = writes.load(Ordering::SeqCst);

@@ -20,6 +20,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use self::dispatch::Retries;
+use super::duty::Run;
 use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
@@ -36,7 +37,8 @@ const RETRIES: Retries = Retries {
 type Review = anyhow::Result<(Leaf, rcgen::SubjectPublicKeyInfo)>;
 
 /// Handles requests until the watch fails.
-pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let (client, settings) = (&run.client, &run.settings);
     let api: Api<Csr> = Api::all(client.clone());
     let ours = watcher::Config::default().fields(&format!("spec.signerName={}", credentials::SIGNER));
     let is_open = |csr: &Csr| credentials::certificate(csr).is_none() && credentials::refusal(csr).is_none();
@@ -45,7 +47,7 @@ pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
         .try_filter(|csr| ready(is_open(csr)));
     let mut confined = HashMap::new();
     let step = async |csr: &Csr| handle(client, settings, csr, &mut confined).await;
-    Ok(dispatch::run(requests, RETRIES, step).await?)
+    Ok(run.lasting(dispatch::run(requests, RETRIES, step)).await?)
 }
 
 /// Takes one step: approves or denies a new request, or signs an approved one.

@@ -1,6 +1,7 @@
 //! Keeps the ingress add-on's rights, endpoints and list of nodes in line with its node selector.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt};
@@ -54,14 +55,14 @@ pub(crate) async fn choose(client: &Client, selector: &str) -> anyhow::Result<()
 }
 
 /// Applies the selector whenever it or the set of matching Nodes changes. Returns only if a request fails.
-pub(crate) async fn follow(client: &Client) -> anyhow::Result<()> {
+pub(crate) async fn follow(client: &Client, slow_pass: Duration) -> anyhow::Result<()> {
     let mut versions = watch_object(cluster::config_maps(client), CONFIG_MAP);
     let (mut seen, mut nodes) = (Placement::default(), futures::stream::pending().boxed());
+    let (mut matching, mut slow_passes) = (BTreeSet::new(), tokio::time::interval(slow_pass));
     loop {
         tokio::select! {
             next = versions.try_next() => {
-                let Some(found) = next? else { return Ok(()) };
-                let next = of(found.as_ref());
+                let next = of(next?.context("the watch has ended")?.as_ref());
                 if next.selector != seen.selector {
                     nodes = match &next.selector {
                         Some(selector) => {
@@ -73,12 +74,29 @@ pub(crate) async fn follow(client: &Client) -> anyhow::Result<()> {
                 }
                 seen = next;
             }
-            next = nodes.try_next() => match next? {
-                Some(Event::Apply(node)) if seen.admits(INGRESS.unit, &node.name_any()) => continue,
-                Some(Event::Init | Event::InitApply(_)) => continue,
-                Some(_) => {}
-                None => return Ok(()),
+            next = nodes.try_next() => match next?.context("the watch has ended")? {
+                Event::Init => {
+                    matching.clear();
+                    continue;
+                }
+                Event::InitApply(node) => {
+                    matching.insert(node.name_any());
+                    continue;
+                }
+                Event::Apply(node) => {
+                    matching.insert(node.name_any());
+                    if seen.admits(INGRESS.unit, &node.name_any()) {
+                        continue;
+                    }
+                }
+                Event::Delete(node) => _ = matching.remove(&node.name_any()),
+                Event::InitDone => {}
             },
+            _ = slow_passes.tick() => {
+                if seen.nodes.as_ref() == seen.selector.as_ref().map(|_| &matching) {
+                    continue;
+                }
+            }
         }
         apply(client).await?;
     }

@@ -1,0 +1,101 @@
+//! What the agent's duties share.
+
+use std::cell::OnceCell;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+use keelson_client::informer::informer_trimmed;
+use keelson_client::{Event, Informer, Object};
+use kube::runtime::watcher;
+use kube::{Api, Client, ResourceExt};
+use tokio::sync::{Notify, watch};
+
+use super::findings::Findings;
+use crate::model::addons::optional::Optional;
+use crate::model::settings::Settings;
+
+pub(super) struct Agent {
+    pub(super) client: Client,
+    pub(super) settings: Arc<Settings>,
+    pub(super) findings: Findings,
+    /// The order annotation of this node's Node.
+    pub(super) order: watch::Sender<Option<String>>,
+    /// The add-ons that are enabled for this node, once the API has named them.
+    pub(super) enabled_addons: watch::Sender<Option<Vec<Optional>>>,
+    /// The certificates that were replaced before the agent had a client.
+    pub(super) replaced_certificates: Vec<PathBuf>,
+    /// There is a new backup or a new backup target.
+    pub(super) upload_due: Notify,
+    nodes: OnceCell<Cache<Node>>,
+}
+
+impl Agent {
+    pub(super) fn new(client: Client, settings: Arc<Settings>, replaced_certificates: Vec<PathBuf>) -> Self {
+        Self {
+            client,
+            settings,
+            findings: Findings::default(),
+            order: watch::Sender::default(),
+            enabled_addons: watch::Sender::default(),
+            replaced_certificates,
+            upload_due: Notify::new(),
+            nodes: OnceCell::new(),
+        }
+    }
+
+    /// The labels and readiness of all Nodes. The first call starts the watch.
+    pub(super) fn nodes(&self) -> &Cache<Node> {
+        self.nodes.get_or_init(|| {
+            let nodes = Api::all(keelson_client::relevant_changes_only(self.client.clone()));
+            Cache::new(
+                informer_trimmed(nodes, watcher::Config::default(), trim),
+                |old, new| old.status == new.status && old.labels() == new.labels(),
+            )
+        })
+    }
+}
+
+/// An informer and the signal of its changes. Its watch lasts as long as the process, so a duty starts it only once.
+pub(super) struct Cache<K: Object> {
+    pub(super) objects: Informer<K>,
+    changed: watch::Sender<()>,
+}
+
+impl<K: Object> Cache<K> {
+    pub(super) fn new(objects: Informer<K>, is_same: fn(&K, &K) -> bool) -> Self {
+        let changed = watch::Sender::new(());
+        let sender = changed.clone();
+        objects.on(move |event| {
+            if !matches!(event, Event::Modified { old, new } if is_same(old, new)) {
+                sender.send_replace(());
+            }
+        });
+        Self { objects, changed }
+    }
+
+    /// Waits for the first list, and returns a receiver for the changes after it.
+    pub(super) async fn synced(&self) -> watch::Receiver<()> {
+        self.objects.synced().await;
+        self.changed.subscribe()
+    }
+}
+
+/// Keeps of a Node only its identity, its labels and whether it is ready.
+fn trim(node: &mut Node) {
+    let conditions = node.status.take().and_then(|status| status.conditions);
+    let ready = conditions
+        .into_iter()
+        .flatten()
+        .filter(|one| one.type_ == "Ready");
+    let bare = ready.map(|one| NodeCondition {
+        type_: one.type_,
+        status: one.status,
+        ..NodeCondition::default()
+    });
+    node.status = Some(NodeStatus {
+        conditions: Some(bare.collect()),
+        ..NodeStatus::default()
+    });
+    (node.spec, node.metadata.annotations) = (None, None);
+}
