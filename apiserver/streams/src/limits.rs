@@ -10,8 +10,6 @@ pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// Pings and answers that wait for a kubelet to read; further ones are dropped.
 pub(crate) const CONTROL_FRAMES_QUEUED: usize = 8;
-/// Largest SPDY frame taken from a kubelet, in bytes.
-pub(crate) const SPDY_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Largest WebSocket message taken from a client, in bytes, as upstream.
 pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Largest status a kubelet may send on the error stream, in bytes.

@@ -1,30 +1,18 @@
-//! SPDY/3.1 as a kubelet speaks it: the frames of a client that opens streams and is never asked to.
+//! The client's view of [`keelson_base::spdy`]: it opens streams, and is never asked to.
 //!
-//! Pure: bytes to frames and frames to bytes. Header blocks are written as stored (uncompressed) zlib blocks without preset
-//! dictionary, which every inflater reads; those of the kubelet are not read, since its replies carry nothing but
-//! the stream they answer. Flow control is not spoken, as in upstream's spdystream.
+//! The kubelet's header blocks are not read, because its replies carry nothing but the stream that they answer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::limits::SPDY_FRAME_BYTES_MAX;
+use keelson_base::spdy::{self, kind};
 
 /// Protocol named in `Upgrade`.
 pub const PROTOCOL: &str = "SPDY/3.1";
 
 /// Length of every frame's head.
-pub const HEAD_BYTES: usize = 8;
+pub const HEAD_BYTES: usize = spdy::HEAD_BYTES;
 
-const VERSION: u16 = 3;
-const SYN_STREAM: u16 = 1;
-const SYN_REPLY: u16 = 2;
-const RST_STREAM: u16 = 3;
-const SETTINGS: u16 = 4;
-const PING: u16 = 6;
-const GOAWAY: u16 = 7;
-const HEADERS: u16 = 8;
 const WINDOW_UPDATE: u16 = 9;
-
-const FLAG_FIN: u8 = 1;
 
 /// Nothing more is sent on the stream.
 pub type Fin = bool;
@@ -60,8 +48,7 @@ pub enum Frame {
 /// The first eight bytes of a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Head {
-    first: u32,
-    flags: u8,
+    head: spdy::Head,
     /// Bytes that follow.
     pub length: usize,
 }
@@ -71,22 +58,9 @@ pub struct Head {
 /// # Errors
 /// A frame larger than is taken, or of another version.
 pub fn head(bytes: [u8; HEAD_BYTES]) -> Result<Head, String> {
-    let first = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-    let length = u32::from_be_bytes([0, bytes[5], bytes[6], bytes[7]]) as usize;
-    if length > SPDY_FRAME_BYTES_MAX {
-        return Err(format!(
-            "SPDY frame of {length} bytes, more than {SPDY_FRAME_BYTES_MAX}"
-        ));
-    }
-    let control = first >> 31 == 1;
-    if control && (first >> 16 & 0x7fff) as u16 != VERSION {
-        return Err(format!("SPDY frame of version {}", first >> 16 & 0x7fff));
-    }
-    Ok(Head {
-        first,
-        flags: bytes[4],
-        length,
-    })
+    let head = spdy::Head::read(bytes).map_err(|error| error.to_string())?;
+    let length = head.payload_bytes();
+    Ok(Head { head, length })
 }
 
 /// Reads the rest of a frame.
@@ -94,31 +68,32 @@ pub fn head(bytes: [u8; HEAD_BYTES]) -> Result<Head, String> {
 /// # Errors
 /// A payload too short for its type, or an unknown type.
 pub fn frame(head: Head, payload: Vec<u8>) -> Result<Frame, String> {
-    if head.first >> 31 == 0 {
-        return Ok(Frame::Data {
-            stream: head.first,
-            fin: head.flags & FLAG_FIN != 0,
-            payload,
-        });
-    }
-    let kind = (head.first & 0xffff) as u16;
-    let number = || match payload.first_chunk::<4>() {
-        Some(bytes) => Ok(u32::from_be_bytes(*bytes) & 0x7fff_ffff),
-        None => Err(format!("SPDY frame of type {kind} is {} bytes", payload.len())),
-    };
-    Ok(match kind {
-        SYN_STREAM => Frame::Opened { stream: number()? },
-        SYN_REPLY => Frame::Reply { stream: number()? },
-        RST_STREAM => Frame::Reset { stream: number()? },
-        PING => Frame::Ping {
-            id: payload
-                .first_chunk()
-                .map_or(0, |bytes| u32::from_be_bytes(*bytes)),
+    Ok(
+        match head
+            .head
+            .with_payload(payload)
+            .map_err(|error| error.to_string())?
+        {
+            spdy::Frame::Data {
+                stream,
+                is_last,
+                bytes,
+            } => Frame::Data {
+                stream,
+                fin: is_last,
+                payload: bytes,
+            },
+            spdy::Frame::Open { stream, .. } => Frame::Opened { stream },
+            spdy::Frame::Reply(stream) => Frame::Reply { stream },
+            spdy::Frame::Reset(stream) => Frame::Reset { stream },
+            spdy::Frame::Ping(id) => Frame::Ping { id },
+            spdy::Frame::GoAway => Frame::GoAway,
+            spdy::Frame::Other(other) if ![kind::SETTINGS, WINDOW_UPDATE].contains(&other) => {
+                return Err(format!("SPDY frame of unknown type {other}"));
+            }
+            _ => Frame::Other,
         },
-        GOAWAY => Frame::GoAway,
-        SETTINGS | HEADERS | WINDOW_UPDATE => Frame::Other,
-        other => return Err(format!("SPDY frame of unknown type {other}")),
-    })
+    )
 }
 
 /// Writes frames; keeps what the header compression of a connection must keep.
@@ -131,77 +106,35 @@ pub struct Writer {
 impl Writer {
     /// Opens a stream with headers.
     pub fn open(&self, stream: u32, headers: &[(&str, &str)]) -> Vec<u8> {
-        let mut block = Vec::new();
-        put_u32(&mut block, headers.len() as u32);
-        for (name, value) in headers {
-            for text in [name, value] {
-                put_u32(&mut block, text.len() as u32);
-                block.extend_from_slice(text.as_bytes());
-            }
-        }
-        let mut payload = Vec::new();
-        put_u32(&mut payload, stream);
-        put_u32(&mut payload, 0);
-        payload.extend_from_slice(&[0, 0]);
-        if !self.begun.swap(true, Ordering::Relaxed) {
-            payload.extend_from_slice(&[0x78, 0x01]);
-        }
-        let length = block.len() as u16;
-        payload.push(0);
-        payload.extend_from_slice(&length.to_le_bytes());
-        payload.extend_from_slice(&(!length).to_le_bytes());
-        payload.extend_from_slice(&block);
-        // An empty block makes the reader hand out what it has.
-        payload.extend_from_slice(&[0, 0, 0, 0xff, 0xff]);
-        control(SYN_STREAM, 0, &payload)
+        spdy::open(stream, headers, !self.begun.swap(true, Ordering::Relaxed))
     }
 }
 
 /// Bytes of a stream.
 pub fn data(stream: u32, fin: Fin, payload: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD_BYTES + payload.len());
-    put_u32(&mut out, stream & 0x7fff_ffff);
-    put_u32(
-        &mut out,
-        u32::from(if fin { FLAG_FIN } else { 0 }) << 24 | payload.len() as u32,
-    );
-    out.extend_from_slice(payload);
-    out
+    spdy::data(stream, fin, payload)
 }
 
 /// A client's ping, whose number is odd.
 pub(crate) fn ping() -> Vec<u8> {
-    control(PING, 0, &1_u32.to_be_bytes())
+    spdy::ping(1)
 }
 
 /// The answer to a ping.
 pub fn pong(id: u32) -> Vec<u8> {
-    control(PING, 0, &id.to_be_bytes())
+    spdy::ping(id)
 }
 
 /// Refuses a stream (status 3).
 pub fn refuse(stream: u32) -> Vec<u8> {
-    let mut payload = Vec::new();
-    put_u32(&mut payload, stream);
-    put_u32(&mut payload, 3);
-    control(RST_STREAM, 0, &payload)
-}
-
-fn control(kind: u16, flags: u8, payload: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD_BYTES + payload.len());
-    out.extend_from_slice(&(VERSION | 0x8000).to_be_bytes());
-    out.extend_from_slice(&kind.to_be_bytes());
-    put_u32(&mut out, u32::from(flags) << 24 | payload.len() as u32);
-    out.extend_from_slice(payload);
-    out
-}
-
-fn put_u32(out: &mut Vec<u8>, value: u32) {
-    out.extend_from_slice(&value.to_be_bytes());
+    spdy::refusal(stream)
 }
 
 #[cfg(test)]
 mod tests {
+    use keelson_base::spdy::control;
+    use keelson_base::spdy::kind::{GOAWAY, HEADERS, PING, RST_STREAM, SETTINGS, SYN_REPLY, SYN_STREAM};
+
     use super::*;
 
     #[test]
@@ -210,13 +143,7 @@ mod tests {
             let (stream, fin) = (choices.below(1 << 16) as u32 * 0x7fff, choices.flag());
             let length = choices.pick(&[0, 1, 255, 256, 4_096]);
             let payload = choices.bytes(length);
-            let numbered = |kind| {
-                control(
-                    kind,
-                    u8::from(fin),
-                    &[&stream.to_be_bytes(), &payload[..]].concat(),
-                )
-            };
+            let numbered = |kind| control(kind, fin, &[&stream.to_be_bytes(), &payload[..]].concat());
             let (sent, expected) = match choices.below(7) {
                 0 => (numbered(SYN_STREAM), Frame::Opened { stream }),
                 1 => (numbered(SYN_REPLY), Frame::Reply { stream }),
@@ -310,7 +237,7 @@ mod tests {
     fn hostile_frames_are_refused() {
         assert!(head([0, 0, 0, 1, 0, 0xff, 0xff, 0xff]).is_err());
         assert!(head([0x80, 2, 0, 1, 0, 0, 0, 0]).is_err());
-        assert!(read(&control(SYN_REPLY, 0, &[0])).is_err());
-        assert!(read(&control(99, 0, &[])).is_err());
+        assert!(read(&control(SYN_REPLY, false, &[0])).is_err());
+        assert!(read(&control(99, false, &[])).is_err());
     }
 }

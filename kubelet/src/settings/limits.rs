@@ -156,6 +156,6 @@ pub(crate) const JOURNAL_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Port-forward sessions to units, and the connections of one.
 pub(crate) const UNIT_FORWARDS_MAX: usize = 32;
 pub(crate) const FORWARD_CONNECTIONS_MAX: usize = 64;
-pub(crate) const FORWARD_FRAME_BYTES_MAX: usize = 1 << 20;
+pub(crate) const FORWARD_FRAME_BYTES_MAX: usize = keelson_base::spdy::PAYLOAD_BYTES_MAX;
 /// As upstream's `streamingConnectionIdleTimeout`.
 pub(crate) const FORWARD_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 3600);

@@ -27,6 +27,7 @@ pub mod series;
 pub mod settings;
 pub mod shutdown;
 pub mod socket;
+pub mod spdy;
 pub mod static_pods;
 pub mod tls;
 pub mod untrusted;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
 use super::{CHANNEL_V4, Kubelet, open_spdy, spawn, switching};
-use crate::limits::{CONTROL_FRAMES_QUEUED, ERROR_STREAM_BYTES_MAX, PING_INTERVAL, SPDY_FRAME_BYTES_MAX};
+use crate::limits::{CONTROL_FRAMES_QUEUED, ERROR_STREAM_BYTES_MAX, PING_INTERVAL};
 use crate::spdy::{self, Frame};
 use crate::{Body, BodyError, Streams, Target, pipe};
 
@@ -145,7 +145,7 @@ fn translated(message: &[u8], streams: &HashMap<u8, u32>) -> Option<Vec<u8>> {
         [channel @ (STDIN | RESIZE), payload @ ..] if !payload.is_empty() => {
             streams.get(channel).map(|stream| {
                 // A frame's length has 24 bits.
-                let pieces = payload.chunks(SPDY_FRAME_BYTES_MAX);
+                let pieces = payload.chunks(keelson_base::spdy::PAYLOAD_BYTES_MAX);
                 Vec::from_iter(pieces.map(|piece| spdy::data(*stream, false, piece))).concat()
             })
         }

@@ -1,23 +1,10 @@
-//! The frames of SPDY/3.1, as a port-forward server reads and writes them.
-//!
-//! The header blocks of each direction form one zlib stream. Ours are stored without compression.
+//! Reads a port-forward client's frames of [`keelson_base::spdy`], with their compressed header blocks.
 
-use crate::settings::limits;
 use flate2::{Decompress, FlushDecompress};
+use keelson_base::spdy::{self, Head, stored, with_length};
 use std::io;
 
-pub(super) const HEAD_BYTES: usize = 8;
 const HEADER_BLOCK_BYTES_MAX: usize = 16 * 1024;
-
-/// The control bit and the version.
-const CONTROL: u32 = 0x8003_0000;
-const SYN_STREAM: u32 = CONTROL | 1;
-const SYN_REPLY: u32 = CONTROL | 2;
-const RST_STREAM: u32 = CONTROL | 3;
-const PING: u32 = CONTROL | 6;
-const GOAWAY: u32 = CONTROL | 7;
-const HEADERS: u32 = CONTROL | 8;
-const REFUSED_STREAM: u32 = 3;
 
 /// The protocol's zlib dictionary: these words, each after its length, and then the text.
 const DICTIONARY_WORDS: &str = "options,head,post,put,delete,trace,accept,accept-charset,accept-encoding,\
@@ -82,40 +69,36 @@ impl Codec {
         Ok(codec)
     }
 
-    pub(super) fn read(&mut self, head: [u8; HEAD_BYTES], payload: Vec<u8>) -> io::Result<Frame> {
-        let (first, is_last) = (number(&head)?, head[4] & 1 == 1);
-        Ok(match first {
-            SYN_STREAM => {
-                let block = self.header_block(payload.get(10..))?;
-                Frame::Open(opening(number(&payload)?, is_last, &block)?)
-            }
-            HEADERS => self.header_block(payload.get(4..)).map(|_| Frame::Other)?,
-            RST_STREAM => Frame::Reset(number(&payload)?),
-            PING => Frame::Ping(number(&payload)?),
-            GOAWAY => Frame::GoAway,
-            stream if stream >> 31 == 0 => Frame::Data {
+    pub(super) fn read(&mut self, head: Head, payload: Vec<u8>) -> io::Result<Frame> {
+        Ok(match head.with_payload(payload).map_err(io::Error::other)? {
+            spdy::Frame::Open {
                 stream,
                 is_last,
-                bytes: payload,
+                headers,
+            } => Frame::Open(opening(stream, is_last, &self.header_block(&headers)?)?),
+            spdy::Frame::Headers(headers) => self.header_block(&headers).map(|_| Frame::Other)?,
+            spdy::Frame::Data {
+                stream,
+                is_last,
+                bytes,
+            } => Frame::Data {
+                stream,
+                is_last,
+                bytes,
             },
+            spdy::Frame::Reset(stream) => Frame::Reset(stream),
+            spdy::Frame::Ping(id) => Frame::Ping(id),
+            spdy::Frame::GoAway => Frame::GoAway,
             _ => Frame::Other,
         })
     }
 
     /// Accepts a stream. Replies must be sent in the order of the calls.
     pub(super) fn reply(&mut self, stream: u32) -> Vec<u8> {
-        let mut payload = stream.to_be_bytes().to_vec();
-        if !std::mem::replace(&mut self.has_written, true) {
-            payload.extend_from_slice(&[0x78, 0x01]);
-        }
-        // No headers, and then an empty block, which makes the reader hand out what it has.
-        payload.extend(stored(&[0; 4]));
-        payload.extend(stored(&[]));
-        frame(SYN_REPLY, false, &payload)
+        spdy::reply(stream, !std::mem::replace(&mut self.has_written, true))
     }
 
-    fn header_block(&mut self, compressed: Option<&[u8]>) -> io::Result<Vec<u8>> {
-        let compressed = compressed.ok_or_else(malformed)?;
+    fn header_block(&mut self, compressed: &[u8]) -> io::Result<Vec<u8>> {
         let zlib_head = match (std::mem::replace(&mut self.has_read, true), compressed.get(1)) {
             (true, _) => 0,
             // The dictionary's checksum follows.
@@ -140,35 +123,6 @@ impl Codec {
             }
         }
     }
-}
-
-/// The length of the frame's rest.
-pub(super) fn payload_bytes(head: [u8; HEAD_BYTES]) -> io::Result<usize> {
-    let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
-    (length <= limits::FORWARD_FRAME_BYTES_MAX)
-        .then_some(length)
-        .ok_or_else(malformed)
-}
-
-pub(super) fn data(stream: u32, is_last: bool, bytes: &[u8]) -> Vec<u8> {
-    frame(stream & 0x7fff_ffff, is_last, bytes)
-}
-
-pub(super) fn ping(id: u32) -> Vec<u8> {
-    frame(PING, false, &id.to_be_bytes())
-}
-
-pub(super) fn refusal(stream: u32) -> Vec<u8> {
-    frame(
-        RST_STREAM,
-        false,
-        &[stream.to_be_bytes(), REFUSED_STREAM.to_be_bytes()].concat(),
-    )
-}
-
-fn frame(first: u32, is_last: bool, payload: &[u8]) -> Vec<u8> {
-    let second = (u32::from(is_last) << 24) | payload.len() as u32;
-    [&first.to_be_bytes()[..], &second.to_be_bytes()[..], payload].concat()
 }
 
 fn opening(stream: u32, is_last: bool, block: &[u8]) -> io::Result<Opening> {
@@ -198,22 +152,6 @@ fn take_text(rest: &mut &[u8]) -> io::Result<String> {
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 
-fn with_length(text: &str) -> Vec<u8> {
-    [&(text.len() as u32).to_be_bytes()[..], text.as_bytes()].concat()
-}
-
-/// A deflate block without compression.
-fn stored(bytes: &[u8]) -> Vec<u8> {
-    let length = bytes.len() as u16;
-    [
-        &[0][..],
-        &length.to_le_bytes()[..],
-        &(!length).to_le_bytes()[..],
-        bytes,
-    ]
-    .concat()
-}
-
 fn number(bytes: &[u8]) -> io::Result<u32> {
     let first = bytes.first_chunk::<4>().ok_or_else(malformed)?;
     Ok(u32::from_be_bytes(*first))
@@ -228,6 +166,8 @@ mod generated_tests;
 
 #[cfg(test)]
 pub(super) mod tests {
+    use keelson_base::spdy::HEAD_BYTES;
+
     use super::*;
 
     /// The first two frames of a session of kubectl 1.34.
@@ -240,26 +180,21 @@ pub(super) mod tests {
     /// Opens the error stream 1 and the data stream 3.
     pub(crate) fn openings(port: u16) -> Vec<u8> {
         let port = port.to_string();
-        let open = |stream: u32, kind: &str, zlib_head: &[u8]| {
-            let mut block = 2_u32.to_be_bytes().to_vec();
-            block.extend(
-                ["streamtype", kind, "port", port.as_str()]
-                    .map(with_length)
-                    .concat(),
-            );
-            let payload = [
-                &stream.to_be_bytes()[..],
-                &[0; 6][..],
-                zlib_head,
-                &stored(&block)[..],
-            ];
-            frame(SYN_STREAM, false, &payload.concat())
+        let open = |stream, kind| {
+            spdy::open(
+                stream,
+                &[("streamtype", kind), ("port", port.as_str())],
+                stream == 1,
+            )
         };
-        [open(1, "error", &[0x78, 0x01]), open(3, "data", &[])].concat()
+        [open(1, "error"), open(3, "data")].concat()
     }
 
     fn read(codec: &mut Codec, bytes: &[u8]) -> io::Result<Frame> {
-        codec.read(*bytes.first_chunk().unwrap(), bytes[HEAD_BYTES..].to_vec())
+        codec.read(
+            Head::read(*bytes.first_chunk().unwrap()).unwrap(),
+            bytes[HEAD_BYTES..].to_vec(),
+        )
     }
 
     fn recorded(hex: &str) -> Vec<u8> {
@@ -291,7 +226,7 @@ pub(super) mod tests {
                 "{length}"
             );
         }
-        assert!(payload_bytes([0, 0, 0, 1, 0, 0xff, 0xff, 0xff]).is_err());
+        assert!(Head::read([0, 0, 0, 1, 0, 0xff, 0xff, 0xff]).is_err());
         let large = stored(&[0; HEADER_BLOCK_BYTES_MAX + 1]);
         assert!(Codec::new().unwrap().inflate(&large).is_err());
     }

@@ -2,9 +2,10 @@
 //!
 //! As in upstream's server there is no flow control, so a connection that stalls holds up the session's others.
 
-use super::frames::{self, Codec, Frame, Opening};
+use super::frames::{Codec, Frame, Opening};
 use super::{CHUNKS_QUEUED, Target, enqueue};
 use crate::settings::limits;
+use keelson_base::spdy::{self, Head};
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -58,9 +59,10 @@ where
 impl Session {
     async fn receive<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<()> {
         loop {
-            let mut head = [0; frames::HEAD_BYTES];
+            let mut head = [0; spdy::HEAD_BYTES];
             tokio::time::timeout(limits::FORWARD_IDLE_TIMEOUT, reader.read_exact(&mut head)).await??;
-            let mut payload = vec![0; frames::payload_bytes(head)?];
+            let head = Head::read(head).map_err(std::io::Error::other)?;
+            let mut payload = vec![0; head.payload_bytes()];
             reader.read_exact(&mut payload).await?;
             let frame = self.codec.read(head, payload)?;
             match frame {
@@ -71,7 +73,7 @@ impl Session {
                     bytes,
                 } => self.pass(stream, is_last, &bytes).await,
                 Frame::Reset(stream) => self.reset(stream).await,
-                Frame::Ping(id) => self.send(frames::ping(id)).await,
+                Frame::Ping(id) => self.send(spdy::ping(id)).await,
                 Frame::GoAway => return Ok(()),
                 Frame::Other => {}
             }
@@ -90,7 +92,7 @@ impl Session {
         let error_stream = self.error_streams.remove(&opening.request);
         let port = opening.port.filter(|_| has_room || error_stream.is_some());
         let (Some(port), "data" | "error") = (port, opening.kind.as_str()) else {
-            return self.send(frames::refusal(stream)).await;
+            return self.send(spdy::refusal(stream)).await;
         };
         let reply = self.codec.reply(stream);
         self.send(reply).await;
@@ -101,15 +103,15 @@ impl Session {
         let (sender, input) = mpsc::channel(CHUNKS_QUEUED);
         let (target, output) = (self.target.clone(), self.output.clone());
         let task = tokio::spawn(async move {
-            let frame = move |bytes: &[u8]| frames::data(stream, false, bytes);
+            let frame = move |bytes: &[u8]| spdy::data(stream, false, bytes);
             let result = target.relay(port, input, &output, frame).await;
             let message = result.err().map(|error| error.to_string()).unwrap_or_default();
             if let Some(error_stream) = error_stream {
                 _ = output
-                    .send(frames::data(error_stream, true, message.as_bytes()))
+                    .send(spdy::data(error_stream, true, message.as_bytes()))
                     .await;
             }
-            _ = output.send(frames::data(stream, true, &[])).await;
+            _ = output.send(spdy::data(stream, true, &[])).await;
         });
         let connection = Connection {
             input: (!opening.is_last).then_some(sender),
@@ -139,7 +141,7 @@ impl Session {
             .remove(&stream)
             .filter(|one| !one.task.is_finished());
         if let Some(error_stream) = running.and_then(|one| one.error_stream) {
-            self.send(frames::data(error_stream, true, &[])).await;
+            self.send(spdy::data(error_stream, true, &[])).await;
         }
     }
 }
@@ -147,21 +149,22 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::forward::frames::tests::openings;
 
     #[tokio::test]
     async fn forwards_a_connection_and_ends_both_streams() {
         let (target, port) = crate::server::forward::tests::echo().await;
         let (mut client, far) = tokio::io::duplex(1024);
         tokio::spawn(run(far, target));
-        let sent = [frames::tests::openings(port), frames::data(3, true, b"x")];
+        let sent = [openings(port), spdy::data(3, true, b"x")];
         client.write_all(&sent.concat()).await.unwrap();
         let mut codec = Codec::new().unwrap();
         let expected = [
             codec.reply(1),
             codec.reply(3),
-            frames::data(3, false, b"x"),
-            frames::data(1, true, b""),
-            frames::data(3, true, b""),
+            spdy::data(3, false, b"x"),
+            spdy::data(1, true, b""),
+            spdy::data(3, true, b""),
         ]
         .concat();
         let mut received = vec![0; expected.len()];
@@ -185,7 +188,7 @@ mod tests {
         let (client, far) = tokio::io::duplex(64 << 10);
         tokio::spawn(run(far, target));
         let (mut reader, mut writer) = tokio::io::split(client);
-        writer.write_all(&frames::tests::openings(port)).await.unwrap();
+        writer.write_all(&openings(port)).await.unwrap();
         let mut blocks = Vec::new();
         for stream in [1_u32, 3] {
             let (first, payload) = next_frame(&mut reader).await;
@@ -198,7 +201,7 @@ mod tests {
         assert_eq!(header_counts, [0; 8]);
 
         let short = keelson_testkit::sweep::bytes(&[0, 256, CHUNK_BYTES, CHUNKS_QUEUED * CHUNK_BYTES], 1);
-        let longest = keelson_testkit::sweep::bytes(&[limits::FORWARD_FRAME_BYTES_MAX], 0);
+        let longest = keelson_testkit::sweep::bytes(&[spdy::PAYLOAD_BYTES_MAX], 0);
         for sent in short.iter().chain(&longest) {
             let head = [3, sent.len() as u32].map(u32::to_be_bytes).concat();
             let frame = [head.as_slice(), sent.as_slice()].concat();

@@ -4,6 +4,8 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::ZlibEncoder;
+use keelson_base::spdy::kind::{GOAWAY, HEADERS, SETTINGS, SYN_STREAM};
+use keelson_base::spdy::{HEAD_BYTES, control, data, ping, refusal};
 use keelson_testkit::nests::{Choices, generate};
 
 use super::*;
@@ -35,11 +37,10 @@ impl Client {
             ["requestid", &opening.request],
         ]);
         let payload = [&opening.stream.to_be_bytes()[..], &[0; 6], &block].concat();
-        frame(SYN_STREAM, opening.is_last, &payload)
+        control(SYN_STREAM, opening.is_last, &payload)
     }
 
     fn next(&mut self, choices: &mut Choices<'_>) -> (Vec<u8>, Frame) {
-        const SETTINGS: u32 = CONTROL | 4;
         let (stream, is_last) = (choices.below(1 << 16) as u32 * 0x7fff, choices.flag());
         let length = choices.pick(&[0, 1, 255, 256, 2_000]);
         let bytes = choices.bytes(length);
@@ -57,12 +58,12 @@ impl Client {
             }
             2 => {
                 let payload = [stream.to_be_bytes().into(), self.header_block(&[["a", &padding]])].concat();
-                (frame(HEADERS, is_last, &payload), Frame::Other)
+                (control(HEADERS, is_last, &payload), Frame::Other)
             }
             3 => (refusal(stream), Frame::Reset(stream)),
             4 => (ping(stream), Frame::Ping(stream)),
-            5 => (frame(SETTINGS, is_last, &bytes), Frame::Other),
-            6 => (frame(GOAWAY, false, &[0; 8]), Frame::GoAway),
+            5 => (control(SETTINGS, is_last, &bytes), Frame::Other),
+            6 => (control(GOAWAY, false, &[0; 8]), Frame::GoAway),
             _ => (
                 data(stream, is_last, &bytes),
                 Frame::Data {
@@ -79,8 +80,8 @@ impl Client {
 fn read(mut bytes: &[u8]) -> Vec<Frame> {
     let mut codec = Codec::new().unwrap();
     let next = || {
-        let head = *bytes.split_off(..HEAD_BYTES)?.first_chunk()?;
-        let payload = bytes.split_off(..payload_bytes(head).ok()?)?;
+        let head = Head::read(*bytes.split_off(..HEAD_BYTES)?.first_chunk()?).ok()?;
+        let payload = bytes.split_off(..head.payload_bytes())?;
         codec.read(head, payload.into()).ok()
     };
     std::iter::from_fn(next).collect()
