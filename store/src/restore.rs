@@ -229,12 +229,12 @@ mod tests {
         };
         refused();
         let (layout, elsewhere) = (Layout::new(&data), dir.path().join("wal"));
-        std::fs::rename(&layout.wal, &elsewhere).unwrap();
+        keelson_base::durable::rename_unsynced(&layout.wal, &elsewhere).unwrap();
         refused();
-        std::fs::rename(&elsewhere, &layout.wal).unwrap();
+        keelson_base::durable::rename_unsynced(&elsewhere, &layout.wal).unwrap();
         // As it is left when it ends before the snapshot has its name, and with a state that is not there yet.
         let found = snapshot::list(&RealDisk, &layout.snap).unwrap();
-        std::fs::rename(&found[0].path, layout.snap.join("unfinished.tmp")).unwrap();
+        keelson_base::durable::rename_unsynced(&found[0].path, layout.snap.join("unfinished.tmp")).unwrap();
         remove_state(&layout);
         assert!(start(&data).is_err());
         restore(&config, &plainly(&file)).unwrap();

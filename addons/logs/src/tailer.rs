@@ -357,7 +357,11 @@ mod tests {
             assert_eq!(drain(&mut tailer), ["1"]);
             for line in [2, 3] {
                 let path = append(dir.path(), "c/0.log", &format!("{line}\n"));
-                fs::rename(&path, path.with_extension(format!("log.20260101-00000{line}"))).unwrap();
+                keelson_base::durable::rename_unsynced(
+                    &path,
+                    path.with_extension(format!("log.20260101-00000{line}")),
+                )
+                .unwrap();
             }
             append(dir.path(), "c/0.log", "4\n");
             append(dir.path(), "c/1.log", "5\n");
@@ -395,7 +399,7 @@ mod tests {
         let root = dir.path().join("pods");
         fs::create_dir(&root).unwrap();
         let mut tailer = start(&root, Positions::new());
-        fs::rename(&root, dir.path().join("old")).unwrap();
+        keelson_base::durable::rename_unsynced(&root, dir.path().join("old")).unwrap();
         append(&root, "c/0.log", "2026-01-01T00:00:00Z stdout F new\n");
         assert_eq!(drain(&mut tailer), [""; 0]);
         tailer.next_listing = Instant::now();

@@ -68,7 +68,7 @@ fn create(
         }
         Some(Err(reason)) => tracing::info!(volume, "the size is measured but not limited: {reason}"),
     }
-    Ok(fs::rename(staged, path)?)
+    Ok(keelson_base::durable::rename(staged, path)?)
 }
 
 /// Fails if the directory is missing: its disk may be unmounted, and return with the old quota.

@@ -126,10 +126,10 @@ async fn reopen(cri: &Cri, id: &str, path: &Path) -> Result<(), Error> {
 async fn rotate(inputs: &Inputs, id: &str, path: &Path) -> Result<(), Error> {
     let stamp = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
     let rotated = PathBuf::from(format!("{}.{stamp}", path.display()));
-    std::fs::rename(path, &rotated)?;
+    keelson_base::durable::rename_unsynced(path, &rotated)?;
     if let Err(status) = inputs.cri.reopen_container_log(id).await {
         // The runtime still writes to the old file: put it back.
-        std::fs::rename(&rotated, path)?;
+        keelson_base::durable::rename_unsynced(&rotated, path)?;
         return Err(status.into());
     }
     for old in surplus(path, inputs.files_max) {

@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn pod_goes_with_its_directory() {
         let (root, mut manifests) = started();
-        fs::rename(&manifests.path, root.path().join("off")).unwrap();
+        keelson_base::durable::rename_unsynced(&manifests.path, root.path().join("off")).unwrap();
         assert_eq!(images(&mut manifests, Instant::now()), (String::new(), true));
     }
 
@@ -382,7 +382,7 @@ mod tests {
             ("manifests", "/proc/self/task"),
         ] {
             let (root, mut manifests) = started();
-            fs::rename(root.path().join(name), root.path().join("away")).unwrap();
+            keelson_base::durable::rename_unsynced(root.path().join(name), root.path().join("away")).unwrap();
             symlink(target, root.path().join(name)).unwrap();
             assert_eq!(
                 images(&mut manifests, Instant::now()),

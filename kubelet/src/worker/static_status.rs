@@ -30,7 +30,7 @@ impl Worker {
         let write = || -> io::Result<()> {
             let temporary = path.with_extension("tmp");
             fs::write(&temporary, serde_json::to_vec(status)?)?;
-            fs::rename(temporary, &path)
+            keelson_base::durable::rename_unsynced(temporary, &path)
         };
         if let Err(error) = write() {
             tracing::warn!(pod = %pod::full_name(&self.pod), %error, "cannot record a static pod's status");

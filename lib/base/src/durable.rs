@@ -29,8 +29,30 @@ pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<
         .open(&staged)?;
     file.write_all(content.as_ref())?;
     file.sync_all()?;
-    fs::rename(staged, &path)?;
-    sync_directory(directory)
+    rename(staged, &path)
+}
+
+/// Renames a file, link or directory. The caller must have synced its content.
+///
+/// # Errors
+/// It cannot be renamed, or the change cannot be written to the disk.
+pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    let (from, to) = (std::path::absolute(from)?, std::path::absolute(to)?);
+    rename_unsynced(&from, &to)?;
+    let source = from.parent().filter(|source| Some(*source) != to.parent());
+    to.parent().into_iter().chain(source).try_for_each(sync_directory)
+}
+
+/// Renames what need not survive a power cut, such as a log, a lock, or a file that each start writes again.
+///
+/// # Errors
+/// It cannot be renamed.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "all other renames go through this module"
+)]
+pub fn rename_unsynced(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    fs::rename(from, to)
 }
 
 /// The file that an interrupted [`replace`] may leave behind.

@@ -70,6 +70,10 @@ impl Disk for RealDisk {
         Ok(names)
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "callers sync, so that the simulation can fail each step"
+    )]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
     }

@@ -133,8 +133,7 @@ fn sync(dir: &Path) -> Result<(), DiskError> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), DiskError> {
-    RealDisk.rename(from, to).map_err(DiskError::io("rename", from))?;
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
+    keelson_base::durable::rename(from, to).map_err(DiskError::io("rename", from))
 }
 
 /// Gives a tree to the owner of another file, without following links.

@@ -149,7 +149,7 @@ impl Rotated {
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         let names = Names::of(&self.path);
-        std::fs::rename(&self.path, self.path.with_file_name(names.at(now)))?;
+        keelson_base::durable::rename_unsynced(&self.path, self.path.with_file_name(names.at(now)))?;
         self.file = open(&self.path)?;
         self.bytes = 0;
         let directory = self.path.parent().filter(|path| *path != Path::new(""));

@@ -70,7 +70,7 @@ impl Files {
     pub fn write(&self, name: &str, content: impl ToString) -> PathBuf {
         let (partial, path) = (self.dir().join("partial"), self.dir().join(name));
         std::fs::write(&partial, content.to_string()).unwrap();
-        std::fs::rename(partial, &path).unwrap();
+        keelson_base::durable::rename_unsynced(partial, &path).unwrap();
         path
     }
 

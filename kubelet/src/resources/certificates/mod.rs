@@ -54,9 +54,8 @@ impl Purpose {
         let staged = dir.join(format!("{}-updated.pem", self.files));
         let current = self.current(dir);
         let _ = std::fs::remove_file(&staged);
-        let linked =
-            std::os::unix::fs::symlink(&name, &staged).and_then(|()| std::fs::rename(&staged, &current));
-        let linked = linked.and_then(|()| std::fs::File::open(dir)?.sync_all());
+        let linked = std::os::unix::fs::symlink(&name, &staged)
+            .and_then(|()| keelson_base::durable::rename(&staged, &current));
         linked.with_context(|| format!("cannot link {}", current.display()))?;
         Ok(current)
     }

@@ -50,7 +50,7 @@ pub(crate) fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp)
     let staged = dir.join(DATA_NEW);
     let _ = fs::remove_file(&staged);
     symlink(&name, &staged)?;
-    fs::rename(&staged, dir.join(DATA))?;
+    keelson_base::durable::rename_unsynced(&staged, dir.join(DATA))?;
     link_entries(dir, payload)?;
     if let Some(old) = current {
         untrusted::remove(&dir.join(old))?;

@@ -86,7 +86,7 @@ mod tests {
         let quiet = tokio::time::timeout(2 * limits::LOG_POLL_INTERVAL, watch.changed());
         assert!(quiet.await.is_err());
         std::fs::write(&next, "b").unwrap();
-        std::fs::rename(&next, &path).unwrap();
+        keelson_base::durable::rename_unsynced(&next, &path).unwrap();
         watch.changed().await.unwrap();
     }
 }

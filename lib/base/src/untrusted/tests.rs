@@ -140,7 +140,7 @@ fn stays_inside_when_a_directory_becomes_a_link() {
             assert_ne!(entry.name, c"secret");
             visited += 1;
             if visited == swap_after {
-                fs::rename(&top, outside.path().join(swap_after.to_string()))?;
+                crate::durable::rename_unsynced(&top, outside.path().join(swap_after.to_string()))?;
                 symlink(outside.path(), &top)?;
             }
             Ok(true)

@@ -158,7 +158,10 @@ impl ControlPlane {
     pub fn set_clock(&self, offset_s: i64) -> Result<()> {
         self.write("next-offset", &format!("{offset_s:+}\n"))?;
         let path = |name| self.directory.path().join(name);
-        Ok(fs::rename(path("next-offset"), path(CLOCK_FILE))?)
+        Ok(keelson_base::durable::rename_unsynced(
+            path("next-offset"),
+            path(CLOCK_FILE),
+        )?)
     }
 
     /// The environment of Keelson's programs.

@@ -83,7 +83,7 @@ impl Recording {
         let partial = path.with_extension("partial");
         fs::write(&partial, serde_json::to_vec(self)?)
             .with_context(|| format!("write {}", partial.display()))?;
-        Ok(fs::rename(partial, path)?)
+        Ok(keelson_base::durable::rename_unsynced(partial, path)?)
     }
 }
 

@@ -93,7 +93,7 @@ pub async fn record(
         outcome = rounds => outcome?,
         (outcome, ..) = futures::future::select_all(watches) => outcome??,
     }
-    Ok(std::fs::rename(driver.partial, out)?)
+    Ok(keelson_base::durable::rename_unsynced(driver.partial, out)?)
 }
 
 async fn watch(api: Api, journal: Shared, resource: &str) -> Result<()> {

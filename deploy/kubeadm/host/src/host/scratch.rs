@@ -34,7 +34,7 @@ impl Scratch {
         let lock = File::create_new(&new)?;
         // Without locks, as on some network file systems, the directory is never taken for abandoned.
         if lock.try_lock().is_ok() {
-            std::fs::rename(new, dir.path().join(lock_name()?))?;
+            keelson_base::durable::rename_unsynced(new, dir.path().join(lock_name()?))?;
         }
         Ok(Self { _lock: lock, dir })
     }

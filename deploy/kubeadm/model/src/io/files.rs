@@ -141,20 +141,14 @@ pub fn create_dirs(dir: &Path) -> anyhow::Result<()> {
 
 /// Like `create_dirs`, with mode 0700 for the directory itself. An existing one is left as it is.
 pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    if dir.is_dir() {
-        return Ok(());
-    }
     dir.parent().map_or(Ok(()), create_dirs)?;
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.with_context(|| format!("create {}", dir.display()))?;
-    sync_entry(dir)
+    create_directories(dir, 0o700).with_context(|| format!("create {}", dir.display()))
 }
 
 /// Renames a file or directory durably.
 pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
-    fs::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))?;
-    sync_entry(to).and_then(|()| sync_entry(from))
+    keelson_base::durable::rename(from, to)
+        .with_context(|| format!("move {} to {}", from.display(), to.display()))
 }
 
 /// The user and group of an existing file, if only root or the caller can have put it there.
@@ -275,7 +269,7 @@ mod tests {
         let (dir, moved) = (root.path().join("scratch"), root.path().join("moved"));
         fs::create_dir(&dir).unwrap();
         let pinned = Pinned::new(&dir).unwrap();
-        fs::rename(&dir, &moved).unwrap();
+        rename(&dir, &moved).unwrap();
         fs::create_dir(&dir).unwrap();
         write_secret(&pinned.path.join("key"), "secret").unwrap();
         assert!(entries(&dir).is_empty() && moved.join("key").exists());

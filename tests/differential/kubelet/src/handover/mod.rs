@@ -261,7 +261,7 @@ impl Driver {
         if life.is_static() {
             let hidden = format!("{WORK}/manifests/.new");
             fs::write(&hidden, pod.to_string())?;
-            return Ok(fs::rename(
+            return Ok(keelson_base::durable::rename_unsynced(
                 hidden,
                 format!("{WORK}/manifests/{}.json", life.label()),
             )?);

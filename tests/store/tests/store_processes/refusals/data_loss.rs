@@ -225,13 +225,13 @@ fn member_that_has_run_refuses_an_emptied_or_replaced_directory() -> anyhow::Res
     cluster.stop(0)?;
     let data = cluster.members[0].data.clone();
     let [old, foreign, id_file] = ["old", "foreign", "id/cluster-id"].map(|name| dir.path().join(name));
-    std::fs::rename(&data, &old)?;
+    keelson_base::durable::rename_unsynced(&data, &old)?;
     // Without an ID file it founds a cluster again, with the same flags but another ID.
     cluster.start(0)?;
     write(&cluster, 0, 1)?;
     ensure!(header(&cluster, 0)?.0 != id, "the cluster ID was reused");
     cluster.stop(0)?;
-    std::fs::rename(&data, &foreign)?;
+    keelson_base::durable::rename_unsynced(&data, &foreign)?;
     // An existing member gains the file at its next start.
     cluster.set_variable("KEELSON_STORE_ID_FILE", &id_file);
     copy(&old, &data)?;

@@ -164,7 +164,7 @@ fn old_copy(leader: usize) -> anyhow::Result<()> {
     cluster.kill(2)?;
     let data = cluster.members[2].data.clone();
     std::fs::remove_dir_all(&data)?;
-    std::fs::rename(&old, &data)?;
+    keelson_base::durable::rename_unsynced(&old, &data)?;
     cluster.start(2)?;
     refused(
         &mut cluster,

@@ -241,7 +241,7 @@ fn a_pod_attached_through_a_delegating_plugin_is_identified_without_its_status()
     let results = node.dir.path().join("cni/results");
     let [ours, delegated] =
         ["keelson", "multus-cni-network"].map(|name| results.join(format!("{name}-free-eth0")));
-    std::fs::rename(ours, delegated).unwrap();
+    keelson_base::durable::rename_unsynced(ours, delegated).unwrap();
     bed.api.apply("networkpolicies", deny_all());
     let _network = node.network(&[DUAL_STACK]);
     eventually([CLOSED, OPEN], || {
