@@ -12,6 +12,7 @@ pub mod plugins;
 pub mod pod_certificates;
 pub mod quota;
 pub mod resource_claims;
+mod section;
 pub mod settings;
 #[cfg(test)]
 mod testing;

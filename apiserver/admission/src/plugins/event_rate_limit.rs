@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::settings::{Error, require, versioned};
+use crate::section::{Error, require, versioned};
 use crate::value::str_of;
 use crate::{Admission, AdmissionAttributes, Operation};
 

@@ -10,7 +10,7 @@ use keelson_machinery::Status;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::settings::{Error, require, under_key};
+use crate::section::{Error, require, under_key};
 use crate::value::items;
 use crate::{AdmissionAttributes, Operation};
 

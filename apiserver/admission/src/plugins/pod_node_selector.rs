@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta, names};
 use serde_json::Value;
 
-use crate::settings::{Error, require, under_key};
+use crate::section::{Error, require, under_key};
 use crate::value::str_of;
 use crate::{Admission, AdmissionAttributes, Operation};
 

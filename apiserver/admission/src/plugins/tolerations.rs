@@ -10,7 +10,7 @@ use keelson_schema::{decode, types};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::settings::{Error, require, versioned};
+use crate::section::{Error, require, versioned};
 use crate::value::{items, push, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 

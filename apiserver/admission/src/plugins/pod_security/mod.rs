@@ -16,7 +16,7 @@ use keelson_machinery::{FieldErrors, GroupResource, ObjectReader, Status};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::settings::{Error, Format, require, versioned};
+use crate::section::{Error, Format, require, versioned};
 use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Finding, Operation};
 use policy::{Policy, Standard};

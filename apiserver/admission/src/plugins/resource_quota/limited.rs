@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::AdmissionAttributes;
-use crate::settings::{Error, require};
+use crate::section::{Error, require};
 use crate::value::items;
 
 #[derive(Clone, Default, Deserialize)]

@@ -14,7 +14,7 @@ use keelson_rules::resources::ResourceList;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::settings::{API_VERSION, Error, Format, versioned};
+use crate::section::{API_VERSION, Error, Format, versioned};
 use crate::{Admission, AdmissionAttributes, Effect, Operation};
 use limited::LimitedResource;
 
