@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use jiff::Timestamp;
 use keelson_machinery::{Value, meta, time};
 
-use crate::kind::Column;
+use crate::column::Column;
 
 /// The column that names the row.
 pub const NAME: Column = Column {

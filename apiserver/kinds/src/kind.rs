@@ -1,47 +1,12 @@
 //! The contract of a kind. Built-in kinds are unit structs in a table; a CustomResourceDefinition implements
 //! the same trait at run time, so nothing here is `static` or generic.
 
-use std::borrow::Cow;
-
 use jiff::Timestamp;
 use keelson_machinery::{FieldErrors, Value};
 use keelson_schema::resources::ResourceInfo;
 
-use crate::{cells, scale, strategy};
-
-/// A name from a table, or one made at run time by a CustomResourceDefinition.
-pub type Name = Cow<'static, str>;
-
-/// One column of the kind's table (`meta.k8s.io/v1 Table`).
-#[derive(Clone, Debug, PartialEq)]
-pub struct Column {
-    pub name: Name,
-    /// OpenAPI type: `string`, `integer`, `number`, `boolean`, `date`.
-    pub type_: Name,
-    /// OpenAPI format; `name` marks the column that identifies the row.
-    pub format: Name,
-    pub description: Name,
-    /// 0 is always shown, more only in wide output.
-    pub priority: i32,
-}
-
-impl Column {
-    /// A table constant.
-    pub const fn new(
-        name: &'static str,
-        type_: &'static str,
-        description: &'static str,
-        priority: i32,
-    ) -> Self {
-        Self {
-            name: Cow::Borrowed(name),
-            type_: Cow::Borrowed(type_),
-            format: Cow::Borrowed(""),
-            description: Cow::Borrowed(description),
-            priority,
-        }
-    }
-}
+pub use crate::column::{Column, Name};
+use crate::{cells, scale, selectable};
 
 /// What a write to a subresource (`status`, `ephemeralcontainers`, `approval`, ...) may change.
 pub trait Subresource: Send + Sync {
@@ -131,12 +96,12 @@ pub trait Kind: Send + Sync + 'static {
 
     /// Values of every selectable field, `metadata.name` and `metadata.namespace` first.
     fn selectable_fields(&self, obj: &Value) -> Vec<(Name, String)> {
-        strategy::metadata_fields(obj, self.info().namespaced)
+        selectable::metadata_fields(obj, self.info().namespaced)
     }
 
     /// The field a selector's label stands for, or upstream's refusal.
     fn convert_field_label(&self, label: &str) -> Result<Name, String> {
-        strategy::convert_field_label(self.selectable_field_names(), label)
+        selectable::convert_field_label(self.selectable_field_names(), label)
     }
 
     /// Columns of the table form.

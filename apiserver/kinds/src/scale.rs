@@ -5,7 +5,7 @@ use keelson_machinery::labels::Selector;
 use keelson_machinery::{Cursor, FieldErrors, Value};
 use serde_json::json;
 
-use crate::kind::Column;
+use crate::column::Column;
 use crate::{cells, check, set};
 
 /// What `kubectl get --subresource=scale` shows.

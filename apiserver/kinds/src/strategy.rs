@@ -1,9 +1,10 @@
 //! The steps most kinds' strategies share: status kept or dropped, generation, selectable metadata.
 
-use keelson_machinery::{Cursor, FieldErrors, Value, meta};
+use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use crate::check::NameRule;
 use crate::kind::{Kind, Name, Subresource};
+pub(crate) use crate::selectable::{convert_field_label, metadata_fields};
 use crate::{equal, metadata, set};
 
 /// Kinds whose name rule does not apply to a `generateName` that an update changes.
@@ -155,15 +156,6 @@ impl Subresource for Status {
     }
 }
 
-/// `metadata.name`, and `metadata.namespace` of namespaced kinds.
-pub fn metadata_fields(obj: &Value, namespaced: bool) -> Vec<(Name, String)> {
-    let mut fields = vec![("metadata.name".into(), meta::name(obj).to_owned())];
-    if namespaced {
-        fields.push(("metadata.namespace".into(), meta::namespace(obj).to_owned()));
-    }
-    fields
-}
-
 /// The metadata fields, and the strings at the paths that the kind's selectable fields name.
 pub(crate) fn text_fields(kind: &dyn Kind, obj: &Value) -> Vec<(Name, String)> {
     let mut fields = metadata_fields(obj, kind.info().namespaced);
@@ -172,22 +164,6 @@ pub(crate) fn text_fields(kind: &dyn Kind, obj: &Value) -> Vec<(Name, String)> {
         fields.push((name.clone(), value.as_str().unwrap_or("").to_owned()));
     }
     fields
-}
-
-/// The field a selector may ask for, or upstream's refusal: kinds with fields of their own answer shorter.
-pub fn convert_field_label(names: &[Name], label: &str) -> Result<Name, String> {
-    match label {
-        "metadata.name" => Ok("metadata.name".into()),
-        "metadata.namespace" => Ok("metadata.namespace".into()),
-        _ if names.is_empty() => Err(format!(
-            "{label:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
-        )),
-        _ => names
-            .iter()
-            .find(|name| *name == label)
-            .cloned()
-            .ok_or_else(|| format!("field label not supported: {label}")),
-    }
 }
 
 #[cfg(test)]
