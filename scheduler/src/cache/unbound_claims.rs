@@ -219,26 +219,30 @@ impl<'a> Unbound<'a> {
             .annotations
             .as_ref()
             .and_then(|all| all.get(SELECTED_NODE));
-        let selected_node = annotated.map(String::as_str).or(own.map(|(node, _)| node));
+        // An existing volume that another pod chose may reach more nodes than that pod's.
+        let chosen_volume = own.and_then(|(_, choice)| choice.volume.as_ref());
+        let provisioning_node = own.filter(|_| chosen_volume.is_none()).map(|(node, _)| node);
+        let selected_node = annotated.map(String::as_str).or(provisioning_node);
         let claim_name = claim.metadata.name.as_deref().unwrap_or_default();
         let is_reserved =
             |(_, volume): &NamedVolume| volumes::best(claim, volume.unbound.as_slice(), true).is_some();
         let naming = storage.by_claim.get(claim_name).into_iter().flatten().copied();
-        let picked = own.and_then(|(_, choice)| objects.volumes.get_key_value(choice.volume.as_ref()?));
+        let picked = chosen_volume.and_then(|name| objects.volumes.get_key_value(name));
         let picked = picked
             .filter(|(_, volume)| volume.unbound.is_some())
             .map(|(name, volume)| (&**name, volume));
         let reserved = Vec::from_iter(picked.into_iter().chain(naming.filter(is_reserved)));
+        let has_volume = chosen_volume.is_some() || !reserved.is_empty();
         let class_name = volumes::claim_class(claim);
         let supply = storage.by_class[class_name].clone();
-        let suitable = match selected_node.is_none() && reserved.is_empty() {
+        let suitable = match selected_node.is_none() && !has_volume {
             true => suitable(&supply.volumes, claim),
             false => Vec::new(),
         };
         let provisioning = objects
             .storage_classes
             .get(class_name)
-            .filter(|class| class.provisions && reserved.is_empty());
+            .filter(|class| class.provisions && !has_volume);
         // Once provisioning has begun, the reported capacity may already exclude this volume.
         let checks_capacity = selected_node.is_none()
             && provisioning

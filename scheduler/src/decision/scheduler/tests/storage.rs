@@ -90,6 +90,45 @@ fn later_pods_follow_the_selected_node() {
 }
 
 #[test]
+fn pods_that_share_a_chosen_volume_can_take_different_nodes() {
+    let mut world = World::with_class(json!({"provisioner": "csi"}));
+    let spec = json!({"storageClassName": "s", "capacity": {"storage": "2Gi"}});
+    world.volume("v", json!({"spec": spec, "status": {"phase": "Available"}}));
+    world.claim("shared", json!({}), "");
+    let first = world.schedule_user("p1", "shared");
+    world.pod("filler", json!({}), with(cpu("3"), "nodeName", json!(first)));
+    let volumes = json!([{"persistentVolumeClaim": {"claimName": "shared"}}]);
+    let spec = with(with(cpu("1"), "volumes", volumes), "priority", json!(9));
+    world.pod("p2", json!({}), spec);
+    assert_eq!(world.decide().unwrap(), if first == "a" { "b" } else { "a" });
+}
+
+#[test]
+fn claim_gets_no_second_volume_while_its_own_update_is_late() {
+    let mut world = World::with_class(json!({"provisioner": "csi"}));
+    let volume = |size, phase| {
+        let spec = json!({"storageClassName": "s", "capacity": {"storage": size}});
+        json!({"spec": spec, "status": {"phase": phase}})
+    };
+    world.volume("small", volume("2Gi", "Available"));
+    world.volume("large", volume("3Gi", "Available"));
+    world.claim("shared", json!({}), "");
+    let first = world.schedule_user("p1", "shared");
+    assert!(["a", "b"].contains(&&*first), "{first}");
+    let mut bound = volume("2Gi", "Bound");
+    bound["spec"]["claimRef"] = json!({"name": "shared", "uid": "shared"});
+    world.volume("small", bound);
+    let message = world.schedule_user("p2", "shared");
+    assert!(message.contains("2 node(s) didn't find available"), "{message}");
+    world.claim(
+        "shared",
+        json!({"pv.kubernetes.io/bind-completed": "yes"}),
+        "small",
+    );
+    assert!(["a", "b"].contains(&&*world.decide().unwrap()));
+}
+
+#[test]
 fn provisioning_needs_an_allowed_topology_with_capacity() {
     let allowed = json!([{"matchLabelExpressions": [{"key": ZONE, "values": ["b"]}]}]);
     let mut world = World::with_class(json!({"provisioner": "csi", "allowedTopologies": allowed}));
