@@ -41,10 +41,7 @@ impl Filter for VolumeZone {
             || volumes.all(|volume| {
                 LABELS.iter().all(|(key, fallback)| {
                     let own = labels.get(key).or(labels.get(fallback));
-                    volume
-                        .labels
-                        .get(key)
-                        .is_none_or(|zones| zones.split("__").any(|zone| Some(zone) == own))
+                    volume.labels.get(key).is_none_or(|zones| allows(zones, own))
                 })
             });
         if fits {
@@ -53,4 +50,9 @@ impl Filter for VolumeZone {
             Verdict::unresolvable("node(s) had no available volume zone")
         }
     }
+}
+
+/// A list with an empty entry is malformed, and restricts nothing.
+fn allows(zones: &str, own: Option<&str>) -> bool {
+    zones.split("__").any(|zone| zone.is_empty() || Some(zone) == own)
 }

@@ -167,6 +167,17 @@ fn zone_labels_of_a_volume_restrict_the_node() {
 }
 
 #[test]
+fn zone_label_with_an_empty_part_is_ignored() {
+    for zones in ["", "c____d"] {
+        let mut world = World::with_class(json!({}));
+        world.claim("data", json!({"pv.kubernetes.io/bind-completed": "yes"}), "v");
+        world.volume("v", json!({"metadata": {"labels": {ZONE: zones}}}));
+        let decided = world.schedule_user("p", "data");
+        assert!(["a", "b"].contains(&&*decided), "{zones}: {decided}");
+    }
+}
+
+#[test]
 fn prefers_the_node_with_more_free_storage() {
     for (roomy, tight) in [("a", "b"), ("b", "a")] {
         let mut world = World::with_class(json!({"provisioner": "d"}));
