@@ -2,7 +2,7 @@
 //! Prefers the nodes where those use the smallest share of the storage, unless a shape says otherwise.
 
 use super::node_resources_fit::along;
-use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score, Verdict};
+use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Reasons, Row, Scope, Score, Verdict};
 use crate::cache::cluster::Cluster;
 use crate::cache::objects::Objects;
 use crate::cache::unbound_claims::UnboundClaims;
@@ -97,22 +97,21 @@ impl Filter for VolumeBinding {
 
     fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
         let objects = &cycle.cluster.objects;
-        for volume_name in objects
+        let mut names = objects
             .claims_of(pod)
-            .filter_map(|(_, claim)| claim?.volume_name.as_ref())
-        {
-            let Some(volume) = objects.volumes.get(volume_name) else {
-                return Verdict::unresolvable(
-                    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
-                );
-            };
-            if !volume.is_reachable(&at.node.name, &at.node.labels) {
-                return Verdict::unresolvable("node(s) didn't match PersistentVolume's node affinity");
-            }
-        }
-        match cycle.unbound_claims.choose(at.node) {
-            Ok(_) => Verdict::Fit,
-            Err(reason) => Verdict::unresolvable(reason.to_string()),
+            .filter_map(|(_, claim)| claim?.volume_name.as_ref());
+        let bound = names.find_map(|name| match objects.volumes.get(name) {
+            None => Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+            Some(volume) if volume.is_reachable(&at.node.name, &at.node.labels) => None,
+            Some(_) => Some("node(s) didn't match PersistentVolume's node affinity"),
+        });
+        let unbound = cycle.unbound_claims.choose(at.node).err();
+        let unbound = unbound.map(|reason| reason.to_string().into());
+        let reasons: Reasons = bound.map(Into::into).into_iter().chain(unbound).collect();
+        if reasons.is_empty() {
+            Verdict::Fit
+        } else {
+            Verdict::Unresolvable(reasons)
         }
     }
 }

@@ -314,3 +314,27 @@ fn claims_of_one_class_take_the_smallest_of_many_volumes_that_are_large_enough()
             .eq([Some("v127"), Some("v128")])
     );
 }
+
+#[test]
+fn refusal_names_the_faults_of_both_bound_and_unbound_claims() {
+    let mut world = World::with_class(json!({"provisioner": "kubernetes.io/no-provisioner"}));
+    let terms = json!([{"matchExpressions": [{"key": ZONE, "operator": "In", "values": ["c"]}]}]);
+    world.volume(
+        "v",
+        json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}}),
+    );
+    world.claim("old", json!({"pv.kubernetes.io/bind-completed": "yes"}), "v");
+    world.claim("new", json!({}), "");
+    let volumes = ["old", "new"].map(|claim| json!({"persistentVolumeClaim": {"claimName": claim}}));
+    world.pod("p", json!({}), with(cpu("1"), "volumes", json!(volumes)));
+    let message = world.decide().unwrap();
+    for reason in [
+        "match PersistentVolume's node affinity",
+        "find available persistent volumes",
+    ] {
+        assert!(
+            message.contains(&format!("2 node(s) didn't {reason}")),
+            "{message}"
+        );
+    }
+}
