@@ -56,7 +56,7 @@ fn is_transient(error: &kube::Error) -> bool {
     }
 }
 
-/// Stores a claim's status without its allocation, or deletes one for extended resources. Fails if the claim has changed.
+/// Stores the status of a released claim, or deletes one for extended resources. Fails if the claim has changed.
 pub async fn deallocate(client: &Client, claim: &ResourceClaim) -> Result<(), kube::Error> {
     if keelson_rules::extended_resources::pod_of(claim).is_some() {
         return ignore_missing(extended::delete(client, claim).await);

@@ -182,13 +182,16 @@ impl<'a> Allocator<'a> {
         Ok(allocations.collect())
     }
 
-    /// A claim that ties the pod to some nodes although no other pod uses it, in its deallocated form.
+    /// A claim that ties the pod to some nodes, without the pod's reservation, and deallocated if it has no other.
+    /// Failed bindings leave reservations behind, with which pending pods would keep the claim from each other.
     pub fn deallocation(&self, pod: &Uid) -> Option<ResourceClaim> {
         self.claims.iter().find_map(|claim| {
             rules::allocation(claim)?.node_selector.as_ref()?;
             let mut released = ResourceClaim::clone(claim);
             rules::unreserve(&mut released, &pod.0);
-            rules::allocation(&released).is_none().then_some(released)
+            let consumers = |claim: &ResourceClaim| Some(claim.status.as_ref()?.reserved_for.as_ref()?.len());
+            (rules::allocation(&released).is_none() || consumers(&released) < consumers(claim))
+                .then_some(released)
         })
     }
 }

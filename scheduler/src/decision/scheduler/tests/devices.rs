@@ -169,3 +169,34 @@ fn claim_of_a_failed_attempt_is_deleted_first() {
         Some(Decision::Bind { .. })
     ));
 }
+
+#[test]
+fn pending_pods_release_a_shared_claim_that_ties_them_to_a_lost_node() {
+    let mut world = World::with_devices();
+    let lost = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["lost"]}]}]);
+    let claim = object(json!({
+        "metadata": {"name": "claim", "namespace": "default", "finalizers": [keelson_rules::devices::FINALIZER]},
+        "spec": {"devices": {"requests": [{"exactly": selecting("model == 'b'")}]}},
+        "status": {"allocation": {"nodeSelector": {"nodeSelectorTerms": lost}},
+            "reservedFor": [{"uid": "p1"}, {"uid": "p2"}]},
+    }));
+    let store = |world: &mut World, claim| {
+        let key = ("default".into(), "claim".into());
+        world.device_change(DeviceChange::Claim(key, Some(Arc::new(claim))));
+    };
+    store(&mut world, claim);
+    for pod in ["p1", "p2"] {
+        world.pod(
+            pod,
+            json!({}),
+            json!({"resourceClaims": [{"resourceClaimName": "claim"}]}),
+        );
+    }
+    for _ in 0..2 {
+        let Some(Decision::Refuse { deallocation, .. }) = world.scheduler.decide(0) else {
+            panic!("no pod was refused");
+        };
+        store(&mut world, *deallocation.unwrap());
+    }
+    assert_eq!(world.decide().unwrap(), "b");
+}
