@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::node_resources_fit::is_optional;
 use super::{Cycle, MAX_NODE_SCORE, Made, NodeView, Row, Scope, Score};
 use crate::framework::args::WeightedResource;
 use crate::model::class::Requirements;
@@ -36,7 +37,7 @@ impl Score for BalancedAllocation {
         let (mut before, mut after) = (Fractions::new(), Fractions::new());
         for name in names {
             let (asked, has) = (pod.request.get(name), at.node.allocatable.get(name));
-            if has > 0 && (asked > 0 || !name.contains('/')) {
+            if has > 0 && (asked > 0 || !is_optional(name)) {
                 let used = at.node.requested.get(name);
                 let fraction = |amount: i64| (amount as f64 / has as f64).min(1.0);
                 before.push(fraction(used));

@@ -175,11 +175,20 @@ impl Score for Allocation {
             total += score * resource.weight;
             weights += resource.weight;
         }
-        if weights == 0 { 0 } else { total / weights }
+        match self.strategy {
+            _ if weights == 0 => 0,
+            ScoringStrategy::RequestedToCapacityRatio(_) => (total + weights / 2) / weights,
+            _ => total / weights,
+        }
     }
 }
 
-/// Use with the pod, and what the node has; `None` for an extended resource the pod does not ask for, and for one
+/// Whether a resource counts in a score only for the pods that request it.
+pub(super) fn is_optional(resource: &str) -> bool {
+    !matches!(resource, "cpu" | "memory" | "ephemeral-storage")
+}
+
+/// Use with the pod, and what the node has; `None` for an optional resource the pod does not ask for, and for one
 /// the node lacks.
 fn use_after(pod: &Requirements, node: &Node, resource: &str) -> Option<(i64, i64)> {
     let scored = matches!(resource, "cpu" | "memory");
@@ -192,7 +201,7 @@ fn use_after(pod: &Requirements, node: &Node, resource: &str) -> Option<(i64, i6
     };
     let asked = pick(&pod.request, &pod.scored_request);
     let has = node.allocatable.get(resource);
-    if has <= 0 || (asked == 0 && resource.contains('/')) {
+    if has <= 0 || (asked == 0 && is_optional(resource)) {
         return None;
     }
     Some((
@@ -293,6 +302,39 @@ mod tests {
             node.add_pod(pod_with("mirror", "{}", fields).into());
             assert_eq!(is_full(&node), expected, "{namespace} {image}");
         }
+    }
+
+    fn score(strategy: ScoringStrategy, resources: [&str; 2]) -> i64 {
+        let node = node_with(
+            "n",
+            serde_json::json!({"status": {"allocatable": {"hugepages-2Mi": "1Gi"}}}),
+        );
+        let (cluster, columns) = (Cluster::default(), Columns::default());
+        let resources = resources
+            .map(|name| WeightedResource {
+                name: name.into(),
+                weight: 1,
+            })
+            .into();
+        let at = NodeView {
+            index: 0,
+            node: &node,
+        };
+        Allocation { strategy, resources }.score(&Cycle::new(&cluster, &columns), &pod("p", CPU3).class, at)
+    }
+
+    #[test]
+    fn mean_of_ratios_is_rounded() {
+        let strategy = ScoringStrategy::RequestedToCapacityRatio([(0, 0), (100, 100)].into());
+        assert_eq!(score(strategy, ["cpu", "memory"]), 44, "the mean of 75 and 12");
+    }
+
+    #[test]
+    fn huge_pages_are_scored_only_if_requested() {
+        assert_eq!(
+            score(ScoringStrategy::LeastAllocated, ["cpu", "hugepages-2Mi"]),
+            25
+        );
     }
 
     #[test]
