@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::limits::FLOW_ATTEMPTS_MAX;
-use crate::model::{Entry, Family, Protocol};
+use crate::model::{Endpoint, Entry, Family, Protocol};
 
 /// UDP addresses of Services, each with the endpoints that may serve it.
 pub type Frontends = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
@@ -69,12 +69,14 @@ pub(crate) fn shared_frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> Share
     let by_port = entry.endpoints_by_port();
     for port in info.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
         let [v4, v6] = [Family::V4, Family::V6].map(|family| {
-            let serving = by_port
-                .of(port, family)
-                .into_iter()
-                .filter(|e| e.ready || e.serving);
+            let mut endpoints = by_port.of(port, family);
+            // Without a serving endpoint a flow has nowhere else to go, so it stays with one that is not ready.
+            let is_serving = |e: &Endpoint| e.ready || e.serving;
+            if endpoints.iter().any(is_serving) {
+                endpoints.retain(is_serving);
+            }
             Arc::new(BTreeSet::from_iter(
-                serving.map(|e| SocketAddr::new(e.ip, e.port)),
+                endpoints.iter().map(|e| SocketAddr::new(e.ip, e.port)),
             ))
         });
         let ips = info
@@ -183,10 +185,14 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.1 sport=8 dport=30053 src=10.0.0.2 dst=10.1.0.
 udp 17 9 src=10.1.0.9 dst=10.96.0.10 sport=9 dport=53 [UNREPLIED] src=10.96.0.10 dst=10.1.0.9 sport=53 dport=9
 udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0.9 sport=30053 dport=6";
 
+    /// An address that begins with `!` is neither ready nor serving.
     fn service(endpoints: &[&str], port: u16) -> SharedFrontends {
         let service = json!({"metadata": {"namespace": "ns", "name": "dns"}, "spec": {"clusterIP": "10.96.0.10",
             "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]}});
-        let endpoints: Vec<_> = endpoints.iter().map(|ip| json!({"addresses": [ip]})).collect();
+        let endpoints = Vec::from_iter(endpoints.iter().map(|ip| match ip.strip_prefix('!') {
+            Some(ip) => json!({"addresses": [ip], "conditions": {"ready": false, "serving": false}}),
+            None => json!({"addresses": [ip]}),
+        }));
         let slice = json!({"addressType": "IPv4", "endpoints": endpoints,
             "ports": [{"port": port, "protocol": "UDP"}]});
         let entry = Entry {
@@ -233,6 +239,12 @@ udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0
             (&both, &service(&["10.0.0.1", "10.0.0.2"], 54), all),
             (&both, &service(&[], 53), all),
             (&both, &none, all),
+            (
+                &both,
+                &service(&["!10.0.0.1", "10.0.0.2"], 53),
+                "10.0.0.1 10.96.0.10",
+            ),
+            (&both, &service(&["!10.0.0.1"], 53), "10.96.0.10 10.0.0.2"),
         ] {
             let flows = stale_among(LISTING, &changed_among(old, new));
             let endpoints: Vec<_> = flows.iter().map(|flow| flow.endpoint.ip().to_string()).collect();
