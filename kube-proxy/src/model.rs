@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_machinery::names::parse_ip_sloppy;
 use keelson_rules::node_addresses;
 
 /// Namespace and name.
@@ -106,7 +107,7 @@ impl ServiceInfo {
         }
         let single = spec.cluster_ip.iter().filter(|_| spec.cluster_ips.is_none());
         let cluster_ips = spec.cluster_ips.iter().flatten().chain(single);
-        let cluster_ips: Vec<IpAddr> = cluster_ips.filter_map(|ip| ip.parse().ok()).collect();
+        let cluster_ips: Vec<IpAddr> = cluster_ips.filter_map(|ip| address(ip)).collect();
         if cluster_ips.is_empty() {
             return None;
         }
@@ -130,10 +131,10 @@ impl ServiceInfo {
                 .external_ips
                 .iter()
                 .flatten()
-                .filter_map(|ip| ip.parse().ok())
+                .filter_map(|ip| address(ip))
                 .collect(),
             load_balancer_ips: served
-                .filter_map(|i| i.ip.as_ref()?.parse().ok())
+                .filter_map(|i| address(i.ip.as_ref()?))
                 .filter(|_| is_balancer)
                 .collect(),
             source_ranges: ranges(service),
@@ -146,13 +147,29 @@ impl ServiceInfo {
     }
 }
 
+/// Objects from older clusters can have leading zeros, or IPv4 addresses in IPv6 form.
+fn address(text: &str) -> Option<IpAddr> {
+    Some(parse_ip_sloppy(text)?.to_canonical())
+}
+
+fn network(text: &str) -> Option<IpNet> {
+    let (written, length) = text.split_once('/')?;
+    let (ip, length) = (address(written)?, length.parse::<u8>().ok()?);
+    let mapping_bits = if ip.is_ipv4() && written.contains(':') {
+        96
+    } else {
+        0
+    };
+    IpNet::new(ip, length.checked_sub(mapping_bits)?).ok()
+}
+
 fn ranges(service: &Service) -> Vec<IpNet> {
     let spec = service.spec.as_ref();
     let listed = spec
         .and_then(|s| s.load_balancer_source_ranges.as_ref())
         .into_iter()
         .flatten();
-    listed.filter_map(|range| range.trim().parse().ok()).collect()
+    listed.filter_map(|range| network(range.trim())).collect()
 }
 
 fn port(port: &k8s_openapi::api::core::v1::ServicePort) -> Option<Port> {
@@ -227,7 +244,7 @@ fn endpoint(
     let hints = endpoint.hints.as_ref();
     Some(Endpoint {
         // All addresses of an endpoint are of the same host; the first is the one to use.
-        ip: endpoint.addresses.first()?.parse().ok()?,
+        ip: address(endpoint.addresses.first()?)?,
         port,
         ready,
         serving: conditions.and_then(|c| c.serving).unwrap_or(true),
@@ -337,5 +354,37 @@ impl EndpointsByPort<'_> {
             }
         }
         found.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn reads_addresses_in_the_forms_that_older_clusters_accepted() {
+        let service = |ip: &str, range: &str| {
+            let spec = json!({"type": "LoadBalancer", "clusterIP": ip, "externalIPs": [ip],
+                "loadBalancerSourceRanges": [range]});
+            let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": spec,
+                "status": {"loadBalancer": {"ingress": [{"ip": ip}]}}});
+            ServiceInfo::new(&from_value(service).unwrap())
+        };
+        let slice = |ip: &str| {
+            let slice =
+                json!({"addressType": "IPv4", "endpoints": [{"addresses": [ip]}], "ports": [{"port": 80}]});
+            Slice::new(&from_value(slice).unwrap(), "n")
+        };
+        let plain = service("10.0.0.10", "10.8.0.0/16");
+        assert_eq!(plain.as_ref().unwrap().source_ranges.len(), 1);
+        for (ip, range) in [
+            ("010.0.0.010", "10.008.0.0/016"),
+            ("::ffff:10.0.0.10", "::ffff:10.8.0.0/112"),
+        ] {
+            assert_eq!(service(ip, range), plain, "{ip} {range}");
+            assert_eq!(slice(ip), slice("10.0.0.10"), "{ip}");
+        }
     }
 }
