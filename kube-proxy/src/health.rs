@@ -132,13 +132,18 @@ impl Checked {
             .info
             .as_ref()
             .filter(|info| info.health_check_node_port > 0)?;
-        let family = Family::of(*info.cluster_ips.first()?);
         let by_port = entry.endpoints_by_port();
-        let endpoints = info.ports.iter().flat_map(|port| by_port.of(port, family));
-        let ready: BTreeSet<_> = endpoints.filter(|e| e.local && e.ready).map(|e| e.ip).collect();
+        // One server answers for both families.
+        let counts = info.cluster_ips.iter().map(|ip| {
+            let endpoints = info
+                .ports
+                .iter()
+                .flat_map(|port| by_port.of(port, Family::of(*ip)));
+            BTreeSet::from_iter(endpoints.filter(|e| e.local && e.ready).map(|e| e.ip)).len()
+        });
         Some(Self {
             port: info.health_check_node_port,
-            local_endpoints: ready.len(),
+            local_endpoints: counts.max()?,
         })
     }
 }
@@ -221,6 +226,7 @@ fn is_in_use(error: &anyhow::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{ServiceInfo, Slice};
 
     #[test]
     fn a_leaving_node_is_alive_but_gets_no_traffic() {
@@ -246,5 +252,22 @@ mod tests {
         health.state.lock().local_endpoints.insert(name.clone(), 2);
         let answer = health.answer_service(&name);
         assert_eq!((answer.status, answer.weight), (StatusCode::OK, Some(2)));
+    }
+
+    #[test]
+    fn endpoints_of_either_family_count_and_a_pod_with_both_counts_once() {
+        let service = json!({"metadata": {"namespace": "ns", "name": "web"},
+            "spec": {"clusterIPs": ["fd00::1", "10.96.0.1"], "ports": [{"port": 80}], "healthCheckNodePort": 30000}});
+        let mut entry = Entry {
+            info: ServiceInfo::new(&serde_json::from_value(service).unwrap()),
+            ..Entry::default()
+        };
+        for (family, ip) in [("IPv4", "10.0.0.1"), ("IPv6", "fd01::1")] {
+            let slice = json!({"addressType": family, "ports": [{"port": 80}],
+                "endpoints": [{"addresses": [ip], "nodeName": "n"}]});
+            let slice = Slice::new(&serde_json::from_value(slice).unwrap(), "n");
+            entry.slices.insert(family.to_owned(), slice);
+            assert_eq!(Checked::new(&entry).unwrap().local_endpoints, 1, "{family}");
+        }
     }
 }
