@@ -92,6 +92,7 @@ impl Health {
         let body = json!({
             "lastUpdated": (if working { now } else { state.updated }).to_string(),
             "currentTime": now.to_string(),
+            "healthy": working,
             "nodeEligible": state.eligible,
         });
         Answer::json(status, &body)
@@ -236,6 +237,7 @@ mod tests {
         assert_eq!(health.answer("/healthz").status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(health.answer("/livez").status, StatusCode::OK);
         assert!(health.answer("/healthz").body.contains("\"nodeEligible\":false"));
+        assert!(health.answer("/healthz").body.contains("\"healthy\":true"));
     }
 
     #[test]
