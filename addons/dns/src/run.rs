@@ -1,6 +1,6 @@
 //! Starts the watches and listeners, and publishes this node's endpoint.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -196,6 +196,8 @@ struct Watched {
     became_ready: Arc<Notify>,
     standby: Arc<Mutex<Standby>>,
     seen: Arc<Mutex<Seen>>,
+    /// The Service of each slice, which it leaves when it is deleted or relabelled.
+    slice_owners: Arc<Mutex<HashMap<Box<str>, Key>>>,
     /// Our Service was deleted, our EndpointSlice was changed by another, or the standby has begun or ended.
     unpublished: Arc<Notify>,
 }
@@ -236,33 +238,11 @@ impl Watched {
                 }
             }
         });
-        // A slice's key carries its service, which is not known any more when it is gone.
-        let slice_key = |slice: &EndpointSlice| {
-            let (namespace, name) = SliceFacts::owner(slice).unwrap_or_default();
-            format!(
-                "{namespace}/{name}|{}",
-                slice.metadata.name.as_deref().unwrap_or_default()
-            )
-        };
-        let (of_own_service, own_slice) = (format!("{NAMESPACE}/{SERVICE}|"), own_slice.to_owned());
-        let slices = changes::<EndpointSlice>(Api::all(client.clone()), config(), slice_key);
-        self.follow(slices, move |watched, change| {
-            let (id, slice) = match change {
-                Ok(slice) => (slice_key(&slice), Some(slice)),
-                Err(gone) => (gone, None),
-            };
-            if let Some((owner, name)) = id.split_once('|') {
-                let facts = slice.as_ref().map(SliceFacts::new);
-                watched.zone.write().set_slice(key(owner), name, facts);
-            }
-            if let Some(name) = id.strip_prefix(of_own_service.as_str()) {
-                if name == own_slice {
-                    watched.seen.lock().slice.clone_from(&slice);
-                }
-                if watched.standby.lock().set_slice(name, slice.as_ref()) || name == own_slice {
-                    watched.unpublished.notify_one();
-                }
-            }
+        let own_slice = own_slice.to_owned();
+        let slices = changes::<EndpointSlice>(Api::all(client.clone()), config(), namespaced_key);
+        self.follow(slices, move |watched, change| match change {
+            Ok(slice) => watched.set_slice(&namespaced_key(&slice), Some(&slice), &own_slice),
+            Err(gone) => watched.set_slice(&gone, None, &own_slice),
         });
         let namespaces = changes::<Namespace>(Api::all(client.clone()), config(), namespaced_key);
         self.follow(namespaces, |watched, change| {
@@ -272,6 +252,30 @@ impl Watched {
             };
             watched.zone.write().set_namespace(&key(&id).1, present);
         });
+    }
+
+    fn set_slice(&self, id: &str, slice: Option<&EndpointSlice>, own_slice: &str) {
+        let (name, owner) = (key(id).1, slice.and_then(SliceFacts::owner));
+        let former = match &owner {
+            Some(owner) => self.slice_owners.lock().insert(id.into(), owner.clone()),
+            None => self.slice_owners.lock().remove(id),
+        };
+        let former = former.filter(|former| Some(former) != owner.as_ref());
+        for (service, slice) in [(former, None), (owner, slice)] {
+            let Some(service) = service else { continue };
+            let is_of_own_service = (&*service.0, &*service.1) == (NAMESPACE, SERVICE);
+            self.zone
+                .write()
+                .set_slice(service, &name, slice.map(SliceFacts::new));
+            if is_of_own_service {
+                if *name == *own_slice {
+                    self.seen.lock().slice = slice.cloned();
+                }
+                if self.standby.lock().set_slice(&name, slice) || *name == *own_slice {
+                    self.unpublished.notify_one();
+                }
+            }
+        }
     }
 
     fn follow<K: keelson_client::Object>(
@@ -299,4 +303,24 @@ impl Watched {
 fn key(text: &str) -> Key {
     let (namespace, name) = text.split_once('/').unwrap_or(("", text));
     (namespace.into(), name.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn slice_leaves_its_service_when_its_label_changes() {
+        let watched = Watched::default();
+        for (label, expected) in [(Some("blue"), [1, 0]), (Some("green"), [0, 1]), (None, [0, 0])] {
+            let labels = label.map(|service| json!({"kubernetes.io/service-name": service}));
+            let metadata = json!({"namespace": "shop", "name": "web", "labels": labels});
+            let slice = from_value(json!({"metadata": metadata, "addressType": "IPv4"})).unwrap();
+            watched.set_slice("shop/web", Some(&slice), "kube-dns-one");
+            let count = |service| watched.zone.read().slices(&key(service)).count();
+            assert_eq!(["shop/blue", "shop/green"].map(count), expected);
+        }
+    }
 }
