@@ -234,6 +234,12 @@ fn revision_of(pod: &CachedPod) -> Option<&str> {
     pod.labels()?.get(HASH_LABEL).map(String::as_str)
 }
 
+/// The pods of a revision that are not terminating.
+fn live_pods<'a>(pods: &'a [Arc<CachedPod>], revision: &'a str) -> impl Iterator<Item = &'a Arc<CachedPod>> {
+    pods.iter()
+        .filter(move |pod| !is_terminating(pod) && revision_of(pod) == Some(revision))
+}
+
 fn is_running_and_ready(pod: &CachedPod) -> bool {
     pods::phase(pod) == "Running" && pods::is_ready(pod)
 }
@@ -286,13 +292,8 @@ fn plan_status(
         let is_deleted = pod.identity.uid.as_ref().is_some_and(|uid| deleted.contains(uid));
         is_deleted && revision_of(pod) != Some(revisions.update.as_str())
     };
-    let [current, updated] = [&revisions.current, &revisions.update].map(|name| {
-        let live = seen
-            .pods
-            .iter()
-            .filter(|pod| !is_terminating(pod) && !is_replaced(pod));
-        live.filter(|pod| revision_of(pod) == Some(name.as_str())).count() as i32
-    });
+    let [current, updated] = [&revisions.current, &revisions.update]
+        .map(|name| live_pods(seen.pods, name).filter(|pod| !is_replaced(pod)).count() as i32);
     let ready: Vec<&Arc<CachedPod>> = seen.pods.iter().filter(|pod| is_running_and_ready(pod)).collect();
     let mut available = 0;
     for pod in &ready {

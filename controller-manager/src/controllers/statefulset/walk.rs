@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use keelson_controller::{Action, Budget, Plan, Report, packed};
 
 use super::{
-    Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
-    retention, revision_of, wanted, with_events,
+    Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, live_pods, ordinals,
+    partition, retention, revision_of, wanted, with_events,
 };
 use crate::pod_cache::CachedPod;
 use crate::pods;
@@ -222,8 +222,7 @@ impl Walk<'_> {
             Some(partition) => ordinal < start.saturating_add(partition),
             // The stored count may still include the pod that the update has deleted.
             None if self.seen.refusals.has_failed_update() => {
-                let live = self.seen.pods.iter().filter(|pod| !is_terminating(pod));
-                let current = live.filter(|pod| revision_of(pod) == Some(&self.revisions.current));
+                let current = live_pods(self.seen.pods, &self.revisions.current);
                 ordinal < start.saturating_add(current.count() as i32)
             }
             None => {
