@@ -1,5 +1,6 @@
 //! Table tests of the StatefulSet's walk.
 
+mod parallel;
 mod replacement;
 
 use super::*;

@@ -21,7 +21,7 @@ const BURST: usize = 500;
 fn max_unavailable(spec: &StatefulSetSpec) -> i32 {
     let strategy = spec.update_strategy.as_ref();
     let max = strategy.and_then(|s| s.rolling_update.as_ref()?.max_unavailable.as_ref());
-    crate::scaled::absolute(max, wanted(spec), false)
+    crate::scaled::absolute(max, wanted(spec), false).max(1)
 }
 
 /// Upstream visits parallel replicas in batches of 1, 2, 4 and so on, and stops after a batch with a failure.
@@ -111,13 +111,8 @@ impl Walk<'_> {
             .rev()
             .filter(|(ordinal, _)| **ordinal >= lowest)
             .map(|(_, pod)| *pod);
-        match max_unavailable(spec) {
-            ..=1 => self.update(from_top),
-            max => {
-                let unavailable = replicas().filter(|(_, pod)| !self.is_available(pod)).count() as i32;
-                self.update_several(from_top, max - unavailable);
-            }
-        }
+        let unavailable = replicas().filter(|(_, pod)| !self.is_available(pod)).count() as i32;
+        self.update(from_top, max_unavailable(spec) - unavailable);
     }
 
     fn wait(&mut self, why: String) {
@@ -276,25 +271,13 @@ impl Walk<'_> {
             && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
 
-    /// Deletes the outdated pods that are unavailable, which costs nothing, and the highest `budget` others.
-    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>, budget: i32) {
+    /// Deletes the outdated pods that are not ready, which costs nothing, and the highest `budget` others.
+    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>, budget: i32) {
         let outdated = from_top.filter(|pod| self.is_outdated(pod));
-        let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| self.is_available(pod));
+        let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| is_running_and_ready(pod));
         let allowed = working.into_iter().take(usize::try_from(budget).unwrap_or(0));
         for pod in broken.into_iter().chain(allowed) {
             self.delete(pod);
-        }
-    }
-
-    /// Deletes the highest outdated pod, once those above it are available.
-    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p CachedPod>) {
-        for pod in from_top {
-            if self.is_outdated(pod) {
-                return self.delete(pod);
-            }
-            if !self.is_available(pod) {
-                return self.wait(format!("pod {} is not updated yet", name(pod)));
-            }
         }
     }
 }
