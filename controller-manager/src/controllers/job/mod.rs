@@ -207,8 +207,8 @@ fn reconcile(
     let is_suspended = spec.suspend == Some(true);
     let event = match &outcome {
         Some(outcome) => progress::record_outcome(job, &mut status, outcome, tally.is_settled(), now),
-        // The Job completes as soon as its active pods are deleted.
-        None if is_suspended && progress::has_completions(spec, &tally) => None,
+        // The Job completes as soon as its active pods are deleted, unless that is refused.
+        None if is_suspended && progress::has_completions(spec, &tally) && !refusals.any() => None,
         None if is_deleted => None,
         None => progress::record_suspension(job, &mut status, is_suspended, now),
     };

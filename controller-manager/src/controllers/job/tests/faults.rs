@@ -157,3 +157,22 @@ fn finished_job_adopts_no_pod() {
         assert_eq!(claim(&job, vec![orphan.clone()]).plan.actions.len(), adoptions);
     }
 }
+
+#[test]
+fn work_queue_is_suspended_while_its_pods_cannot_be_stopped() {
+    let mut job = job(1, 2, "NonIndexed");
+    let spec = job.spec.as_mut().unwrap();
+    (spec.completions, spec.suspend) = (None, Some(true));
+    let pods = [pod("a", "Succeeded", true, None), pod("b", "Running", true, None)];
+    let failures = [crate::testing::failure(Verb::StrategicPatch, "Pod", 403)];
+    let refusals = Refusals::new(&failures, at(0));
+    let plan = merged(reconcile(
+        &job,
+        &pods,
+        &mut Backoff::default(),
+        refusals,
+        at(1000),
+    ));
+    let status = &plan.status.unwrap().body["status"];
+    assert_eq!(status["conditions"][0]["type"], "Suspended");
+}
