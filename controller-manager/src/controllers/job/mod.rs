@@ -21,6 +21,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Failure, Goal, Plan, Planner, Queue, packed};
@@ -182,6 +183,10 @@ fn reconcile(
     };
     let is_deleted = job.metadata.deletion_timestamp.is_some();
     let mut status = job.status.clone().unwrap_or_default();
+    let is_suspended = spec.suspend == Some(true);
+    if !is_suspended {
+        status.start_time.get_or_insert(Time(now));
+    }
     let tally = Tally::new(spec, &status, owned);
     let outcome = progress::outcome(spec, &status, &tally, now);
     let releasable = tally.record(spec, outcome.as_ref(), is_deleted, &mut status);
@@ -204,7 +209,6 @@ fn reconcile(
         Some(_) => {}
     }
     let mut plan = Plan::nothing();
-    let is_suspended = spec.suspend == Some(true);
     let event = match &outcome {
         Some(outcome) => progress::record_outcome(job, &mut status, outcome, tally.is_settled(), now),
         // The Job completes as soon as its active pods are deleted, unless that is refused.

@@ -176,9 +176,6 @@ pub(super) fn record_suspension(
     suspended: bool,
     now: Timestamp,
 ) -> Option<Note> {
-    if !suspended {
-        status.start_time.get_or_insert(Time(now));
-    }
     let before = find(job, "Suspended").is_some();
     let (reason, message, value) = match (suspended, before) {
         (true, false) => ("JobSuspended", "Job suspended", "True"),

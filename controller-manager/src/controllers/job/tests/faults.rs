@@ -176,3 +176,12 @@ fn work_queue_is_suspended_while_its_pods_cannot_be_stopped() {
     let status = &plan.status.unwrap().body["status"];
     assert_eq!(status["conditions"][0]["type"], "Suspended");
 }
+
+#[test]
+fn job_with_a_deadline_of_zero_starts_no_pod() {
+    let mut job = job(1, 1, "NonIndexed");
+    job.spec.as_mut().unwrap().active_deadline_seconds = Some(0);
+    assert_eq!(count(&decide(&job, &[], 1000).actions, Verb::Create), 0);
+    settle(&mut job, &[]);
+    assert_eq!(finished(&job).unwrap().type_, "Failed");
+}
