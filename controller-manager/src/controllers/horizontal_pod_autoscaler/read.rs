@@ -139,7 +139,7 @@ async fn of_object(
     totals::propose(
         "object",
         value,
-        &source.target,
+        &reading::object_target(source),
         scale_target.shared(),
         scale_target.tolerances,
     )
@@ -284,6 +284,22 @@ mod tests {
             json!({"averageValue": "20500m"})
         );
         assert_eq!(to_status["external"]["metric"]["name"], "queue");
+    }
+
+    #[tokio::test]
+    async fn type_selects_the_target_of_an_object_metric() {
+        let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main"});
+        let hits = json!({"name": "hits", "selector": {"matchLabels": {"verb": "GET"}}});
+        for (type_, expected) in [
+            ("Value", Some(4)),
+            ("AverageValue", Some(1)),
+            ("Utilization", None),
+        ] {
+            let target = json!({"type": type_, "value": "1k", "averageValue": "2k"});
+            let source = json!({"describedObject": ingress, "metric": hits, "target": target});
+            let found = readings(json!([{"type": "Object", "object": source}])).await;
+            assert_eq!(found[0].result.as_ref().ok().copied(), expected, "{type_}");
+        }
     }
 
     #[tokio::test]

@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, ExternalMetricStatus, MetricIdentifier, MetricSpec, MetricStatus,
-    MetricTarget, MetricValueStatus, ObjectMetricStatus, PodsMetricStatus, ResourceMetricStatus,
+    MetricTarget, MetricValueStatus, ObjectMetricSource, ObjectMetricStatus, PodsMetricStatus,
+    ResourceMetricStatus,
 };
 
 use super::usage::{Proposal, Subject};
@@ -60,6 +61,14 @@ pub fn subject(metric: &MetricSpec) -> Option<(Subject<'_>, &MetricTarget)> {
     Some((subject, &source.target))
 }
 
+/// The target of an object metric. Both values may be set, and only for this kind of metric the type selects one.
+pub(super) fn object_target(source: &ObjectMetricSource) -> MetricTarget {
+    let mut target = source.target.clone();
+    target.value.take_if(|_| target.type_ != "Value");
+    target.average_value.take_if(|_| target.type_ != "AverageValue");
+    target
+}
+
 fn name(metric: &MetricSpec) -> String {
     let identified = |metric: &MetricIdentifier| {
         format!(
@@ -78,7 +87,7 @@ fn name(metric: &MetricSpec) -> String {
     }
     match (&metric.pods, &metric.object, &metric.external) {
         (Some(source), ..) => format!("pods metric {}", source.metric.name),
-        (_, Some(source), _) if source.target.average_value.is_some() => identified(&source.metric),
+        (_, Some(source), _) if object_target(source).average_value.is_some() => identified(&source.metric),
         (_, Some(source), _) => format!("{} metric {}", source.described_object.kind, source.metric.name),
         (.., Some(source)) => identified(&source.metric),
         _ => String::new(),
@@ -101,7 +110,7 @@ fn failing(metric: &MetricSpec) -> (&'static str, String) {
         )
     } else if let Some(source) = &metric.object {
         let mut what = "failed to get object metric value: ".to_owned();
-        if average(&source.target) {
+        if average(&object_target(source)) {
             what += &format!("failed to get {} object metric: ", source.metric.name);
         }
         ("FailedGetObjectMetric", what)
