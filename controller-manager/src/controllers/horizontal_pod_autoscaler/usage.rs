@@ -149,7 +149,7 @@ fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, Stri
     let sidecars = spec.init_containers.iter().flatten();
     let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let counted = |container: &&Container| subject.container.is_none_or(|only| only == container.name);
-    let mut sum = 0;
+    let mut sum = 0_i64;
     let mut found = false;
     for container in spec.containers.iter().chain(sidecars).filter(counted) {
         let requests = container
@@ -167,7 +167,7 @@ fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, Stri
                     name_of(pod)
                 )
             })?;
-        sum += quantity.milli_value();
+        sum = sum.saturating_add(quantity.milli_value());
         found = true;
     }
     match subject.container {
