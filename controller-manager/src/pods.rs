@@ -95,14 +95,23 @@ pub fn by_node(pod: &CachedPod) -> Vec<String> {
     }
 }
 
-/// The highest restart count of its containers.
-fn restarts(pod: &CachedPod) -> i32 {
-    pod.status
-        .containers
-        .iter()
-        .map(|c| c.restart_count)
-        .max()
-        .unwrap_or(0)
+/// The highest restart count of its containers, and that of its sidecars.
+fn restarts(pod: &CachedPod) -> (i32, i32) {
+    let is_sidecar = |name: &str| {
+        let mut containers = pod.spec.decode().init_containers.into_iter().flatten();
+        containers.any(|c| c.name == name && c.restart_policy.as_deref() == Some("Always"))
+    };
+    // The spec is decoded only for the few pods with a restarted init container.
+    let sidecars = (pod.status.init_containers.iter()).filter(|c| c.restart_count > 0 && is_sidecar(&c.name));
+    (
+        pod.status
+            .containers
+            .iter()
+            .map(|c| c.restart_count)
+            .max()
+            .unwrap_or(0),
+        sidecars.map(|c| c.restart_count).max().unwrap_or(0),
+    )
 }
 
 fn deletion_cost(pod: &CachedPod) -> i32 {
@@ -287,6 +296,28 @@ mod tests {
                 "costly"
             ]
         );
+    }
+
+    #[test]
+    fn sidecar_restarts_break_a_tie() {
+        let restarted = |name: &str, [main, sidecar, init]: [i32; 3]| {
+            let status = |name, count| serde_json::json!({"name": name, "restartCount": count});
+            cached(crate::testing::object(serde_json::json!({
+                "metadata": {"uid": name},
+                "spec": {"initContainers": [{"name": "sidecar", "restartPolicy": "Always"}, {"name": "init"}]},
+                "status": {
+                    "containerStatuses": [status("main", main)],
+                    "initContainerStatuses": [status("sidecar", sidecar), status("init", init)],
+                },
+            })))
+        };
+        let mut pods = [
+            restarted("a", [0, 0, 9]),
+            restarted("b", [0, 5, 0]),
+            restarted("c", [1, 0, 0]),
+        ];
+        sort_for_deletion(&mut pods, &HashMap::new(), at(1000));
+        assert_eq!(pods.map(|pod| pod.identity.uid.clone().unwrap()), ["c", "b", "a"]);
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Spec {
         }
     }
 
-    pub(super) fn decode(&self) -> PodSpec {
+    pub(crate) fn decode(&self) -> PodSpec {
         serde_json::from_str(&self.json).expect("the text was encoded from this type")
     }
 
