@@ -235,7 +235,10 @@ fn still_disrupted(
     plan: &mut Plan,
 ) -> BTreeMap<String, Time> {
     let mut disrupted = BTreeMap::new();
-    for pod in selected.iter().filter(|pod| !pods::is_terminating(pod)) {
+    for pod in selected
+        .iter()
+        .filter(|pod| pod.identity.deletion_timestamp.is_none())
+    {
         let name = pod.identity.name.as_deref().unwrap_or_default();
         let Some((time, since)) = admitted.get(name) else {
             continue;
@@ -436,6 +439,19 @@ mod tests {
             (plan.report.notes[0].reason, plan.retry_after),
             ("NotDeleted", Some(EVICTION_WAIT))
         );
+    }
+
+    #[test]
+    fn evicted_pod_that_has_finished_is_not_reported() {
+        let time = Time(Timestamp::UNIX_EPOCH);
+        let pod = cached(crate::testing::object(serde_json::json!({
+            "metadata": {"name": "a", "deletionTimestamp": time},
+            "status": {"phase": "Failed"},
+        })));
+        let admitted = Admitted::from([("a".to_owned(), (time, instant(0)))]);
+        let mut plan = Plan::nothing();
+        still_disrupted(&budget(None, None), &[pod], &admitted, instant(120), &mut plan);
+        assert_eq!(plan, Plan::nothing());
     }
 
     #[test]
