@@ -30,7 +30,8 @@ pub fn generate(script: &mut Script) {
     });
     spec["volumeClaimTemplates"] = random.maybe(60, json!([claim]));
     let recreate = random.chance(25).then(|| Operation::create(KIND, object.clone()));
-    let is_on_delete = object["spec"]["updateStrategy"]["type"] == "OnDelete";
+    let is_parallel = object["spec"]["podManagementPolicy"] == "Parallel";
+    let is_on_delete = !is_parallel && object["spec"]["updateStrategy"]["type"] == "OnDelete";
     let has_no_grace = object["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 0;
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
@@ -44,11 +45,17 @@ pub fn generate(script: &mut Script) {
         script.step(rolling_update(json!({"type": "RollingUpdate"})));
     }
     let later = script.case.steps.len();
-    script.fill(2, |random| match random.below(16) {
+    // The reference version ignores `maxUnavailable`, so a parallel set has either one update or unavailable pods.
+    let is_calm = is_parallel && script.random.chance(50);
+    if is_calm {
+        let update = change_image(KIND, &mut script.random);
+        script.step(update);
+    }
+    script.fill(2, |random| match random.below(if is_calm { 7 } else { 16 }) {
         0..=3 => all_ready(),
         4..=5 => finish_deletions(),
         6 => advance(),
-        7..=9 => change_image(KIND, random),
+        7..=9 if !is_parallel => change_image(KIND, random),
         10..=11 => patch_spec(KIND, json!({"replicas": random.between(0, 4)})),
         12 => {
             let strategy =
