@@ -217,7 +217,7 @@ async fn cancelled_private_pull_protects_only_its_own_image() {
         dir.path().join("pulls.json"),
         PullVerification::ExemptPreloaded,
     ));
-    drop(Intent::begin(&cri, &access, "registry.test/app", "registry.test/app:pulled").unwrap());
+    drop(Intent::begin(&cri, &access, "registry.test/app:pulled").unwrap());
     assert!(!access.allows(&image("preloaded"), &[]));
     // The cleanup holds the other reference until it is done.
     while Arc::strong_count(&access) > 1 {
@@ -225,4 +225,21 @@ async fn cancelled_private_pull_protects_only_its_own_image() {
     }
     assert!(access.allows(&image("preloaded"), &[]));
     assert!(!access.allows(&image("pulled"), &[]));
+}
+
+#[tokio::test]
+async fn pull_that_a_restart_interrupted_protects_only_its_own_image() {
+    let (dir, (cri, _calls)) = (tempfile::tempdir().unwrap(), start());
+    let load = || Access::load(dir.path().join("pulls.json"), PullVerification::ExemptPreloaded);
+    for _ in 0..2 {
+        load().begin_pull("registry.test/app:pulled").unwrap();
+    }
+    let access = Arc::new(load());
+    Intent::cancel_interrupted(&cri, &access);
+    assert!(!access.allows(&image("pulled"), &[]));
+    while Arc::strong_count(&access) > 1 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(load().allows(&image("preloaded"), &[]));
+    assert!(!load().allows(&image("pulled"), &[]));
 }

@@ -23,10 +23,19 @@ struct Records {
     /// The namespace that first recorded each proof, by image id. The others count as the node's.
     #[serde(default)]
     namespaces: BTreeMap<String, BTreeMap<String, String>>,
-    /// Unfinished pulls by repository. After a crash their images must not pass for preloaded.
+    /// Unfinished pulls by image name. After a crash their images must not pass for preloaded.
+    ///
+    /// Releases before 0.6.0 recorded only the repository.
     pulling: BTreeMap<String, u32>,
     /// Earlier records were unreadable, so no image is known to be preloaded.
     incomplete: bool,
+}
+
+impl Records {
+    fn end_pull(&mut self, image: &str) {
+        self.pulling.entry(image.into()).and_modify(|count| *count -= 1);
+        self.pulling.retain(|_, count| *count > 0);
+    }
 }
 
 /// The pull records of the node.
@@ -67,10 +76,13 @@ Records { incomplete: true, ..Records::default() }
             .iter()
             .chain(&image.repo_digests)
             .map(|image| name::repository(image));
-        let is_preloaded = !records.incomplete
-            && !repositories
-                .clone()
-                .any(|name| records.pulling.contains_key(&name));
+        let is_being_pulled = |own: String| {
+            records
+                .pulling
+                .keys()
+                .any(|pulled| name::repository(pulled) == own)
+        };
+        let is_preloaded = !records.incomplete && !repositories.clone().any(is_being_pulled);
         match (&self.policy, records.images.get(&image.id)) {
             (PullVerification::NeverVerify, _) => true,
             (_, Some(known)) => known
@@ -79,31 +91,37 @@ Records { incomplete: true, ..Records::default() }
             (PullVerification::ExemptPreloaded, None) => is_preloaded,
             (PullVerification::ExemptListed(patterns), None) => {
                 is_preloaded
-                    && repositories.any(|name| {
-                        patterns.iter().any(|pattern| {
-                            pattern
-                                .strip_suffix('*')
-                                .map_or(*pattern == name, |prefix| name.starts_with(prefix))
-                        })
-                    })
+                    && repositories.any(|name| patterns.iter().any(|pattern| is_listed(pattern, &name)))
             }
         }
     }
 
+    /// Records the rest of a login's proofs if one is known, so that its Secret keeps access when it is rotated.
+    pub(crate) fn complete(&self, namespace: &str, image_id: &str, proofs: &[String]) -> io::Result<()> {
+        let known = |all: &VecDeque<String>| proofs.iter().filter(|proof| all.contains(proof)).count();
+        let count = self.records.lock().images.get(image_id).map_or(0, known);
+        match (1..proofs.len()).contains(&count) {
+            true => self.record_for(namespace, image_id, proofs),
+            false => Ok(()),
+        }
+    }
+
     /// Must succeed before a pull with a pod's credentials starts.
-    pub fn begin_pull(&self, repository: &str) -> io::Result<()> {
-        self.update(|records| *records.pulling.entry(repository.into()).or_default() += 1)
+    pub fn begin_pull(&self, image: &str) -> io::Result<()> {
+        let written = self.update(|records| *records.pulling.entry(image.into()).or_default() += 1);
+        written.inspect_err(|_| self.records.lock().end_pull(image))
     }
 
     /// Ends what `begin_pull` began, after `record` if the pull succeeded.
-    pub fn end_pull(&self, repository: &str) -> io::Result<()> {
-        self.update(|records| {
-            records
-                .pulling
-                .entry(repository.into())
-                .and_modify(|count| *count -= 1);
-            records.pulling.retain(|_, count| *count > 0);
-        })
+    pub fn end_pull(&self, image: &str) -> io::Result<()> {
+        self.update(|records| records.end_pull(image))
+    }
+
+    /// The image name of each pull that has begun and not ended.
+    pub(super) fn unfinished(&self) -> Vec<String> {
+        let records = self.records.lock();
+        let each = |(image, count): (&String, &u32)| vec![image.clone(); *count as usize];
+        records.pulling.iter().flat_map(each).collect()
     }
 
     /// Records a successful pull.
@@ -145,6 +163,19 @@ Records { incomplete: true, ..Records::default() }
         change(&mut records);
         checkpoint::write(&self.path, &*records)
     }
+}
+
+/// Whether a pattern of the allowlist covers a repository. The pattern may use short names, as pods do.
+fn is_listed(pattern: &str, repository: &str) -> bool {
+    let Some(prefix) = pattern.strip_suffix('*') else {
+        return name::repository(pattern) == repository;
+    };
+    // Only a whole name can be expanded, so a placeholder stands in for the wildcard.
+    let expanded = name::repository(&format!("{prefix}x"));
+    repository.starts_with(prefix)
+        || expanded
+            .strip_suffix('x')
+            .is_some_and(|long| repository.starts_with(long))
 }
 
 /// The position of the oldest proof of the namespace that has the most.
@@ -223,5 +254,53 @@ mod tests {
         };
         let allows = ["old", "shared", "1", "2"].map(|proof| restarted().allows(&image, &[proof.into()]));
         assert_eq!(allows, [true, true, false, true]);
+    }
+
+    fn image(name: &str) -> Image {
+        Image {
+            id: "id".into(),
+            repo_tags: vec![name.into()],
+            ..Image::default()
+        }
+    }
+
+    #[test]
+    fn allowlist_takes_short_names() {
+        for (pattern, name, expected) in [
+            ("redis", "docker.io/library/redis:7", true),
+            ("team/*", "docker.io/team/app:1", true),
+            ("docker.io/*", "docker.io/team/app:1", true),
+            ("redis", "r.example/redis:7", false),
+            ("team/*", "docker.io/teams/app:1", false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let policy = PullVerification::ExemptListed(vec![pattern.into()]);
+            let access = Access::load(dir.path().join("pulls.json"), policy);
+            assert_eq!(access.allows(&image(name), &[]), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn pull_that_could_not_be_recorded_does_not_lock_preloaded_images() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = Access::load(
+            dir.path().join("state/pulls.json"),
+            PullVerification::ExemptPreloaded,
+        );
+        std::fs::write(dir.path().join("state"), "").unwrap();
+        access.begin_pull("r.example/app:2").unwrap_err();
+        assert!(access.allows(&image("r.example/app:1"), &[]));
+    }
+
+    #[test]
+    fn second_secret_with_the_same_login_keeps_access_after_its_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = Access::load(dir.path().join("pulls.json"), PullVerification::ExemptPreloaded);
+        let proofs = |secret: &str, login: &str| [secret.to_owned(), login.to_owned()];
+        access.record_for("a", "id", &proofs("first", "login")).unwrap();
+        access.complete("b", "id", &proofs("second", "login")).unwrap();
+        access.complete("c", "id", &proofs("third", "guess")).unwrap();
+        let allows = |secret| access.allows(&image("r.example/app:1"), &proofs(secret, "rotated"));
+        assert_eq!(["second", "third"].map(allows), [true, false]);
     }
 }

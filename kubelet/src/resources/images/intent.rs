@@ -1,8 +1,9 @@
-//! Ends the record of a pull with a pod's credentials, also if the pull is cancelled.
+//! Ends the record of a pull with a pod's credentials, also if the pull is cancelled or the kubelet restarts.
 //!
 //! While that record exists, no image of the repository counts as preloaded.
 
 use super::access::Access;
+use super::name;
 use crate::resources::cri::Cri;
 use std::io;
 use std::sync::Arc;
@@ -10,6 +11,8 @@ use std::time::Duration;
 
 /// How long the runtime may still store the image of a cancelled pull.
 const SETTLE: Duration = Duration::from_secs(5);
+/// The pause after a failure to end the record.
+const RETRY: Duration = Duration::from_secs(60);
 
 /// A pull in progress.
 pub(crate) struct Intent(Option<Pull>);
@@ -17,52 +20,70 @@ pub(crate) struct Intent(Option<Pull>);
 struct Pull {
     cri: Cri,
     access: Arc<Access>,
-    repository: String,
     image: String,
 }
 
 impl Intent {
-    pub(crate) fn begin(cri: &Cri, access: &Arc<Access>, repository: &str, image: &str) -> io::Result<Self> {
-        access.begin_pull(repository)?;
-        Ok(Self(Some(Pull {
+    pub(crate) fn begin(cri: &Cri, access: &Arc<Access>, image: &str) -> io::Result<Self> {
+        access.begin_pull(image)?;
+        Ok(Self::new(cri, access, image.into()))
+    }
+
+    fn new(cri: &Cri, access: &Arc<Access>, image: String) -> Self {
+        Self(Some(Pull {
             cri: cri.clone(),
             access: access.clone(),
-            repository: repository.into(),
-            image: image.into(),
-        })))
+            image,
+        }))
+    }
+
+    /// Treats the pulls of an earlier process as cancelled. Call this before the first pull.
+    pub(crate) fn cancel_interrupted(cri: &Cri, access: &Arc<Access>) {
+        for image in access.unfinished() {
+            // The record of an earlier release does not say which image of the repository may have arrived.
+            if name::parse(&image).is_ok_and(|parsed| parsed.with_default_tag() == image) {
+                drop(Self::new(cri, access, image));
+            }
+        }
     }
 
     /// Call this once the pull has failed or its image is recorded.
     pub(crate) fn end(mut self) -> io::Result<()> {
         self.0
             .take()
-            .map_or(Ok(()), |pull| pull.access.end_pull(&pull.repository))
+            .map_or(Ok(()), |pull| pull.access.end_pull(&pull.image))
     }
 }
 
 impl Drop for Intent {
     fn drop(&mut self) {
         if let Some((pull, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(async move {
-                tokio::time::sleep(SETTLE).await;
-                if let Err(status) = pull.abandon().await {
-                    tracing::warn!(
-                        image = pull.image,
-                        error = status.message(),
-                        "cannot end the record of a cancelled pull"
-                    );
-                }
-            });
+            runtime.spawn(pull.abandon());
         }
     }
 }
 
 impl Pull {
+    async fn abandon(self) {
+        tokio::time::sleep(SETTLE).await;
+        while let Err(status) = self.record_arrival().await {
+            tracing::warn!(
+                image = self.image,
+                error = status.message(),
+                "cannot check a cancelled pull; retrying"
+            );
+            tokio::time::sleep(RETRY).await;
+        }
+        if let Err(error) = self.access.end_pull(&self.image) {
+            tracing::warn!(image = self.image, %error, "cannot write the end of a cancelled pull");
+        }
+    }
+
     /// An image that has arrived after all gets a record without proofs, so every pod must pull it itself.
-    async fn abandon(&self) -> Result<(), tonic::Status> {
+    async fn record_arrival(&self) -> Result<(), tonic::Status> {
         if let Some(found) = self.cri.image_status(&self.image).await? {
             self.access.record(&found.id, &[])?;
         }
-        Ok(self.access.end_pull(&self.repository)?)
+        Ok(())
     }
 }

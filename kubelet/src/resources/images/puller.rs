@@ -68,15 +68,17 @@ struct Failure {
 
 impl Images {
     pub fn new(config: &Config, cri: Cri, providers: Providers) -> Self {
+        let access = Arc::new(Access::load(
+            config.root_dir.join("image_pulls.json"),
+            config.images.verification.clone(),
+        ));
+        Intent::cancel_interrupted(&cri, &access);
         Images {
             cri,
             providers,
             pulls: Shares::new(Pool::slots("image pulls", config.images.parallel_pulls)),
             root_dir: config.root_dir.clone(),
-            access: Arc::new(Access::load(
-                config.root_dir.join("image_pulls.json"),
-                config.images.verification.clone(),
-            )),
+            access,
             last_used: Arc::default(),
             backoffs: Mutex::default(),
         }
@@ -101,6 +103,11 @@ impl Images {
                 retry_at: None,
             }
         })?;
+        let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
+        if policy == "Always" {
+            // A pull may repair an image that the runtime cannot inspect.
+            return self.pull(pod, &reference, secrets, sandbox, record_event).await;
+        }
         let image = reference.with_default_tag();
         let present = self.cri.image_status(&image).await.map_err(|status| {
             let message = format!("Failed to inspect image \"{image}\": {}", cri::describe(&status));
@@ -111,11 +118,10 @@ impl Images {
                 retry_at: Some(in_seconds(10)),
             }
         })?;
-        let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
         let logins = secret_logins(secrets, reference.repository());
         let proofs: Vec<String> = logins
-            .into_iter()
-            .flat_map(|login| login.proofs)
+            .iter()
+            .flat_map(|login| login.proofs.clone())
             .chain([account_proof(pod)])
             .collect();
         match (policy, present.filter(|image| self.access.allows(image, &proofs))) {
@@ -124,6 +130,12 @@ impl Images {
                     "Container image \"{wanted}\" already present on machine and can be accessed by the pod"
                 );
                 record_event(EventType::Normal, "Pulled", message);
+                for login in logins {
+                    warn_if_unsaved(
+                        self.access
+                            .complete(pod::namespace(pod), &image.id, &login.proofs),
+                    );
+                }
                 self.last_used.lock().insert(image.id.clone(), Instant::now());
                 Ok(ensured(&image))
             }
@@ -170,10 +182,7 @@ impl Images {
                 );
                 return Err(ImageError {
                     reason: "ImagePullBackOff",
-                    message: format!(
-                        "Back-off pulling image \"{wanted}\": ErrImagePull: {}",
-                        failure.last
-                    ),
+                    message: format!("Back-off pulling image \"{wanted}\": {}", failure.last),
                     retry_at: Timestamp::now().checked_add(left).ok(),
                 });
             }
@@ -211,12 +220,13 @@ impl Images {
                 );
                 let now = Timestamp::now();
                 let backoff = backoff::next(failure.as_ref().map(|f| &f.backoff), now, now, DEFAULT_BACKOFF);
-                let last = why.clone();
+                let (reason, message) = classify(wanted, why);
+                let last = format!("{reason}: {message}");
                 self.backoffs.lock().insert(key, Failure { backoff, last });
                 // Tried again soon only to show ImagePullBackOff; the back-off holds the pull itself.
                 Err(ImageError {
-                    reason: "ErrImagePull",
-                    message: why,
+                    reason,
+                    message,
                     retry_at: Some(in_seconds(2)),
                 })
             }
@@ -274,7 +284,7 @@ impl Images {
         let name = image.with_default_tag();
         let mut intent = None;
         if login.proofs != [ANY_POD] {
-            intent = Some(Intent::begin(&self.cri, &self.access, image.repository(), &name)?);
+            intent = Some(Intent::begin(&self.cri, &self.access, &name)?);
         }
         let reference = self
             .cri
@@ -286,15 +296,38 @@ impl Images {
                 let found = found
                     .ok_or_else(|| tonic::Status::not_found("the image was removed right after the pull"))?;
                 let namespace = sandbox.metadata.as_ref().map_or("", |pod| &pod.namespace);
-                self.access.record_for(namespace, &found.id, &login.proofs)?;
+                warn_if_unsaved(self.access.record_for(namespace, &found.id, &login.proofs));
                 self.last_used.lock().insert(found.id.clone(), Instant::now());
                 Ok(found)
             }
             Err(status) => Err(status),
         };
-        intent.map_or(Ok(()), Intent::end)?;
+        warn_if_unsaved(intent.map_or(Ok(()), Intent::end));
         pulled
     }
+}
+
+/// The records in memory stay valid, and the next write saves them. Until then the file shows the pull as unfinished.
+fn warn_if_unsaved(written: std::io::Result<()>) {
+    if let Err(error) = written {
+        tracing::warn!(%error, "cannot write the records of image pulls");
+    }
+}
+
+/// The waiting reason and message for a runtime's error. CRI defines two reasons, with which the error then begins.
+fn classify(image: &str, error: String) -> (&'static str, String) {
+    for (reason, cause) in [
+        ("RegistryUnavailable", "the registry is unavailable"),
+        ("SignatureValidationFailed", "the signature validation failed"),
+    ] {
+        if let Some(details) = error.strip_prefix(reason) {
+            return (
+                reason,
+                format!("image pull failed for {image} because {cause}{details}"),
+            );
+        }
+    }
+    ("ErrImagePull", error)
 }
 
 /// One way to authenticate a pull, and who may reuse the image afterwards.
@@ -366,5 +399,23 @@ mod tests {
             ensured(&image).user.uid
         };
         assert_eq!((uid(""), uid("nobody")), (Some(0), None));
+    }
+
+    #[test]
+    fn reasons_that_the_runtime_names_become_the_waiting_reason() {
+        let (reason, message) = classify("app", "SignatureValidationFailed: no key".into());
+        assert_eq!(reason, "SignatureValidationFailed");
+        assert_eq!(
+            message,
+            "image pull failed for app because the signature validation failed: no key"
+        );
+        assert_eq!(
+            classify("app", "RegistryUnavailable".into()).0,
+            "RegistryUnavailable"
+        );
+        assert_eq!(
+            classify("app", "denied".into()),
+            ("ErrImagePull", "denied".into())
+        );
     }
 }
