@@ -52,12 +52,17 @@ pub struct Resource {
     /// Counts registrations, so that a replaced connection changes nothing.
     generation: u64,
     allocating: Arc<Mutex<()>>,
+    /// Whether containers that hold devices can restart although the plugin has just gone.
+    allows_restarts: bool,
 }
 
 impl Resource {
     /// The devices stay unhealthy until the next plugin has listed them.
     fn disconnect(&mut self) {
-        self.plugin = None;
+        self.allows_restarts = self
+            .plugin
+            .take()
+            .is_some_and(|(_, options)| !options.pre_start_required);
         for device in self.devices.values_mut() {
             device.is_healthy = false;
         }
@@ -230,7 +235,10 @@ impl DevicePlugins {
                 "device plugin disconnected"
             );
             tokio::time::sleep(DEPARTURE_GRACE).await;
-            self.update(&name, generation, |resource| resource.devices.clear());
+            self.update(&name, generation, |resource| {
+                resource.devices.clear();
+                resource.allows_restarts = false;
+            });
         }
     }
 
@@ -316,10 +324,11 @@ impl DevicePlugins {
             let Some(resource) = self.resources.borrow().get(&name).filter(|_| is_wanted).cloned() else {
                 continue;
             };
-            let (client, options) = resource
-                .plugin
-                .clone()
-                .ok_or_else(|| Error::NotRegistered(name.clone()))?;
+            let pre_start = match resource.plugin.clone() {
+                Some((client, options)) => options.pre_start_required.then_some(client),
+                None if resource.allows_restarts => None,
+                None => return Err(Error::NotRegistered(name)),
+            };
             let held = self
                 .assignments(pod)?
                 .into_iter()
@@ -328,7 +337,7 @@ impl DevicePlugins {
                 Some(held) => held,
                 None => self.allocate(pod, container, name, &resource, count).await?,
             };
-            assigned.push((held, options.pre_start_required.then_some(client)));
+            assigned.push((held, pre_start));
         }
         Ok(assigned)
     }
@@ -498,5 +507,38 @@ mod tests {
                 .unwrap();
         }
         assert!(own.join("plugin.sock").exists());
+    }
+
+    #[tokio::test]
+    async fn container_restarts_with_its_devices_while_a_plugin_that_needs_no_call_is_away() {
+        let root = tempfile::tempdir().unwrap();
+        let (plugins, pod) = (DevicePlugins::load(root.path().into()), Pod::default());
+        let held = Assignment {
+            container: "old".into(),
+            resource: "example.com/gpu".into(),
+            ..Assignment::default()
+        };
+        fs::create_dir_all(pod_dir(root.path(), "")).unwrap();
+        checkpoint::write(&plugins.path(&pod), &[&held]).unwrap();
+        for (name, pre_start_required, starts) in
+            [("old", false, true), ("old", true, false), ("new", false, false)]
+        {
+            let client = DevicePluginClient::new(socket::channel(root.path().join("gone.sock")));
+            let options = pb::DevicePluginOptions {
+                pre_start_required,
+                ..Default::default()
+            };
+            plugins.resources.send_modify(|all| {
+                let resource = all.entry(held.resource.clone()).or_default();
+                resource.plugin = Some((client, options));
+                resource.disconnect();
+            });
+            let container =
+                serde_json::json!({"name": name, "resources": {"limits": {"example.com/gpu": "1"}}});
+            let prepared = plugins
+                .prepare(&pod, &serde_json::from_value(container).unwrap())
+                .await;
+            assert_eq!(prepared.is_ok(), starts, "{name} {pre_start_required}");
+        }
     }
 }
