@@ -110,27 +110,30 @@ pub fn apply(response: ContainerAllocateResponse, config: &mut ContainerConfig) 
     for (key, value) in response.annotations {
         config.annotations.entry(key).or_insert(value);
     }
-    config
-        .mounts
-        .extend(response.mounts.into_iter().map(|mount| Mount {
-            container_path: mount.container_path,
-            host_path: mount.host_path,
-            readonly: mount.read_only,
-            ..Mount::default()
-        }));
-    config
-        .devices
-        .extend(response.devices.into_iter().map(|device| Device {
-            container_path: device.container_path,
-            host_path: device.host_path,
-            permissions: device.permissions,
-        }));
-    config.cdi_devices.extend(
-        response
-            .cdi_devices
-            .into_iter()
-            .map(|device| CdiDevice { name: device.name }),
-    );
+    // The plugins of several resources often ask for the same libraries and control devices.
+    let mounts = response.mounts.into_iter().map(|mount| Mount {
+        container_path: mount.container_path,
+        host_path: mount.host_path,
+        readonly: mount.read_only,
+        ..Mount::default()
+    });
+    add_new(&mut config.mounts, mounts);
+    let devices = response.devices.into_iter().map(|device| Device {
+        container_path: device.container_path,
+        host_path: device.host_path,
+        permissions: device.permissions,
+    });
+    add_new(&mut config.devices, devices);
+    let names = response.cdi_devices.into_iter().map(|device| device.name);
+    add_new(&mut config.cdi_devices, names.map(|name| CdiDevice { name }));
+}
+
+fn add_new<T: PartialEq>(list: &mut Vec<T>, items: impl Iterator<Item = T>) {
+    for item in items {
+        if !list.contains(&item) {
+            list.push(item);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -190,5 +193,26 @@ mod tests {
             let (required, choice) = candidates.narrow(count);
             assert_eq!([required.concat(), choice.concat()], expected);
         }
+    }
+
+    #[test]
+    fn what_two_plugins_ask_for_is_added_once() {
+        let response = ContainerAllocateResponse {
+            mounts: vec![Default::default()],
+            devices: vec![Default::default()],
+            cdi_devices: vec![Default::default()],
+            ..Default::default()
+        };
+        let mut config = ContainerConfig::default();
+        apply(response.clone(), &mut config);
+        apply(response, &mut config);
+        assert_eq!(
+            [
+                config.mounts.len(),
+                config.devices.len(),
+                config.cdi_devices.len()
+            ],
+            [1; 3]
+        );
     }
 }
