@@ -35,7 +35,7 @@ fn choose(configured: Option<&str>, read: impl Fn(&str) -> io::Result<String>) -
     }
 }
 
-/// Reads a resolv.conf: nameservers, the last `search` line, options.
+/// Reads a resolv.conf: nameservers, the last `search` line, and the last value of each option.
 pub fn parse_resolv_conf(text: &str) -> DnsConfig {
     let mut dns = DnsConfig::default();
     for line in text.lines() {
@@ -48,7 +48,13 @@ pub fn parse_resolv_conf(text: &str) -> DnsConfig {
                     .map(|w| w.trim_end_matches('.').to_owned())
                     .collect()
             }
-            Some("options") => dns.options = words.map(str::to_owned).collect(),
+            Some("options") => {
+                for option in words {
+                    dns.options
+                        .retain(|earlier| earlier.split(':').next() != option.split(':').next());
+                    dns.options.push(option.to_owned());
+                }
+            }
             _ => {}
         }
     }
@@ -74,5 +80,11 @@ mod tests {
             };
             assert_eq!(choose(configured, read).unwrap().servers, [expected]);
         }
+    }
+
+    #[test]
+    fn options_of_all_lines_count() {
+        let text = "options timeout:1 rotate\noptions edns0 timeout:2\n";
+        assert_eq!(parse_resolv_conf(text).options, ["rotate", "edns0", "timeout:2"]);
     }
 }
