@@ -9,6 +9,8 @@ use std::collections::HashMap;
 /// Most search domains and their total length that the kernel's resolvers take.
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARS: usize = 2048;
+/// Some versions of glibc abort on a longer search domain.
+const MAX_DOMAIN_CHARS: usize = 253;
 const MAX_NAMESERVERS: usize = 3;
 
 /// The resolver configuration of the pod, and a warning when limits cut it.
@@ -88,7 +90,8 @@ fn limit(dns: &mut DnsConfig) -> Option<String> {
     }
     let before = dns.searches.len();
     dns.searches.truncate(MAX_SEARCHES);
-    while dns.searches.iter().map(|s| s.len() + 1).sum::<usize>() > MAX_SEARCH_CHARS {
+    dns.searches.retain(|domain| domain.len() <= MAX_DOMAIN_CHARS);
+    while dns.searches.join(" ").len() > MAX_SEARCH_CHARS {
         dns.searches.pop();
     }
     if dns.searches.len() < before {
@@ -167,5 +170,19 @@ mod tests {
         merge_options(&mut options, &own);
         assert_eq!(options[..2], ["rotate", "o0:1000"]);
         assert_eq!(options[1000..], ["o999:1999", "ndots:2", "a:b:3"]);
+    }
+
+    #[test]
+    fn search_list_may_fill_its_limit_but_has_no_overlong_domain() {
+        let kept = |lengths: &[usize]| {
+            let mut dns = DnsConfig {
+                searches: lengths.iter().map(|length| "a".repeat(*length)).collect(),
+                ..DnsConfig::default()
+            };
+            (limit(&mut dns).is_some(), dns.searches.len())
+        };
+        assert_eq!(kept(&[&[253; 8][..], &[16]].concat()), (false, 9));
+        assert_eq!(kept(&[&[253; 8][..], &[17]].concat()), (true, 8));
+        assert_eq!(kept(&[254, 3]), (true, 1));
     }
 }
