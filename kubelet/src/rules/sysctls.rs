@@ -2,6 +2,7 @@
 
 use crate::rules::pod;
 use crate::settings::unsafe_sysctls::namespace;
+pub use crate::settings::unsafe_sysctls::normalized;
 use k8s_openapi::api::core::v1::Pod;
 
 /// Upstream's list; Pod Security's baseline allows the same.
@@ -28,7 +29,8 @@ pub fn forbidden(pod: &Pod, unsafe_patterns: &[String]) -> Option<String> {
     let asked = spec.security_context.as_ref()?.sysctls.as_ref()?;
     asked.iter().find_map(|sysctl| {
         let name = normalized(&sysctl.name);
-        let allowed = SAFE.contains(&name.as_str()) || unsafe_patterns.iter().any(|p| matches(p, &name));
+        let allowed =
+            SAFE.contains(&name.as_str()) || unsafe_patterns.iter().any(|p| matches(&normalized(p), &name));
         match namespace(&name) {
             Some(space) if allowed => {
                 let shared = if space == "IPC" {
@@ -49,22 +51,6 @@ fn matches(pattern: &str, name: &str) -> bool {
         Some(beginning) => name.starts_with(beginning),
         None => pattern == name,
     }
-}
-
-/// Names may be written with slashes; then a dot belongs to a part (`net/ipv4/conf/eth0.1/forwarding`).
-pub fn normalized(name: &str) -> String {
-    if name
-        .find(['.', '/'])
-        .is_some_and(|at| name[at..].starts_with('/'))
-    {
-        let swap = |c| match c {
-            '/' => '.',
-            '.' => '/',
-            other => other,
-        };
-        return name.chars().map(swap).collect();
-    }
-    name.to_owned()
 }
 
 #[cfg(test)]
@@ -110,5 +96,11 @@ mod tests {
             assert_eq!(refused(name, host_network, patterns), Some(expected));
         }
         assert!(check_patterns(&["net.*".into()]).is_ok() && check_patterns(&["vm.*".into()]).is_err());
+    }
+
+    #[test]
+    fn patterns_may_be_written_with_slashes() {
+        assert!(check_patterns(&["net/core/*".into()]).is_ok());
+        assert_eq!(refused("net.core.somaxconn", false, &["net/core/*"]), None);
     }
 }

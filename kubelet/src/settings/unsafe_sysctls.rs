@@ -13,7 +13,7 @@ const NAMESPACED: [(&str, &str); 5] = [
 
 /// Checks the configuration's patterns: names, or beginnings that end in `*`.
 pub fn check_patterns(patterns: &[String]) -> Result<(), Error> {
-    let wrong = |pattern: &&String| namespace(pattern).is_none();
+    let wrong = |pattern: &&String| namespace(&normalized(pattern)).is_none();
     match patterns.iter().find(wrong) {
         None => Ok(()),
         Some(pattern) => Err(invalid(
@@ -31,4 +31,20 @@ pub(crate) fn namespace(name: &str) -> Option<&'static str> {
         .iter()
         .find(|(beginning, _)| name.starts_with(beginning));
     found.map(|(_, space)| *space)
+}
+
+/// Names may be written with slashes; then a dot belongs to a part (`net/ipv4/conf/eth0.1/forwarding`).
+pub fn normalized(name: &str) -> String {
+    if name
+        .find(['.', '/'])
+        .is_some_and(|at| name[at..].starts_with('/'))
+    {
+        let swap = |c| match c {
+            '/' => '.',
+            '.' => '/',
+            other => other,
+        };
+        return name.chars().map(swap).collect();
+    }
+    name.to_owned()
 }
