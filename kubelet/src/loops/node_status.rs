@@ -98,7 +98,7 @@ async fn try_register(api: &Api<Node>, facts: &object::Facts) -> kube::Result<()
         }
         Err(error) => return Err(error),
     };
-    let labels = json!({"metadata": {"labels": node.metadata.labels, "annotations": facts.annotations}});
+    let labels = object::registration_patch(facts);
     match with_deadline(api.patch(&facts.name, &PatchParams::default(), &Patch::Strategic(labels))).await {
         Ok(_) => tracing::info!(node = %facts.name, "node is already registered"),
         // A refused label must not stop the heartbeats of a node that runs pods.

@@ -257,6 +257,9 @@ fn has_external_cloud(flags: &Flags) -> bool {
     flags.cloud_provider.as_deref() == Some("external")
 }
 
+/// The annotation that passes `--node-ip` to a cloud controller manager.
+pub(crate) const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
+
 fn annotations(flags: &Flags) -> BTreeMap<String, String> {
     let mut out = BTreeMap::from([(
         "volumes.kubernetes.io/controller-managed-attach-detach".into(),
@@ -265,7 +268,7 @@ fn annotations(flags: &Flags) -> BTreeMap<String, String> {
     if has_external_cloud(flags)
         && let Some(ips) = given(&flags.node_ip).filter(|ips| ips != "::" && ips != "0.0.0.0")
     {
-        out.insert("alpha.kubernetes.io/provided-node-ip".into(), ips);
+        out.insert(PROVIDED_NODE_IP.into(), ips);
     }
     out
 }

@@ -3,6 +3,7 @@
 use super::conditions::{self, Health};
 use crate::rules::runtime::features::Features;
 use crate::rules::runtime::resources::{self, PodLimits};
+use crate::settings::PROVIDED_NODE_IP;
 use crate::settings::thresholds::Thresholds;
 use crate::system::machine::{FsFigures, Machine};
 use jiff::Timestamp;
@@ -101,6 +102,14 @@ pub fn initial(facts: &Facts) -> Node {
         }),
         status: None,
     }
+}
+
+/// The patch for a Node that exists already.
+pub(crate) fn registration_patch(facts: &Facts) -> serde_json::Value {
+    let mut annotations = serde_json::json!(facts.annotations);
+    // A cloud controller manager sets no addresses while this names one that the machine no longer has.
+    annotations[PROVIDED_NODE_IP] = serde_json::json!(facts.annotations.get(PROVIDED_NODE_IP));
+    serde_json::json!({"metadata": {"labels": default_labels(facts), "annotations": annotations}})
 }
 
 pub fn capacity(facts: &Facts) -> BTreeMap<String, Quantity> {
@@ -355,5 +364,16 @@ mod tests {
             ..Facts::default()
         });
         assert_eq!([&found["hugepages-2Mi"].0, &found["memory"].0], ["6Mi", "2048Ki"]);
+    }
+
+    #[test]
+    fn registration_removes_the_address_of_an_earlier_node_ip_flag() {
+        let mut facts = Facts::default();
+        let patched = |facts: &Facts| registration_patch(facts)["metadata"]["annotations"].clone();
+        assert_eq!(patched(&facts), serde_json::json!({PROVIDED_NODE_IP: null}));
+        facts
+            .annotations
+            .insert(PROVIDED_NODE_IP.into(), "192.0.2.1".into());
+        assert_eq!(patched(&facts)[PROVIDED_NODE_IP], "192.0.2.1");
     }
 }
