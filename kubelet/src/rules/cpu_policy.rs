@@ -255,7 +255,7 @@ pub(crate) mod tests {
 
     #[test]
     fn options_take_effect_or_are_refused() {
-        let strict = policy(json!({"full-pcpus-only": "true", "strict-cpu-reservation": "true"})).unwrap();
+        let strict = policy(json!({"full-pcpus-only": "true", "strict-cpu-reservation": "1"})).unwrap();
         assert_eq!(
             strict.admit(&guaranteed("u", "3")).unwrap_err().reason,
             "SMTAlignmentError"

@@ -1,6 +1,7 @@
 //! Validates the settings of the static CPU policy.
 
 use crate::settings::file::{Error, KubeletConfiguration, invalid};
+use crate::settings::numa::parse_option;
 use crate::system::numa::Layout;
 use crate::system::topology::{self, CpuSet};
 
@@ -44,10 +45,7 @@ impl Policy {
         };
         for (name, value) in &file.cpu_manager_policy_options {
             let refuse = |reason| invalid(format!("cpuManagerPolicyOptions: {name}"), reason);
-            let enabled = value
-                .to_lowercase()
-                .parse()
-                .map_err(|_| refuse("must be true or false"))?;
+            let enabled = parse_option(value).ok_or_else(|| refuse("must be true or false"))?;
             match name.as_str() {
                 "full-pcpus-only" => policy.whole_cores_only = enabled,
                 "strict-cpu-reservation" => policy.strict_reservation = enabled,

@@ -103,12 +103,8 @@ impl Numa {
             let refuse = |reason| invalid(format!("topologyManagerPolicyOptions: {name}"), reason);
             match name.as_str() {
                 "prefer-closest-numa-nodes" => {
-                    // Go's spellings of a boolean.
-                    self.prefers_closest = match value.to_lowercase().as_str() {
-                        "true" | "t" | "1" => true,
-                        "false" | "f" | "0" => false,
-                        _ => return Err(refuse("must be true or false")),
-                    };
+                    self.prefers_closest =
+                        parse_option(value).ok_or_else(|| refuse("must be true or false"))?;
                 }
                 "max-allowable-numa-nodes" => {
                     let count = value.parse().ok().filter(|count| *count >= ALLOWED_NODES);
@@ -145,6 +141,15 @@ impl Numa {
             .into_iter()
             .filter(|(_, is_set)| *is_set)
             .map(|(name, _)| name)
+    }
+}
+
+/// A boolean option of a policy, in any of Go's spellings.
+pub(super) fn parse_option(value: &str) -> Option<bool> {
+    match value.to_lowercase().as_str() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
     }
 }
 
