@@ -56,14 +56,14 @@ fn assignment(text: &str) -> Option<(&str, &str, &str)> {
     let (name, after) = text
         .split_once('=')
         .filter(|(name, _)| !name.contains(char::is_whitespace))?;
-    let (value, after) = match after.strip_prefix('\'') {
-        Some(quoted) => quoted.split_once('\'')?,
-        None => {
-            let (line, after) = split_line(after);
-            (line.trim(), after)
-        }
+    let Some(quoted) = after.strip_prefix('\'') else {
+        let (line, after) = split_line(after);
+        return Some((name, line.trim(), after));
     };
-    Some((name, value, after))
+    let (value, after) = quoted.split_once('\'')?;
+    // Anything but a comment would belong to the value, as in `'it'\''s'`.
+    let (rest, after) = split_line(after);
+    matches!(rest.trim_start().chars().next(), None | Some('#')).then_some((name, value, after))
 }
 
 fn split_line(text: &str) -> (&str, &str) {
@@ -81,5 +81,11 @@ mod tests {
         assert_eq!(values, [Some("one\nB=inside"), Some("two"), Some(""), None]);
         assert_eq!(lookup("A=1\nB='open", "B"), Err(SyntaxError(2)));
         assert_eq!(lookup("words\nB=1", "B"), Err(SyntaxError(1)));
+    }
+
+    #[test]
+    fn value_with_an_inner_quote_is_refused_rather_than_cut() {
+        assert_eq!(lookup(r"A='it'\''s'", "A"), Err(SyntaxError(1)));
+        assert_eq!(lookup("A='open\nB='b'", "A"), Err(SyntaxError(1)));
     }
 }
