@@ -21,6 +21,9 @@ use crate::limits::{WATCH_EVENT_BYTES_MAX, WATCH_TIMEOUT_DEFAULT_S, WATCH_TIMEOU
 /// The annotation of the bookmark that ends a streamed list.
 const END_OF_LIST: &str = "k8s.io/initial-events-end";
 const GONE: u16 = 410;
+/// After this many errors at one version, the watch is given up for a new list. The server may be unable to send the
+/// next event, for example because it cannot convert an object that has since been deleted.
+const ERRORS_MAX: u8 = 3;
 
 type Body = Pin<Box<dyn AsyncBufRead + Send>>;
 /// The outcome of one step. `None` is progress that the user does not see.
@@ -57,6 +60,8 @@ pub(super) struct Reflector {
     source: Source,
     config: Config,
     state: State,
+    /// The errors that the server has answered since the last list or event.
+    errors: u8,
 }
 
 impl Reflector {
@@ -66,6 +71,7 @@ impl Reflector {
             source,
             config,
             state,
+            errors: 0,
         }
     }
 
@@ -89,6 +95,7 @@ impl Reflector {
     async fn step(&mut self) -> Step {
         match std::mem::take(&mut self.state) {
             State::Unlisted => {
+                self.errors = 0;
                 self.state = match self.config.initial_list_strategy {
                     InitialListStrategy::ListWatch => State::Page(Default::default(), AfterPage::List(None)),
                     InitialListStrategy::StreamingList => State::Watching(self.connect(None).await?, None),
@@ -117,6 +124,9 @@ impl Reflector {
                 Err(Error::WatchStartFailed(kube::Error::Api(status))) if status.code == GONE => {
                     Err(Error::WatchError(status))
                 }
+                Err(Error::WatchStartFailed(kube::Error::Api(status))) if self.gives_up_after(&status) => {
+                    Err(Error::WatchStartFailed(kube::Error::Api(status)))
+                }
                 Err(error) => {
                     self.state = State::Disconnected(version);
                     Err(error)
@@ -124,6 +134,12 @@ impl Reflector {
             },
             State::Watching(body, version) => self.read(body, version).await,
         }
+    }
+
+    /// Counts an error, unless a list would meet it too: an invalid token, or a server that is busy or down.
+    fn gives_up_after(&mut self, status: &Status) -> bool {
+        self.errors += u8::from(!matches!(status.code, 401 | 429 | 502 | 503));
+        self.errors >= ERRORS_MAX
     }
 
     async fn list(&mut self, continue_token: Option<String>) -> Result<State, Error> {
@@ -186,7 +202,11 @@ impl Reflector {
                     .map_err(|error| Error::WatchFailed(kube::Error::ReadEvents(error)));
             }
         };
-        let step = match wire::line(&text, self.source.decode) {
+        let line = wire::line(&text, self.source.decode);
+        if matches!(line, Ok(Line::Applied(_) | Line::Deleted(_) | Line::Bookmark(_))) {
+            self.errors = 0;
+        }
+        let step = match line {
             Ok(Line::Applied(object)) if version.is_none() => Ok(Some(Event::InitApply(object))),
             Ok(Line::Applied(object)) => {
                 version = Some(version_of(&*object)?);
@@ -207,7 +227,9 @@ impl Reflector {
                 Ok(before.is_none().then_some(Event::InitDone))
             }
             Ok(Line::Bookmark(_)) => Ok(None),
-            Ok(Line::Error(status)) if status.code == GONE => return Err(Error::WatchError(status)),
+            Ok(Line::Error(status)) if status.code == GONE || self.gives_up_after(&status) => {
+                return Err(Error::WatchError(status));
+            }
             Ok(Line::Error(status)) => Err(Error::WatchError(status)),
             // An empty line, or the last one of a connection that was cut.
             Err(_) if text.trim_ascii().is_empty() || !text.ends_with('\n') => Ok(None),

@@ -206,6 +206,22 @@ async fn lists_again_when_a_watch_request_is_gone() {
 }
 
 #[tokio::test]
+async fn lists_again_when_watches_keep_failing_at_one_version() {
+    let lists = async |watches: &[Answer]| {
+        let seen = ours(&[&[list(&[], "5", "")], watches].concat(), Config::default()).await;
+        seen.iter().filter(|line| *line == "Init").count()
+    };
+    let failing = (200, event("ERROR", &status(500)), End::Close);
+    let progress = (200, event("BOOKMARK", &object("", "6")), End::Close);
+    assert_eq!(lists(&vec![failing.clone(); 3]).await, 2);
+    assert_eq!(lists(&vec![refusal(403); 3]).await, 2);
+    assert_eq!(lists(&vec![refusal(429); 5]).await, 1);
+    assert_eq!(lists(&vec![refusal(503); 5]).await, 1);
+    let interrupted = [failing.clone(), failing.clone(), progress, failing];
+    assert_eq!(lists(&interrupted).await, 1);
+}
+
+#[tokio::test]
 async fn follows_the_versions_of_one_object() {
     let changes = event("ADDED", &object("a", "6")) + &event("DELETED", &object("a", "7"));
     let expiry = (200, event("ERROR", &status(410)), End::Close);
