@@ -127,7 +127,7 @@ async fn orphaning_waits_for_a_resource_that_cannot_be_listed() {
     let mut is_broken = true;
     let api = Mock::new(&objects, &[], move |request| {
         is_broken &= request.body["reason"] != "OrphaningDelayed";
-        (is_broken && request.line == "GET /apis/example.com/v1/widgets").then(|| failure(500))
+        (is_broken && request.line.ends_with("/widgets")).then(|| failure(500))
     });
     let mut api = api.running(garbage_collector::start);
     let first = api.until(|request| !request.line.starts_with("GET")).await;
@@ -136,6 +136,30 @@ async fn orphaning_waits_for_a_resource_that_cannot_be_listed() {
         .until(|request| request.line == format!("PATCH {MAPS}/owner"))
         .await;
     assert!(count(&seen, "PATCH /apis/example.com/v1/namespaces/n/widgets/a") > 0);
+}
+
+/// One widget that cannot be converted fails the list of all, but not the lists of other namespaces.
+#[tokio::test]
+async fn orphaning_needs_only_a_list_of_the_owners_namespace() {
+    let (owner, other) = (terminating(map("owner"), &["orphan"]), map("other"));
+    let widgets = [
+        controlled_by(widget("a"), &owner),
+        controlled_by(widget("b"), &other),
+    ];
+    let api = Mock::new(&[&widgets[..], &[owner, other]].concat(), &[], |request| {
+        (request.line == "GET /apis/example.com/v1/widgets").then(|| failure(500))
+    });
+    let mut api = api.running(garbage_collector::start);
+    let seen = api
+        .until(|request| request.line == format!("PATCH {MAPS}/owner"))
+        .await;
+    let patches = |name| {
+        count(
+            &seen,
+            &format!("PATCH /apis/example.com/v1/namespaces/n/widgets/{name}"),
+        )
+    };
+    assert_eq!((patches("a"), patches("b")), (1, 0));
 }
 
 /// An aggregated server can add a resource without a change of its APIService.

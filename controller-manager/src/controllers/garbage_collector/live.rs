@@ -1,14 +1,21 @@
 //! Reads an object's metadata live, and makes the writes that rest on that reading.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use http::Method;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::graph::Place;
 use crate::requests;
+
+/// Upstream's API server answers a list with a limit even while its cache of the resource cannot start.
+const PAGE_SIZE: usize = 500;
+/// Bounds how long a resource whose webhook hangs occupies a worker.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An object's metadata from a live read.
 #[derive(Debug, Default, Deserialize)]
@@ -20,6 +27,7 @@ struct Live {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct LiveMeta {
+    pub name: String,
     pub uid: String,
     resource_version: String,
     pub deletion_timestamp: Option<String>,
@@ -55,6 +63,30 @@ impl LiveOwner {
 pub(super) async fn get(client: &Client, path: &str) -> kube::Result<LiveMeta> {
     let live: Live = requests::get(client, path, requests::METADATA).await?;
     Ok(live.metadata)
+}
+
+#[derive(Deserialize)]
+struct Page {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Option<Vec<Live>>,
+}
+
+/// The objects of a collection that name `owner`; `None` if it cannot be listed.
+pub(super) async fn dependents(client: &Client, collection: &str, owner: &str) -> Option<Vec<LiveMeta>> {
+    let (mut found, mut token) = (Vec::new(), String::new());
+    loop {
+        let path = format!("{collection}?limit={PAGE_SIZE}&continue={token}");
+        let request = requests::get(client, &path, requests::METADATA_LIST);
+        let page: Page = tokio::time::timeout(PAGE_TIMEOUT, request).await.ok()?.ok()?;
+        let objects = page.items.into_iter().flatten().map(|object| object.metadata);
+        found.extend(objects.filter(|object| object.owner_references.iter().any(|one| one.uid == owner)));
+        token =
+            form_urlencoded::byte_serialize(page.metadata.continue_.unwrap_or_default().as_bytes()).collect();
+        if token.is_empty() {
+            return Some(found);
+        }
+    }
 }
 
 impl LiveMeta {

@@ -345,7 +345,13 @@ impl Collector {
         }
         // A dependent that is listed after its owner has gone would be deleted.
         let may_depend = |resource: &&Arc<Resource>| resource.namespaced || node.place.namespace.is_empty();
-        if let Some(resource) = listing.iter().find(may_depend) {
+        for resource in listing.iter().filter(may_depend) {
+            if self
+                .release_unlisted(resource, &node.place.namespace, uid)
+                .await?
+            {
+                continue;
+            }
             let error = format!(
                 "waiting for a list of {} in {}, which may have dependents to orphan",
                 resource.plural,
@@ -368,6 +374,30 @@ impl Collector {
             live.drop_finalizer(&self.client, &path, ORPHAN).await?;
         }
         Ok(None)
+    }
+
+    /// Orphans the dependents of a resource that the graph lacks. Returns false if it cannot find them.
+    ///
+    /// An unreadable object fails the list of all namespaces, but an owner's dependents are only in its own.
+    async fn release_unlisted(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        owner: &Uid,
+    ) -> Result<bool, WorkError> {
+        if namespace.is_empty() {
+            return Ok(false);
+        }
+        let collection = resource.path(Some(namespace));
+        let Some(dependents) = live::dependents(&self.client, &collection, owner).await else {
+            return Ok(false);
+        };
+        let (owners, mut outcome) = ([owner.to_string()], Ok(()));
+        for dependent in dependents {
+            let path = format!("{collection}/{}", path_segment(&dependent.name));
+            outcome = outcome.and(dependent.remove_owners(&self.client, &path, &owners).await);
+        }
+        Ok(outcome.map(|()| true)?)
     }
 
     async fn release(&self, dependent: &Uid, owner: &Uid) -> Result<(), WorkError> {
