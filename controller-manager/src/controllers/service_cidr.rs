@@ -55,11 +55,16 @@ fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPA
         networks(range),
         staying.flat_map(|other| networks(other)).collect(),
     );
-    let covers = |networks: &[IpNet], ip: IpAddr| networks.iter().any(|network| network.contains(&ip));
+    let covers = |networks: &[IpNet], ip: IpAddr| networks.iter().any(|network| is_allocatable(network, ip));
     let mut ips = addresses
         .iter()
         .filter_map(|address| address.metadata.name.as_ref()?.parse().ok());
     ips.any(|ip| covers(&own, ip) && !covers(&staying, ip))
+}
+
+/// API servers give a Service neither the first address of a range nor its IPv4 broadcast address.
+fn is_allocatable(network: &IpNet, ip: IpAddr) -> bool {
+    network.contains(&ip) && ip != network.network() && (ip.is_ipv6() || ip != network.broadcast())
 }
 
 /// For a range that is live, or deleted but still needed.
@@ -118,5 +123,22 @@ mod tests {
         assert!(!is_needed(&range, &wider, &addresses));
         let status = &plan_staying(&range, at(60)).actions[0].body["status"];
         assert_eq!(status["conditions"][0]["reason"], "Terminating");
+    }
+
+    #[test]
+    fn first_and_broadcast_addresses_are_not_covered() {
+        let range = |cidr: &str| Arc::new(object(json!({"spec": {"cidrs": [cidr]}})));
+        for (deleted, staying, address, expected) in [
+            ("10.1.0.0/16", "10.1.4.0/24", "10.1.4.0", true),
+            ("10.1.0.0/16", "10.1.4.0/24", "10.1.4.255", true),
+            ("10.1.0.0/16", "10.1.4.0/24", "10.1.4.254", false),
+            ("10.1.0.0/16", "10.2.0.0/24", "10.1.0.0", false),
+            ("fd00::/108", "fd00::100/120", "fd00::100", true),
+            ("fd00::/108", "fd00::100/120", "fd00::1ff", false),
+        ] {
+            let addresses = [Arc::new(object(json!({"metadata": {"name": address}})))];
+            let is_held = is_needed(&range(deleted), &[range(staying)], &addresses);
+            assert_eq!(is_held, expected, "{address}");
+        }
     }
 }
