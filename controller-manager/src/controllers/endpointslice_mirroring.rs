@@ -12,10 +12,11 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Ser
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Failure, Now, Plan, Planner, Queue};
+use keelson_controller::{Failure, Note, Now, Plan, Planner, Queue};
+use keelson_machinery::names::parse_ip_sloppy;
 
 use crate::context::Context;
-use crate::controllers::endpointslice::writes::Changes;
+use crate::controllers::endpointslice::writes::{Changes, is_usable};
 use crate::controllers::endpointslice::{self, MANAGED_BY, SERVICE_NAME};
 use crate::limits::MIRRORED_ADDRESSES_MAX;
 use crate::{owner, triggers};
@@ -105,7 +106,10 @@ fn reconcile(endpoints: Option<&Endpoints>, existing: Vec<Arc<EndpointSlice>>) -
         }
     }
     let metadata = endpoints.map(slice_metadata).unwrap_or_default();
-    for mut wanted in endpoints.map(slices_of).unwrap_or_default() {
+    // The garbage collector may be orphaning the slices of deleted Endpoints.
+    let adopts = endpoints.is_some_and(|endpoints| endpoints.metadata.deletion_timestamp.is_none());
+    let (slices, skipped) = endpoints.map(slices_of).unwrap_or_default();
+    for mut wanted in slices {
         let addresses = wanted.endpoints.take().unwrap_or_default();
         let Some(slice) = stored.remove(&family_and_ports(&wanted)) else {
             changes.create(addresses, || EndpointSlice {
@@ -114,7 +118,9 @@ fn reconcile(endpoints: Option<&Endpoints>, existing: Vec<Arc<EndpointSlice>>) -
             });
             continue;
         };
-        let same = slice.endpoints.as_ref() == Some(&addresses)
+        let needs_owner = adopts && !endpoints.is_some_and(|owner| is_usable(&slice, &owner.metadata));
+        let same = !needs_owner
+            && slice.endpoints.as_ref() == Some(&addresses)
             && slice.metadata.labels == metadata.labels
             && slice.metadata.annotations == metadata.annotations;
         if !same {
@@ -122,13 +128,34 @@ fn reconcile(endpoints: Option<&Endpoints>, existing: Vec<Arc<EndpointSlice>>) -
                 let mut updated = EndpointSlice::clone(&slice);
                 updated.metadata.labels.clone_from(&metadata.labels);
                 updated.metadata.annotations.clone_from(&metadata.annotations);
+                if needs_owner {
+                    updated
+                        .metadata
+                        .owner_references
+                        .clone_from(&metadata.owner_references);
+                }
                 updated
             });
         }
         changes.kept.push(slice);
     }
     changes.obsolete.extend(stored.into_values());
-    changes.into_plans(endpoints.map(|endpoints| &endpoints.metadata))
+    let mut plans = changes.into_plans(endpoints.map(|endpoints| &endpoints.metadata));
+    plans.extend(
+        endpoints
+            .filter(|_| skipped > 0)
+            .map(|endpoints| report_skipped(endpoints, skipped)),
+    );
+    plans
+}
+
+fn report_skipped(endpoints: &Endpoints, skipped: usize) -> Plan {
+    let message = format!(
+        "{skipped} addresses are not mirrored, because the limit for a port is {MIRRORED_ADDRESSES_MAX}"
+    );
+    let mut plan = Plan::nothing();
+    plan.note(Note::warning(endpoints, "TooManyAddressesToMirror", message));
+    plan
 }
 
 /// An empty list of ports is stored as null.
@@ -137,15 +164,14 @@ fn family_and_ports(slice: &EndpointSlice) -> (String, Vec<PortKey>) {
     (slice.address_type.clone(), ports.collect())
 }
 
-/// The wanted slices without their metadata, which is the same in all of them.
-fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
-    let mut slices = Vec::new();
+/// The wanted slices without their metadata, which is the same in all of them, and the number of addresses left out.
+fn slices_of(endpoints: &Endpoints) -> (Vec<EndpointSlice>, usize) {
+    let (mut slices, mut skipped) = (Vec::new(), 0);
     for (ports, subsets) in split_shared_ports(by_ports(endpoints)) {
         let mut families: Vec<EndpointSlice> = Vec::new();
-        for (ip, address, ready) in distinct_addresses(&subsets)
-            .into_iter()
-            .take(MIRRORED_ADDRESSES_MAX)
-        {
+        let addresses = distinct_addresses(&subsets);
+        skipped += addresses.len().saturating_sub(MIRRORED_ADDRESSES_MAX);
+        for (ip, address, ready) in addresses.into_iter().take(MIRRORED_ADDRESSES_MAX) {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
             let known = families.iter().position(|slice| slice.address_type == family);
             let at = known.unwrap_or_else(|| {
@@ -157,11 +183,11 @@ fn slices_of(endpoints: &Endpoints) -> Vec<EndpointSlice> {
                 families.len() - 1
             });
             let list = families[at].endpoints.get_or_insert_default();
-            list.push(endpoint(address, ready));
+            list.push(endpoint(ip, address, ready));
         }
         slices.extend(families);
     }
-    merge_ports(slices)
+    (merge_ports(slices), skipped)
 }
 
 /// Groups the subsets that have the same ports, in any order. No group is empty.
@@ -248,7 +274,7 @@ fn distinct_addresses<'a>(subsets: &[&'a EndpointSubset]) -> Vec<(IpAddr, &'a En
                     .target_ref
                     .as_ref()
                     .and_then(|target| target.uid.as_deref());
-                if let Ok(ip) = address.ip.parse::<IpAddr>()
+                if let Some(ip) = parse_ip_sloppy(&address.ip).map(|ip| ip.to_canonical())
                     && seen.insert((ip, target))
                 {
                     distinct.push((ip, address, ready));
@@ -297,9 +323,9 @@ fn ports_of(subset: &EndpointSubset) -> Vec<EndpointPort> {
     ports.collect()
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn endpoint(ip: IpAddr, address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        addresses: vec![ip.to_string()],
         conditions: Some(EndpointConditions {
             ready: Some(ready),
             ..EndpointConditions::default()
@@ -439,8 +465,10 @@ mod tests {
             {"addresses": [one, two, two, other_pod], "ports": [sql, web]},
             {"notReadyAddresses": [one], "ports": [web, sql]},
         ])));
-        let wanted = [(two, true), (other_pod, true), (one, false)]
-            .map(|(address, ready)| endpoint(&crate::testing::object(address), ready));
+        let wanted = [(two, true), (other_pod, true), (one, false)].map(|(address, ready)| {
+            let address: EndpointAddress = crate::testing::object(address);
+            endpoint(address.ip.parse().unwrap(), &address, ready)
+        });
         assert_eq!(slices.len(), 1);
         assert_eq!(slices[0].endpoints, Some(wanted.to_vec()));
     }
@@ -450,7 +478,7 @@ mod tests {
         let many: Vec<Value> = (0..=MIRRORED_ADDRESSES_MAX)
             .map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}))
             .collect();
-        let slices = super::slices_of(&endpoints(json!([
+        let (slices, _) = super::slices_of(&endpoints(json!([
             {"addresses": many, "ports": [{"port": 1}]},
             {"addresses": [{"ip": "10.1.0.1"}], "ports": [{"port": 1}]},
         ])));
@@ -497,5 +525,44 @@ mod tests {
         };
         assert_eq!(shapes(1), [(1, 1), (1, 2)]);
         assert_eq!(shapes(100)[..2], [(101, 100), (1, 1)]);
+    }
+
+    /// The garbage collector would delete a slice that names the earlier object.
+    #[test]
+    fn recreated_endpoints_take_over_their_slices() {
+        let mut endpoints = endpoints(json!([{"addresses": [{"ip": "10.0.0.1"}]}]));
+        let stored = Vec::from_iter(slices_of(&endpoints).into_iter().map(Arc::new));
+        endpoints.metadata.uid = Some("recreated".into());
+        let plan = crate::testing::merged(reconcile(Some(&endpoints), stored.clone()));
+        assert_eq!(plan.actions.len(), 1);
+        let owners = &plan.actions[0].body["metadata"]["ownerReferences"];
+        assert_eq!((&owners[0]["uid"], owners.get(1)), (&json!("recreated"), None));
+
+        endpoints.metadata.deletion_timestamp = crate::testing::object(json!(crate::testing::at(0)));
+        assert!(reconcile(Some(&endpoints), stored).is_empty());
+    }
+
+    #[test]
+    fn addresses_are_mirrored_in_canonical_form() {
+        for (given, family, canonical) in [
+            ("10.000.0.1", "IPv4", "10.0.0.1"),
+            ("::ffff:10.0.0.1", "IPv4", "10.0.0.1"),
+            ("FD00:0::1", "IPv6", "fd00::1"),
+        ] {
+            let slices = json!(slices_of(&endpoints(json!([{"addresses": [{"ip": given}]}]))));
+            assert_eq!(slices[0]["addressType"], family, "{given}");
+            assert_eq!(slices[0]["endpoints"][0]["addresses"], json!([canonical]));
+        }
+    }
+
+    #[test]
+    fn warns_of_addresses_beyond_the_limit() {
+        for (count, warnings) in [(MIRRORED_ADDRESSES_MAX, 0), (MIRRORED_ADDRESSES_MAX + 2, 1)] {
+            let addresses = Vec::from_iter((0..count).map(|at| json!({"ip": format!("fd00::1:{at:x}")})));
+            let plans = reconcile(Some(&endpoints(json!([{"addresses": addresses}]))), Vec::new());
+            let notes = Vec::from_iter(plans.iter().flat_map(|plan| &plan.report.notes));
+            assert_eq!(notes.len(), warnings);
+            assert!(notes.iter().all(|note| note.message.starts_with("2 addresses")));
+        }
     }
 }

@@ -102,7 +102,7 @@ fn repeated_bytes(slice: &EndpointSlice) -> usize {
 }
 
 /// Whether the slice belongs to this very owner, and is not about to go.
-pub(super) fn is_usable(slice: &EndpointSlice, owner: &ObjectMeta) -> bool {
+pub(crate) fn is_usable(slice: &EndpointSlice, owner: &ObjectMeta) -> bool {
     let uid = owner.uid.as_deref().unwrap_or_default();
     let mut references = slice.metadata.owner_references.iter().flatten();
     slice.metadata.deletion_timestamp.is_none() && references.any(|reference| reference.uid == uid)
