@@ -157,33 +157,66 @@ pub(crate) fn count_devices(
 
 /// Checks that the pod's requests fit. Extended resources that the node does not have are cluster-level ones and pass.
 pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refusal> {
-    if others.len() >= node.max_pods {
-        return Err(out_of("pods", 1, others.len() as i64, node.max_pods as i64));
+    let Some(first) = shortages(pod, others, node).into_iter().next() else {
+        return Ok(());
+    };
+    let unit = if first.resource == "cpu" { 1 } else { 1000 };
+    Err(out_of(
+        &first.resource,
+        first.wanted / unit,
+        first.used / unit,
+        first.capacity / unit,
+    ))
+}
+
+/// A resource of which the node has too little left for a pod. Amounts are in thousandths.
+pub(super) struct Shortage {
+    pub resource: String,
+    wanted: i64,
+    used: i64,
+    capacity: i64,
+}
+
+impl Shortage {
+    pub(super) fn missing(&self) -> i64 {
+        self.used
+            .saturating_sub(self.capacity)
+            .saturating_add(self.wanted)
     }
-    for (resource, wanted) in resources::totals(pod).requests() {
-        let capacity = node.allocatable.get(&resource).map(crate::quantity::milli);
-        let Some(capacity) = capacity.or(resource.starts_with("hugepages-").then_some(0)) else {
-            continue;
+}
+
+pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Vec<Shortage> {
+    let shortage = |resource: String| {
+        let capacity = match node.allocatable.get(&resource) {
+            _ if resource == "pods" => i64::try_from(node.max_pods)
+                .unwrap_or(i64::MAX)
+                .saturating_mul(1000),
+            Some(amount) => crate::quantity::milli(amount),
+            None => resource.starts_with("hugepages-").then_some(0)?,
         };
-        if pod::is_backed_by_claim(pod, &resource) {
-            continue;
-        }
-        let used = others
-            .iter()
-            .filter(|p| !pod::is_backed_by_claim(p, &resource))
-            .map(|p| resources::pod_request_milli(p, &resource))
-            .fold(0, i64::saturating_add);
-        if !wanted.is_zero() && wanted.milli_value() > capacity - used {
-            let unit = if resource == "cpu" { 1 } else { 1000 };
-            return Err(out_of(
-                &resource,
-                wanted.milli_value() / unit,
-                used / unit,
-                capacity / unit,
-            ));
-        }
+        let used = others.iter().map(|other| taken_milli(other, &resource));
+        let shortage = Shortage {
+            wanted: taken_milli(pod, &resource),
+            used: used.fold(0, i64::saturating_add),
+            capacity,
+            resource,
+        };
+        (shortage.wanted > 0 && shortage.missing() > 0).then_some(shortage)
+    };
+    let requested = resources::totals(pod).requests().into_keys();
+    std::iter::once("pods".to_owned())
+        .chain(requested)
+        .filter_map(shortage)
+        .collect()
+}
+
+/// What a pod takes of one of the node's resources, in thousandths.
+pub(super) fn taken_milli(pod: &Pod, resource: &str) -> i64 {
+    match resource {
+        "pods" => 1000,
+        _ if pod::is_backed_by_claim(pod, resource) => 0,
+        _ => resources::pod_request_milli(pod, resource),
     }
-    Ok(())
 }
 
 /// Under pressure only critical pods are admitted. Memory pressure alone rejects only best-effort pods.

@@ -1,9 +1,10 @@
 //! Chooses the pods to evict so that a critical pod fits on the node. Pure.
 
-use crate::rules::admission::{self, NodeView};
+use crate::rules::admission::{self, NodeView, Shortage};
 use crate::rules::pod;
 use crate::rules::runtime::resources::{self, Qos};
 use k8s_openapi::api::core::v1::Pod;
+use std::cmp::Reverse;
 
 /// The reason in a victim's event and status.
 pub(crate) const REASON: &str = "Preempting";
@@ -13,27 +14,66 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], node: &NodeView<'_>) -> Option
     if !pod::is_critical(pod) {
         return None;
     }
-    let (mut victims, mut kept): (Vec<&Pod>, Vec<&Pod>) =
+    let (mut candidates, mut kept): (Vec<&Pod>, Vec<&Pod>) =
         others.iter().partition(|other| may_preempt(pod, other));
     // Spare as many as possible, the best protected first.
-    victims.sort_by_key(|victim| {
-        let qos = resources::qos(victim);
-        std::cmp::Reverse((
-            pod::is_critical(victim),
-            qos == Qos::Guaranteed,
-            qos == Qos::Burstable,
-            pod::spec(victim).priority,
-        ))
-    });
-    victims.retain(|victim| {
-        kept.push(victim);
-        let must_go = admission::check_resources(pod, &kept, node).is_err();
-        if must_go {
-            kept.pop();
+    candidates.sort_by_cached_key(|candidate| Reverse(protection(candidate)));
+    let mut victims = Vec::new();
+    for equals in candidates.chunk_by(|a, b| protection(a) == protection(b)) {
+        let all = [kept.as_slice(), equals].concat();
+        let (chosen, spared) = choose(admission::shortages(pod, &all, node), equals);
+        kept.extend(spared);
+        // A later choice may have made an earlier one needless.
+        for victim in chosen {
+            kept.push(victim);
+            if admission::check_resources(pod, &kept, node).is_err() {
+                victims.extend(kept.pop());
+            }
         }
-        must_go
-    });
+    }
     admission::check(pod, &kept, node).is_ok().then_some(victims)
+}
+
+fn protection(pod: &Pod) -> (bool, bool, bool, Option<i32>) {
+    let qos = resources::qos(pod);
+    (
+        pod::is_critical(pod),
+        qos == Qos::Guaranteed,
+        qos == Qos::Burstable,
+        pod::spec(pod).priority,
+    )
+}
+
+/// Splits pods into a few that end the shortages and the rest. The pod that frees the most of what is missing is
+/// chosen first; of several that free as much, the smallest.
+fn choose<'a>(shortages: Vec<Shortage>, equals: &[&'a Pod]) -> (Vec<&'a Pod>, Vec<&'a Pod>) {
+    let mut missing = Vec::from_iter(shortages.iter().map(|one| (one.resource.as_str(), one.missing())));
+    let (mut chosen, mut rest) = (Vec::new(), equals.to_vec());
+    rest.sort_by_cached_key(|pod| {
+        ["memory", "cpu"].map(|resource| resources::pod_request_milli(pod, resource))
+    });
+    while !missing.is_empty() {
+        let still_missing = |pod: &Pod| -> f64 {
+            let shares = missing.iter().map(|&(resource, amount)| {
+                amount
+                    .saturating_sub(admission::taken_milli(pod, resource))
+                    .max(0) as f64
+                    / amount as f64
+            });
+            shares.map(|share| share * share).sum()
+        };
+        let scores = rest.iter().map(|pod| still_missing(pod)).enumerate();
+        let Some((best, _)) = scores.min_by(|a, b| a.1.total_cmp(&b.1)) else {
+            break;
+        };
+        let victim = rest.remove(best);
+        missing.retain_mut(|(resource, amount)| {
+            *amount = amount.saturating_sub(admission::taken_milli(victim, resource));
+            *amount > 0
+        });
+        chosen.push(victim);
+    }
+    (chosen, rest)
 }
 
 /// The pods that must end before `pod` fits: those that were preempted earlier, and as few others as possible.
@@ -129,5 +169,26 @@ mod tests {
         );
         assert_eq!(victims(&pod(2_000_000_000, "3"), &others, &node), None);
         assert_eq!(victims(&pod(3, "1"), &others, &node), None);
+    }
+
+    #[test]
+    fn among_equals_the_fewest_and_smallest_go_in_any_order() {
+        let sized = |priority: i32, cpus: usize| -> Pod {
+            let container = json!({"resources": {"requests": {"cpu": cpus.to_string()}}});
+            from_value(json!({"spec": {"priority": priority, "containers": [container]}})).unwrap()
+        };
+        let allocatable = from_value(json!({"cpu": "14"})).unwrap();
+        let node = admission::tests::node(&allocatable);
+        let mut pods = [6, 4, 1, 1, 1, 1].map(|cpus| sized(0, cpus));
+        for seed in 0..20 {
+            pods.shuffle(&mut StdRng::seed_from_u64(seed));
+            for (wanted, expected) in [(1, vec![1]), (4, vec![4]), (5, vec![6]), (7, vec![6, 1])] {
+                let chosen = victims(&sized(2_000_000_000, wanted), &pods.each_ref(), &node).unwrap();
+                let cpus = chosen
+                    .iter()
+                    .map(|one| resources::pod_request_milli(one, "cpu") / 1000);
+                assert_eq!(Vec::from_iter(cpus), expected, "seed {seed}");
+            }
+        }
     }
 }
