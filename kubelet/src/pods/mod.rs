@@ -502,11 +502,11 @@ impl Handle {
     }
 }
 
-/// The pods that consume node resources, except `but`.
+/// The pods that consume node resources, except `but`. A static pod has no phase here that would show its end.
 fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
     let taken = workers
         .iter()
-        .filter(|(uid, handle)| handle.is_active() && *uid != but);
+        .filter(|(uid, handle)| handle.is_active() && !handle.mailbox.has_stopped() && *uid != but);
     taken.map(|(_, handle)| handle.mailbox.pod()).collect()
 }
 
@@ -547,3 +547,6 @@ impl From<&Host> for static_pods::Inputs {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

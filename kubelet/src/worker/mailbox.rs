@@ -102,7 +102,7 @@ impl Mailbox {
         self.inbox.lock().stopped
     }
 
-    pub(super) fn set_stopped(&self) {
+    pub(crate) fn set_stopped(&self) {
         self.inbox.lock().stopped = true;
     }
 
