@@ -197,7 +197,9 @@ impl Pods {
     }
 
     fn start(self: &Arc<Self>, pod: &Arc<Pod>, workers: &mut HashMap<String, Handle>) {
-        let (preempted, rejected) = match self.admit(pod, workers) {
+        // A pod that ran before a reboot is not rejected for a resize that is still pending.
+        let given = Arc::new(allocation::remembered(pod));
+        let (preempted, rejected) = match self.admit(&given, workers) {
             Ok(preempted) => (preempted, None),
             Err(Refusal { reason, message }) => {
                 let label = activity::rejection_label(&reason);
@@ -207,7 +209,7 @@ impl Pods {
                 (Vec::new(), Some((reason, format!("Pod was rejected: {message}"))))
             }
         };
-        let mailbox = Arc::new(Mailbox::new(Arc::new(allocation::remembered(pod))));
+        let mailbox = Arc::new(Mailbox::new(given));
         let handle = Handle {
             mailbox: mailbox.clone(),
             rejected: rejected.is_some(),
