@@ -59,8 +59,8 @@ pub struct Pods {
     adopted: HashSet<String>,
     /// Those of them that still run and have had no worker. Never held while another lock is taken.
     unclaimed: Mutex<HashMap<String, orphans::Running>>,
-    /// The uids of the API server's first list that have no worker yet; `None` until that list is in.
-    awaited: Mutex<Option<HashSet<String>>>,
+    /// The pods of the API server's first list by uid, while they get their workers; `None` until that list is in.
+    awaited: Mutex<Option<HashMap<String, Arc<Pod>>>>,
     /// The sources whose pods have no workers yet. Never held while another lock is taken.
     unread: Mutex<Vec<Source>>,
     pub(crate) placements: Arc<Placements>,
@@ -123,7 +123,7 @@ impl Pods {
         *self.awaited.lock() = Some(
             events
                 .iter()
-                .map(|event| pod::uid(event.object()).into())
+                .map(|event| (pod::uid(event.object()).into(), event.object().clone()))
                 .collect(),
         );
         for event in &events {
@@ -136,7 +136,7 @@ impl Pods {
     fn note_read(&self, source: Source) {
         self.unread.lock().retain(|unread| *unread != source);
         if source == Source::Api {
-            *self.awaited.lock() = Some(HashSet::new());
+            *self.awaited.lock() = Some(HashMap::new());
             self.rebalance(&self.workers.lock());
         }
     }
@@ -385,7 +385,7 @@ impl Pods {
                 .awaited
                 .lock()
                 .as_ref()
-                .is_none_or(|awaited| awaited.contains(uid)),
+                .is_none_or(|awaited| awaited.contains_key(uid)),
         }
     }
 
@@ -405,7 +405,10 @@ impl Pods {
         if !allocation::is_resize(given, new) {
             return (new.clone(), None);
         }
-        let others = active(workers, pod::uid(new));
+        let mut others = active(workers, pod::uid(new));
+        if let Some(awaited) = &*self.awaited.lock() {
+            others.extend(yet_to_start(awaited, workers, pod::uid(new)));
+        }
         let refs: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
         let mut fits = allocation::check(given, new, &refs, &self.host.settings.allocatable);
         if self.host.cpus.is_some() {
@@ -510,6 +513,21 @@ fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
         .iter()
         .filter(|(uid, handle)| handle.is_active() && !handle.mailbox.has_stopped() && *uid != but);
     taken.map(|(_, handle)| handle.mailbox.pod()).collect()
+}
+
+/// The pods of the first list that will consume node resources once they have a worker, except `but`.
+fn yet_to_start(
+    awaited: &HashMap<String, Arc<Pod>>,
+    workers: &HashMap<String, Handle>,
+    but: &str,
+) -> Vec<Arc<Pod>> {
+    let counts = |pod: &Pod| !pod::is_mirror(pod) && !pod::is_terminal_phase(pod::phase(pod));
+    let coming = awaited
+        .iter()
+        .filter(|(uid, pod)| *uid != but && !workers.contains_key(*uid) && counts(pod));
+    coming
+        .map(|(_, pod)| Arc::new(allocation::remembered(pod)))
+        .collect()
 }
 
 impl Listener for Pods {

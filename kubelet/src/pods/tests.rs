@@ -22,3 +22,19 @@ fn a_static_pod_that_has_stopped_leaves_its_room() {
     workers[pod::uid(&once)].mailbox.set_stopped();
     assert_eq!(active(&workers, "").len(), 0);
 }
+
+#[test]
+fn a_resize_leaves_room_for_the_rest_of_the_first_list() {
+    let listed = |uid: &str, phase: &str| -> (String, Arc<Pod>) {
+        let pod = serde_json::json!({"metadata": {"uid": uid}, "status": {"phase": phase}});
+        (uid.into(), Arc::new(serde_json::from_value(pod).unwrap()))
+    };
+    let awaited = HashMap::from([
+        listed("earlier", "Running"),
+        listed("resized", "Running"),
+        listed("later", "Running"),
+        listed("done", "Succeeded"),
+    ]);
+    let coming = yet_to_start(&awaited, &table(&awaited["earlier"]), "resized");
+    assert_eq!(Vec::from_iter(coming.iter().map(|pod| pod::uid(pod))), ["later"]);
+}
