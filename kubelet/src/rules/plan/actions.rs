@@ -117,10 +117,13 @@ impl Seen {
         (self.sandbox_retry_at, self.pod_resize_retry_at) = (None, None);
     }
 
-    /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
+    /// Drops the back-offs of containers whose image or resources were changed, so that the correction applies at once.
     pub fn note_update(&mut self, old: &Pod, new: &Pod) {
         let pairs = pod::workload_containers(old).zip(pod::workload_containers(new));
-        for (_, changed) in pairs.filter(|(old, new)| old.image != new.image) {
+        let differ = |(old, new): &(&Container, &Container)| {
+            old.image != new.image || allocation::resources_differ(&old.resources, &new.resources)
+        };
+        for (_, changed) in pairs.filter(differ) {
             self.retry_at.remove(&changed.name);
             self.restarts.remove(&changed.name);
         }

@@ -509,3 +509,22 @@ fn restart_all_rule_applies_after_a_reboot() {
     seen.restarts.insert("a".into(), Backoff { delay_s, updated });
     check(&pod, seen, "kill-pod sandbox:1 start:b:1 wait:a:CrashLoopBackOff");
 }
+
+#[test]
+fn a_resize_ends_the_back_off_of_that_container_only() {
+    let limited = |memory: &str| {
+        let resized = json!({"name": "c", "resources": {"limits": {"memory": memory}}});
+        pod(json!({"containers": [resized, {"name": "d"}]}))
+    };
+    let mut seen = Seen::default();
+    let backoff = Backoff {
+        delay_s: 300,
+        updated: at(0),
+    };
+    seen.restarts
+        .extend(["c", "d"].map(|name| (name.to_owned(), backoff)));
+    seen.note_update(&limited("1Gi"), &limited("1024Mi"));
+    assert_eq!(seen.restarts.len(), 2);
+    seen.note_update(&limited("1Gi"), &limited("2Gi"));
+    assert_eq!(Vec::from_iter(seen.restarts.keys()), ["d"]);
+}
