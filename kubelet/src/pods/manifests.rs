@@ -6,6 +6,7 @@
 use crate::rules::pod;
 use crate::settings::limits;
 use k8s_openapi::api::core::v1::{Container, Pod, Toleration};
+use keelson_machinery::image::Reference;
 use keelson_machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -300,9 +301,11 @@ pub(super) fn parse(text: &str, node: &str) -> Result<Pod, ManifestError> {
 
 /// Applies the defaults that the API server gives to the containers of other pods.
 pub(crate) fn default_container(container: &mut Container) {
-    container
-        .image_pull_policy
-        .get_or_insert_with(|| "IfNotPresent".into());
+    if container.image_pull_policy.as_deref().is_none_or(str::is_empty) {
+        let image = Reference::parse(container.image.as_deref().unwrap_or_default());
+        let is_latest = image.is_ok_and(|image| image.is_latest());
+        container.image_pull_policy = Some(if is_latest { "Always" } else { "IfNotPresent" }.into());
+    }
     container
         .termination_message_path
         .get_or_insert_with(|| "/dev/termination-log".into());
@@ -461,6 +464,23 @@ mod tests {
             let mut manifest = valid.clone();
             *manifest.pointer_mut(pointer).unwrap() = name.into();
             assert!(parse(&manifest.to_string(), "node").is_err(), "{pointer}: {name}");
+        }
+    }
+
+    #[test]
+    fn the_default_pull_policy_depends_on_the_tag() {
+        for (image, expected) in [
+            ("web", "Always"),
+            ("web:latest, imagePullPolicy: ''", "Always"),
+            ("web:2", "IfNotPresent"),
+            ("web, imagePullPolicy: Never", "Never"),
+        ] {
+            let found = parse(&MANIFEST.replace("image: i", &format!("image: {image}")), "n1").unwrap();
+            assert_eq!(
+                pod::containers(&found)[0].image_pull_policy.as_deref(),
+                Some(expected),
+                "{image}"
+            );
         }
     }
 }
