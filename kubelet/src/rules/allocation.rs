@@ -227,9 +227,9 @@ pub(crate) fn changes(old: &Pod, new: &Pod) -> Vec<[&'static str; 3]> {
 
 /// Orders deferred resizes, the lowest first: those that ask for no more, then by priority, then by QoS class.
 pub(crate) fn precedence(given: &Pod, new: &Pod) -> impl Ord + use<> {
-    let grows = changes(given, new)
-        .iter()
-        .any(|change| matches!(change, ["add" | "increase", "requests", _]));
+    let grows = RESIZABLE.iter().any(|resource| {
+        resources::pod_request_milli(new, resource) > resources::pod_request_milli(given, resource)
+    });
     (
         grows,
         std::cmp::Reverse((pod::spec(new).priority.unwrap_or(0), resources::qos(new))),
@@ -328,5 +328,19 @@ mod tests {
         ];
         let keys = in_order.map(|new| precedence(&with("2", 0, false), &new));
         assert!(keys.is_sorted_by(|first, second| first < second));
+    }
+
+    #[test]
+    fn growth_is_that_of_the_whole_pod() {
+        let with = |whole: Option<&str>, cpus: [&str; 2]| -> Pod {
+            let requests = |cpu| json!({"requests": {"cpu": cpu}});
+            let containers = cpus.map(|cpu| json!({"resources": requests(cpu)}));
+            let spec = json!({"resources": whole.map(requests), "containers": containers});
+            serde_json::from_value(json!({"spec": spec})).unwrap()
+        };
+        let grows = |given: Pod, new: Pod| precedence(&given, &new) > precedence(&given, &given);
+        assert!(grows(with(Some("4"), ["1", "1"]), with(Some("5"), ["1", "1"])));
+        assert!(!grows(with(Some("4"), ["1", "1"]), with(Some("4"), ["2", "1"])));
+        assert!(!grows(with(None, ["1", "2"]), with(None, ["2", "1"])));
     }
 }
