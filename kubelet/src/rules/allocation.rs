@@ -185,6 +185,26 @@ pub fn needs_restart(container: &Container, applied: &ResourceRequirements) -> b
     })
 }
 
+/// Whether `resizePolicy` requires a restart because a limit that the container inherits from its pod has changed.
+/// `started_with` are the pod-level resources at the container's start.
+pub(crate) fn needs_restart_for_pod(
+    pod: &Pod,
+    container: &Container,
+    started_with: Option<&ResourceRequirements>,
+) -> bool {
+    let limit = |level: Option<&ResourceRequirements>, resource: &str| {
+        level
+            .and_then(|level| quantity::get(&level.limits, resource))
+            .map_or(0, quantity::milli)
+    };
+    container.resize_policy.iter().flatten().any(|policy| {
+        let resource = policy.resource_name.as_str();
+        policy.restart_policy == "RestartContainer"
+            && limit(container.resources.as_ref(), resource) == 0
+            && limit(started_with, resource) != limit(pod::spec(pod).resources.as_ref(), resource)
+    })
+}
+
 /// Whether a running container still has other resources than its definition.
 pub fn is_outdated(container: &Container, applied: &ResourceRequirements) -> bool {
     let wanted = container.resources.clone().unwrap_or_default();
@@ -342,5 +362,26 @@ mod tests {
         assert!(grows(with(Some("4"), ["1", "1"]), with(Some("5"), ["1", "1"])));
         assert!(!grows(with(Some("4"), ["1", "1"]), with(Some("4"), ["2", "1"])));
         assert!(!grows(with(None, ["1", "2"]), with(None, ["2", "1"])));
+    }
+
+    #[test]
+    fn an_inherited_limit_follows_the_resize_policy() {
+        let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+        let containers = json!([
+            {"name": "inherits", "resizePolicy": policy},
+            {"name": "own", "resizePolicy": policy, "resources": {"limits": {"memory": "1Mi"}}},
+            {"name": "in-place"},
+        ]);
+        let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
+        let spec = json!({"resources": limits("1", "1Gi"), "containers": containers});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        let restarts = |cpu: &str, memory: &str| -> Vec<bool> {
+            let before: ResourceRequirements = serde_json::from_value(limits(cpu, memory)).unwrap();
+            let all = pod::containers(&pod).iter();
+            all.map(|one| needs_restart_for_pod(&pod, one, Some(&before)))
+                .collect()
+        };
+        assert_eq!(restarts("1", "2Gi"), [true, false, false]);
+        assert_eq!(restarts("2", "1Gi"), [false; 3]);
     }
 }

@@ -123,7 +123,7 @@ impl Worker {
                 }
                 self.seen.supersede_all(&self.pod);
             }
-            PodAction::ResizePod => self.resize_pod().await,
+            PodAction::ResizePod => return self.resize_pod().await,
             PodAction::ResizeContainer { id, name } => self.resize_container(&id, &name).await,
             PodAction::StartContainer(start) => {
                 if !self.volumes.ready && !self.ensure_volumes().await {
@@ -426,7 +426,7 @@ impl Worker {
     }
 
     /// Stops one container of a pod that goes on, unless its successor could not start for lack of a volume.
-    async fn kill_one(&mut self, id: &str, name: &str, message: &str, reason: KillReason) -> bool {
+    pub(super) async fn kill_one(&mut self, id: &str, name: &str, message: &str, reason: KillReason) -> bool {
         if !self.volumes.ready && !self.ensure_volumes().await {
             return false;
         }

@@ -38,7 +38,7 @@ use crate::rules::pod;
 use crate::rules::runtime::resources;
 use crate::rules::status::Known;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Pod, PodStatus, ResourceRequirements};
 use keelson_proto::cri::v1::PodSandboxConfig;
 use probes::Probes;
 use std::collections::{HashMap, HashSet};
@@ -104,6 +104,8 @@ pub struct Worker {
     stopped_unknown: HashMap<String, Timestamp>,
     /// The stop signals that the runtime reports, by container id.
     stop_signals: HashMap<String, &'static str>,
+    /// The pod-level resources with which this worker last started a container, by its name.
+    pod_level_at_start: HashMap<String, ResourceRequirements>,
     /// When the current resize began, if it affects a running container.
     resize_began: Option<Instant>,
     /// The time spent on images so far. `None` once the start latency is recorded, and for an adopted pod.
@@ -181,6 +183,7 @@ impl Worker {
             pruned: HashSet::new(),
             stopped_unknown: HashMap::new(),
             stop_signals: HashMap::new(),
+            pod_level_at_start: HashMap::new(),
             resize_began: None,
             pull_time: fresh.then_some(Duration::ZERO),
             cgroup_removal_attempts: 0,

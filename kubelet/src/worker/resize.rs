@@ -6,7 +6,8 @@ use super::Worker;
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cri;
-use crate::rules::allocation::Pending;
+use crate::rules::allocation::{self, Pending};
+use crate::rules::plan::actions::KillReason;
 use crate::rules::runtime::resources;
 use crate::rules::runtime::state::ContainerState;
 use crate::rules::{plan, pod};
@@ -37,6 +38,10 @@ impl Worker {
         let Some(container) = pod::find(&self.pod, name).map(|m| m.container.into_owned()) else {
             return;
         };
+        if self.seen.superseded.contains_key(id) {
+            // The pod's resize has stopped it since the plan was made.
+            return;
+        }
         match self.apply(&[(id.to_owned(), &container)]).await {
             Ok(()) => {
                 self.seen.retry_at.remove(name);
@@ -52,13 +57,36 @@ impl Worker {
     }
 
     /// Applies pod-level resources, which also bound the containers that have no limits of their own.
-    pub(super) async fn resize_pod(&mut self) {
-        let pod = self.pod.clone();
-        let running = pod::workload_containers(&pod).filter_map(|container| {
-            let latest = self.seen.runtime.latest(&container.name)?;
-            (latest.state == ContainerState::Running).then_some((latest.id.clone(), container))
-        });
-        let running: Vec<_> = running.collect();
+    ///
+    /// Containers whose `resizePolicy` asks for it are stopped first. Returns false if the round has to be repeated.
+    pub(super) async fn resize_pod(&mut self) -> bool {
+        let (pod, mut running) = (self.pod.clone(), Vec::new());
+        for container in pod::workload_containers(&pod) {
+            let latest = self.seen.runtime.latest(&container.name);
+            let Some(id) = latest
+                .filter(|it| it.state == ContainerState::Running)
+                .map(|it| it.id.clone())
+            else {
+                continue;
+            };
+            let started_with = self
+                .pod_level_at_start
+                .get(&container.name)
+                .or(self.seen.applied_to_pod.as_ref());
+            if !allocation::needs_restart_for_pod(&pod, container, started_with) {
+                running.push((id, container));
+                continue;
+            }
+            let message = format!("Container {} resize requires restart", container.name);
+            // A newer spec that arrives meanwhile needs a new plan.
+            if !self
+                .kill_one(&id, &container.name, &message, KillReason::Changed)
+                .await
+                || allocation::is_resize(&pod, &self.pod)
+            {
+                return false;
+            }
+        }
         match self.apply(&running).await {
             Ok(()) => {
                 self.seen
@@ -67,6 +95,7 @@ impl Worker {
             }
             Err(error) => self.seen.pod_resize_retry_at = Some(self.resize_failed(&error)),
         }
+        true
     }
 
     async fn apply(&mut self, containers: &[(String, &Container)]) -> Result<(), ResizeError> {

@@ -197,6 +197,8 @@ impl Worker {
         );
         let given = container.resources.clone().unwrap_or_default();
         self.seen.applied.insert(id.clone(), given);
+        let pod_level = pod::spec(&self.pod).resources.clone().unwrap_or_default();
+        self.pod_level_at_start.insert(start.name.clone(), pod_level);
         self.link_log(&start.name, start.restart_count, &id);
         self.observe_container(&id).await;
         host.metrics.step("container", began.elapsed());
