@@ -370,6 +370,9 @@ fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> an
         cgroups.is_v2() || !config.fail_cgroup_v1,
         "this host uses cgroup v1 and failCgroupV1 is set: boot it with cgroup v2, or set failCgroupV1 to false"
     );
+    if !cgroups.is_v2() && config.document["singleProcessOOMKill"] == false {
+        tracing::warn!("singleProcessOOMKill: false has no effect on cgroup v1");
+    }
     for controller in cgroups.missing_controllers() {
         // Every container would ask for memory.oom.group.
         anyhow::ensure!(

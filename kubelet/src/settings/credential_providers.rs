@@ -232,6 +232,13 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, Error> {
             );
         }
     }
+    for pattern in row
+        .match_images
+        .iter()
+        .filter(|pattern| !is_image_pattern(pattern))
+    {
+        tracing::warn!(provider = row.name, "matchImages: {pattern:?} matches no image");
+    }
     let kept_for = file::duration("defaultCacheDuration", Some(&row.default_cache_duration))?;
     let env = row.env.unwrap_or_default();
     Ok(Provider {
@@ -244,6 +251,14 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, Error> {
         kept_for: kept_for.unwrap_or_default(),
         token: row.token_attributes,
     })
+}
+
+/// Whether the text has the form `HOST[:PORT][/PATH]`. The host may hold wildcards.
+fn is_image_pattern(text: &str) -> bool {
+    let authority = text.split('/').next().unwrap_or_default();
+    let after_address = authority.rsplit(']').next().unwrap_or_default();
+    let port = after_address.split_once(':').map_or("", |(_, port)| port);
+    !text.contains([' ', '%']) && port.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -295,5 +310,15 @@ mod tests {
             optional_service_account_annotation_keys: vec!["team".into(), "a b".into()],
         };
         assert_eq!(Vec::from_iter(token.doubtful_keys()), ["team", "a b"]);
+    }
+
+    #[test]
+    fn image_patterns_need_a_numeric_port() {
+        assert!(
+            ["*.a.test", "a.test:5000/b", "[::1]:5000"]
+                .into_iter()
+                .all(is_image_pattern)
+        );
+        assert!(!["a.test:*", "a b", "%"].into_iter().any(is_image_pattern));
     }
 }

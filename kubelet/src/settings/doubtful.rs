@@ -2,17 +2,35 @@
 //!
 //! Upstream refuses them. They are not errors here, because earlier releases started with them.
 
+use std::collections::HashSet;
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::Taint;
+use keelson_machinery::names;
 use keelson_machinery::quantity::Quantity;
+use serde_json::Value;
 
 use super::file::added::Added;
 use super::file::{self, KubeletConfiguration};
 
-pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Iterator<Item = &'static str> {
+/// `file` and `added` are the typed forms of `document`.
+pub(super) fn warnings(
+    file: &KubeletConfiguration,
+    added: &Added,
+    document: &Value,
+) -> impl Iterator<Item = &'static str> {
+    let checks = ineffective(file, added)
+        .into_iter()
+        .chain(malformed(file, document));
+    checks.filter_map(|(holds, warning)| holds.then_some(warning))
+}
+
+fn ineffective(file: &KubeletConfiguration, added: &Added) -> Vec<(bool, &'static str)> {
     let age = |text: &Option<String>| file::duration("", text.as_deref()).ok().flatten();
     let ages = age(&file.image_minimum_gc_age).zip(age(&file.image_maximum_gc_age));
     let log_size = super::given(&file.container_log_max_size);
     let enforces = |level| is_enforced(file, level);
-    let checks = [
+    vec![
         (
             !matches!(
                 file.authorization.mode.as_deref(),
@@ -70,10 +88,74 @@ pub(super) fn warnings(file: &KubeletConfiguration, added: &Added) -> impl Itera
                 && file.image_pull_credentials_verification_policy != "NeverVerifyAllowlistedImages",
             "preloadedImagesVerificationAllowlist has no effect without the policy NeverVerifyAllowlistedImages",
         ),
-    ];
-    checks
-        .into_iter()
-        .filter_map(|(holds, warning)| holds.then_some(warning))
+    ]
+}
+
+fn malformed(file: &KubeletConfiguration, document: &Value) -> Vec<(bool, &'static str)> {
+    let (mut levels, mut seen) = (file.enforce_node_allocatable.iter().flatten(), HashSet::new());
+    let mut taints = file.register_with_taints.iter().flatten();
+    let restart_period = super::given(&file.crash_loop_back_off.max_container_restart_period);
+    vec![
+        (
+            restart_period.is_some_and(|text| matches!(file::duration("", Some(&text)), Ok(None))),
+            "crashLoopBackOff.maxContainerRestartPeriod is 0; using the default",
+        ),
+        (
+            levels.any(|level| !seen.insert(level)),
+            "enforceNodeAllocatable repeats a level",
+        ),
+        (
+            document["memoryThrottlingFactor"].as_f64() == Some(0.0),
+            "memoryThrottlingFactor is 0, which counts as unset",
+        ),
+        (
+            super::given(&file.pod_logs_dir).is_some_and(|path| !is_plain_path(&path)),
+            "podLogsDir should be an absolute path of ASCII characters, without '..' and needless separators",
+        ),
+        (
+            !file
+                .preloaded_images_verification_allowlist
+                .iter()
+                .all(|one| is_repository_pattern(one)),
+            "preloadedImagesVerificationAllowlist should hold repositories without a tag, or prefixes that end in /*",
+        ),
+        (
+            taints.clone().any(|taint| taint.time_added.is_some()),
+            "registerWithTaints should not set timeAdded",
+        ),
+        (
+            !taints.all(is_valid_taint),
+            "registerWithTaints has an invalid key, value or effect, so the API server will refuse the Node",
+        ),
+    ]
+}
+
+fn is_plain_path(path: &str) -> bool {
+    let mut segments = path.split('/').skip(1);
+    path == "/"
+        || path.is_ascii()
+            && Path::new(path).is_absolute()
+            && !segments.any(|one| matches!(one, "" | "." | ".."))
+}
+
+fn is_repository_pattern(pattern: &str) -> bool {
+    let prefix = pattern.strip_suffix("/*");
+    // A colon before a slash belongs to the registry's port.
+    let has_tag = prefix.is_none() && pattern.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    let name = prefix.unwrap_or(pattern);
+    !has_tag
+        && !name.is_empty()
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-/:[]".contains(c))
+}
+
+fn is_valid_taint(taint: &Taint) -> bool {
+    matches!(
+        taint.effect.as_str(),
+        "NoSchedule" | "PreferNoSchedule" | "NoExecute"
+    ) && names::is_qualified_name(&taint.key).is_empty()
+        && names::is_valid_label_value(taint.value.as_deref().unwrap_or_default()).is_empty()
 }
 
 fn is_enforced(file: &KubeletConfiguration, level: &str) -> bool {
@@ -83,13 +165,13 @@ fn is_enforced(file: &KubeletConfiguration, level: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     fn of(document: Value) -> Vec<&'static str> {
         let added = Added::of(&document).unwrap();
-        warnings(&file::decode(document).unwrap(), &added).collect()
+        warnings(&file::decode(document.clone()).unwrap(), &added, &document).collect()
     }
 
     #[test]
@@ -135,6 +217,39 @@ mod tests {
             ),
         ] {
             let found = of(document);
+            assert!(
+                matches!(found[..], [only] if only.starts_with(field)),
+                "{field}: {found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn malformed_values_warn_and_their_sound_forms_do_not() {
+        let taint = |key: &str, effect: &str| json!([{"key": key, "effect": effect}]);
+        let period = |text: &str| json!({"maxContainerRestartPeriod": text});
+        let dated = json!([{"key": "a", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}]);
+        let images = "preloadedImagesVerificationAllowlist";
+        for (field, sound, malformed) in [
+            ("crashLoopBackOff", period("9s"), period("0s")),
+            ("enforceNodeAllocatable", json!(["pods"]), json!(["pods", "pods"])),
+            ("memoryThrottlingFactor", json!(0.5), json!(0)),
+            ("podLogsDir", json!("/a/b"), json!("/a/../b")),
+            ("podLogsDir", json!("/a"), json!("a")),
+            (images, json!(["r.test:5000/*"]), json!(["r.test/a*"])),
+            (images, json!(["r.test:5000/a"]), json!(["r.test/a:1"])),
+            ("registerWithTaints", taint("a", "NoExecute"), taint("a", "Never")),
+            (
+                "registerWithTaints",
+                taint("a.test/b", "NoSchedule"),
+                taint("a b", "NoSchedule"),
+            ),
+            ("registerWithTaints", json!([]), dated),
+        ] {
+            let policy = "NeverVerifyAllowlistedImages";
+            let with = |value| of(json!({"imagePullCredentialsVerificationPolicy": policy, field: value}));
+            assert_eq!(with(sound), [""; 0]);
+            let found = with(malformed);
             assert!(
                 matches!(found[..], [only] if only.starts_with(field)),
                 "{field}: {found:?}"

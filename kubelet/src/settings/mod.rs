@@ -153,7 +153,8 @@ impl TryFrom<&Flags> for Config {
         let document = sources::merged(flags)?;
         let (file, warnings) = file::typed(document.clone())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        doubtful::warnings(&file, &Added::of(&document)?).for_each(|warning| tracing::warn!("{warning}"));
+        doubtful::warnings(&file, &Added::of(&document)?, &document)
+            .for_each(|warning| tracing::warn!("{warning}"));
         unsafe_sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
         let node_name = node_name(flags)?;
         let config = Config {
