@@ -38,6 +38,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     flags.unused.warn();
     let file = read_configuration(&flags)?;
     let profiles = file.profiles()?;
+    let elects = file.leader_election.leader_elect.unwrap_or(flags.leader_elect);
+    let leadership = elects.then(|| election_config(&flags, &file)).transpose()?;
     if keelson_base::settings::is_check_only() {
         return Ok(());
     }
@@ -76,10 +78,10 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         ..file.backoff()
     };
     let scheduler = Scheduler::new(profiles, backoff);
-    if !file.leader_election.leader_elect.unwrap_or(flags.leader_elect) {
+    let Some(config) = leadership else {
         driver::run(scheduler, context, std::future::ready(()), shutdown).await;
         return Ok(());
-    }
+    };
     // The loop runs from the start, so that a follower's state is warm; only decisions wait for the lease.
     let (won, lead) = oneshot::channel::<()>();
     let looping = driver::run(scheduler, context, async { _ = lead.await }, shutdown.clone());
@@ -88,7 +90,6 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         _ = won.send(());
         waiting.wait().await;
     };
-    let config = election_config(&flags, &file)?;
     let recorder = keelson_client::Recorder::new(client, "default-scheduler", None);
     let mut electing = std::pin::pin!(election::run(
         lease_client,
@@ -164,12 +165,21 @@ fn election_config(flags: &Flags, file: &File) -> Result<election::Config> {
         .resource_name
         .as_deref()
         .unwrap_or(&flags.leader_elect_resource_name);
-    Ok(election::Config {
+    let config = election::Config {
         lease_duration: duration(&file.lease_duration, &flags.leader_elect_lease_duration)?,
         renew_deadline: duration(&file.renew_deadline, &flags.leader_elect_renew_deadline)?,
         retry_period: duration(&file.retry_period, &flags.leader_elect_retry_period)?,
         ..election::Config::new(namespace, name)
-    })
+    };
+    if !has_ordered_periods(&config) {
+        // Upstream refuses this, but earlier releases started with it.
+        tracing::warn!("leader election is unreliable unless leaseDuration > renewDeadline > retryPeriod");
+    }
+    Ok(config)
+}
+
+fn has_ordered_periods(config: &election::Config) -> bool {
+    config.lease_duration > config.renew_deadline && config.renew_deadline > config.retry_period
 }
 
 fn checks(synced: &Arc<AtomicBool>) -> Checks {
@@ -180,4 +190,17 @@ fn checks(synced: &Arc<AtomicBool>) -> Checks {
             true => Ok(()),
             false => Err("caches are not synced".to_owned()),
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_must_outlast_its_renewal() {
+        let mut config = election::Config::new("a", "b");
+        assert!(has_ordered_periods(&config));
+        config.lease_duration = config.renew_deadline;
+        assert!(!has_ordered_periods(&config));
+    }
 }

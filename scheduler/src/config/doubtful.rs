@@ -5,12 +5,12 @@
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
-use keelson_machinery::names::is_qualified_name;
+use keelson_machinery::names::{is_qualified_name, is_valid_label_value};
 use keelson_rules::time::parse_std_duration;
 use serde_json::Value;
 
 use super::unimplemented::takes_args;
-use super::{File, PluginConfig, ProfileFile, is_known};
+use super::{FOREIGN, File, PluginConfig, ProfileFile, is_known};
 
 /// The numbers in the arguments of plugins. `*` stands for each item of a list.
 const RANGES: [(&str, RangeInclusive<i64>); 5] = [
@@ -46,11 +46,29 @@ pub(super) fn warnings(file: &File) -> Vec<String> {
     if backoff.initial.is_zero() || backoff.max < backoff.initial {
         warnings.push("podInitialBackoffSeconds should be from 1 to podMaxBackoffSeconds".to_owned());
     }
+    let mut seen = HashSet::new();
+    let managed = file
+        .extenders
+        .iter()
+        .flat_map(|extender| &extender.managed_resources);
+    for name in managed.map(|resource| &resource.name) {
+        if !is_extended_resource(name) {
+            warnings.push(format!(
+                "extenders: {name:?} is not the name of an extended resource"
+            ));
+        } else if !seen.insert(name) {
+            warnings.push(format!("extenders: {name} is managed twice"));
+        }
+    }
     for (at, profile) in file.profiles.iter().enumerate() {
         let problems = of_profile(profile).into_iter();
         warnings.extend(problems.map(|problem| format!("profiles[{at}]: {problem}")));
     }
     warnings
+}
+
+fn is_extended_resource(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/") && is_qualified_name(name).is_empty()
 }
 
 fn of_profile(profile: &ProfileFile) -> Vec<String> {
@@ -63,6 +81,20 @@ fn of_profile(profile: &ProfileFile) -> Vec<String> {
         problems.extend(unknown.map(|plugin| format!("the disabled plugin {} does not exist", plugin.name)));
         let negative = set.enabled.iter().filter(|plugin| plugin.weight < 0);
         problems.extend(negative.map(|plugin| format!("the negative weight of {} counts as 1", plugin.name)));
+        let foreign = set
+            .enabled
+            .iter()
+            .filter(|plugin| FOREIGN.contains(&plugin.name.as_str()));
+        problems.extend(foreign.map(|plugin| format!("the plugin {} has no effect", plugin.name)));
+    }
+    if profile
+        .plugins
+        .queue_sort
+        .enabled
+        .iter()
+        .any(|plugin| plugin.name != "PrioritySort")
+    {
+        problems.push("queueSort is ignored: only PrioritySort orders the queue".to_owned());
     }
     let mut seen = HashSet::new();
     for PluginConfig { name, args } in &profile.plugin_config {
@@ -86,6 +118,8 @@ fn of_profile(profile: &ProfileFile) -> Vec<String> {
         let of_args = invalid_values(args)
             .into_iter()
             .chain(invalid_keys(args))
+            .chain(invalid_requirements(args))
+            .chain(invalid_resource_names(args))
             .chain(contradictions(args).map(str::to_owned));
         problems.extend(of_args.map(|problem| format!("pluginConfig {name}: {problem}")));
     }
@@ -121,6 +155,48 @@ fn invalid_values(args: &Value) -> Vec<String> {
     problems
 }
 
+fn invalid_requirements(args: &Value) -> impl Iterator<Item = String> {
+    let terms = AFFINITY_TERMS.iter().flat_map(|path| select(args, path));
+    terms.flat_map(|term| {
+        let labels = select(term, "matchExpressions.*")
+            .into_iter()
+            .filter(|one| !is_label_requirement(one));
+        let fields = select(term, "matchFields.*").into_iter().filter(|one| {
+            !matches!(one["operator"].as_str(), Some("In" | "NotIn")) || select(one, "values.*").len() != 1
+        });
+        labels
+            .chain(fields)
+            .map(|one| format!("the operator and values of {one} do not fit"))
+    })
+}
+
+fn is_label_requirement(requirement: &Value) -> bool {
+    let values: Vec<&str> = select(requirement, "values.*")
+        .into_iter()
+        .filter_map(Value::as_str)
+        .collect();
+    let fits = match (requirement["operator"].as_str(), &values[..]) {
+        (Some("In" | "NotIn"), [_, ..]) | (Some("Exists" | "DoesNotExist"), []) => true,
+        (Some("Gt" | "Lt"), [bound]) => bound.parse::<i64>().is_ok(),
+        _ => false,
+    };
+    fits && values.iter().all(|value| is_valid_label_value(value).is_empty())
+}
+
+fn invalid_resource_names(args: &Value) -> impl Iterator<Item = String> {
+    let lists = [("ignoredResources", true), ("ignoredResourceGroups", false)];
+    lists.into_iter().flat_map(move |(list, allows_prefix)| {
+        let names = args[list]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        names
+            .filter(move |name| !is_qualified_name(name).is_empty() || !allows_prefix && name.contains('/'))
+            .map(move |name| format!("{list}: {name:?} matches no resource"))
+    })
+}
+
 fn invalid_keys(args: &Value) -> impl Iterator<Item = String> {
     KEYS.into_iter().filter_map(|(list, fields)| {
         let mut seen = HashSet::new();
@@ -140,6 +216,12 @@ fn contradictions(args: &Value) -> impl Iterator<Item = &'static str> {
         (
             args["minCandidateNodesPercentage"] == 0 && args["minCandidateNodesAbsolute"] == 0,
             "minCandidateNodesPercentage and minCandidateNodesAbsolute should not both be 0",
+        ),
+        (
+            select(args, "defaultConstraints.*")
+                .iter()
+                .any(|one| one["maxSkew"].is_null()),
+            "a default constraint needs maxSkew",
         ),
         (
             !select(args, "defaultConstraints.*.labelSelector").is_empty(),

@@ -223,3 +223,59 @@ fn ignored_and_invalid_entries_warn() {
         );
     }
 }
+
+#[test]
+fn names_and_requirements_that_match_nothing_warn() {
+    let args = |plugin: &str| format!("profiles: [{{pluginConfig: [{{name: {plugin}}}]}}]");
+    let term = |term: &str| {
+        let preferred =
+            format!("preferredDuringSchedulingIgnoredDuringExecution: [{{weight: 1, preference: {term}}}]");
+        args(&format!("NodeAffinity, args: {{addedAffinity: {{{preferred}}}}}"))
+    };
+    let managed = "extenders: [{managedResources: [{name: a.test/b}, {name: X}]}]";
+    for (template, sound, doubtful) in [
+        (managed.to_owned(), "a.test/c", "cpu"),
+        (managed.to_owned(), "a.test/c", "a.test/b"),
+        (
+            "profiles: [{plugins: {filter: {enabled: [{name: X}]}}}]".to_owned(),
+            "NodeName",
+            "EBSLimits",
+        ),
+        (
+            "profiles: [{plugins: {queueSort: {enabled: [{name: X}]}}}]".to_owned(),
+            "PrioritySort",
+            "NodeName",
+        ),
+        (
+            args("NodeResourcesFit, args: {ignoredResources: [X]}"),
+            "a.test/b",
+            "a/b/c",
+        ),
+        (
+            args("NodeResourcesFit, args: {ignoredResourceGroups: [X]}"),
+            "a.test",
+            "a.test/b",
+        ),
+        (
+            term("{matchExpressions: [{key: a, operator: X, values: [b]}]}"),
+            "In",
+            "Gt",
+        ),
+        (
+            term("{matchFields: [{key: metadata.name, operator: In, values: [X]}]}"),
+            "a",
+            "a, b",
+        ),
+    ] {
+        for (value, count) in [(sound, 0), (doubtful, 1)] {
+            let file = File::parse(&format!("{HEAD}{}", template.replace('X', value))).unwrap();
+            assert!(file.profiles().is_ok(), "{template}");
+            assert_eq!(
+                file.warnings.len(),
+                count,
+                "{template} with {value}: {:?}",
+                file.warnings
+            );
+        }
+    }
+}
