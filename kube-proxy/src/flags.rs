@@ -119,6 +119,33 @@ impl Flags {
         if !matches!(mode, "" | "ClusterCIDR" | "NodeCIDR") {
             tracing::warn!("detect-local mode {mode} is not implemented; using ClusterCIDR");
         }
+        self.doubtful_values()
+            .for_each(|warning| tracing::warn!("{warning}"));
+    }
+
+    /// Upstream refuses these values, but earlier releases started with them.
+    fn doubtful_values(&self) -> impl Iterator<Item = &'static str> {
+        let lacks_port = |text| matches!(listen_address(text, 1), Ok(Some(address)) if address.port() == 0);
+        let checks = [
+            (
+                !matches!(
+                    self.cluster_cidr[..],
+                    [] | [_] | [IpNet::V4(_), IpNet::V6(_)] | [IpNet::V6(_), IpNet::V4(_)]
+                ),
+                "clusterCIDR should have at most one range of each IP family",
+            ),
+            (
+                lacks_port(&self.healthz_bind_address),
+                "healthzBindAddress has port 0, so its port is random",
+            ),
+            (
+                lacks_port(&self.metrics_bind_address),
+                "metricsBindAddress has port 0, so its port is random",
+            ),
+        ];
+        checks
+            .into_iter()
+            .filter_map(|(holds, warning)| holds.then_some(warning))
     }
 }
 
@@ -201,5 +228,21 @@ mod tests {
             parse(flag).unwrap();
         }
         assert!(parse("--no-such-flag").is_err());
+    }
+
+    #[test]
+    fn doubtful_ranges_and_ports_warn() {
+        for (flag, count) in [
+            ("--cluster-cidr=10.1.0.0/16,fd00::/64", 0),
+            ("--cluster-cidr=10.1.0.0/16,10.2.0.0/16", 1),
+            ("--healthz-bind-address=127.0.0.1", 0),
+            ("--metrics-bind-address=127.0.0.1:0", 1),
+        ] {
+            assert_eq!(
+                Flags::parse_from(["kube-proxy", flag]).doubtful_values().count(),
+                count,
+                "{flag}"
+            );
+        }
     }
 }
