@@ -1,5 +1,7 @@
 //! Strict decoding of the `apiserver.config.k8s.io` files, and the CEL expressions in them.
 
+use std::collections::HashSet;
+
 use keelson_cel::{Budget, Environment, EvaluateError, PER_CALL_UNITS, Program, Type};
 use keelson_machinery::{FieldErrors, Path, yaml};
 use serde::de::DeserializeOwned;
@@ -45,6 +47,27 @@ pub(crate) fn drop_nulls(value: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// A warning for each item that an earlier one equals.
+pub(crate) fn repeats<'a>(list: &str, items: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let repeated = items.filter(|item| !seen.insert(*item));
+    repeated
+        .map(|item| format!("{list}: {item:?} is repeated"))
+        .collect()
+}
+
+/// Warnings for conditions that are repeated, or that are not known to be boolean.
+pub(crate) fn conditions_warnings<'a>(
+    list: &str,
+    conditions: impl Iterator<Item = &'a Expression> + Clone,
+) -> Vec<String> {
+    let mut warnings = repeats(list, conditions.clone().map(|one| one.source.as_str()));
+    let untyped = conditions.filter(|one| !matches!(one.program.output(), Type::Bool));
+    warnings
+        .extend(untyped.map(|one| format!("{list}: {:?} fails unless its value is a boolean", one.source)));
+    warnings
 }
 
 pub(crate) fn validated<T>(value: T, errors: FieldErrors) -> Result<T, ConfigError> {

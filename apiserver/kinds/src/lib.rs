@@ -55,4 +55,6 @@ mod warnings;
 
 pub use core::service_ips::{allows_any_family, inherits_families};
 pub use kind::{Column, Kind, Subresource};
+#[doc(hidden)]
+pub use pod::tolerations::list as check_tolerations;
 pub use table::{find, kinds, with_ipv6_first};

@@ -126,6 +126,11 @@ impl AuthorizerChain {
     /// # Errors
     /// The entries cannot be used; the current ones stay.
     pub fn configure(&self, entries: Vec<Entry>) -> Result<(), ChainError> {
+        for Entry { name, webhook, .. } in &entries {
+            for warning in webhook.iter().flat_map(|webhook| webhook.conditions.warnings()) {
+                tracing::warn!("authorizer {name}: {warning}");
+            }
+        }
         let links: Arc<[Link]> = entries
             .into_iter()
             .map(|entry| self.link(entry))

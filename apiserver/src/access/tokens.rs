@@ -104,6 +104,9 @@ impl TokenAuthenticators {
         if config.anonymous != self.anonymous {
             return Err(IssuersError::AnonymousChanged);
         }
+        for warning in config.warnings() {
+            tracing::warn!("authentication configuration: {warning}");
+        }
         let previous = self.issuers.read().clone();
         let mut issuers = Vec::new();
         for authenticator in config.jwt {

@@ -166,6 +166,12 @@ impl PodTolerationRestriction {
         }
         Ok(plugin)
     }
+
+    /// The configured lists, as an object with the fields of the file.
+    #[doc(hidden)]
+    pub fn lists(&self) -> Value {
+        json!({"default": self.default, "whitelist": self.whitelist})
+    }
 }
 
 impl Admission for PodTolerationRestriction {

@@ -4,7 +4,7 @@ use keelson_machinery::{FieldErrors, Path};
 use serde::Deserialize;
 
 use super::oidc::{ALGORITHMS, JwtAuthenticator, spec};
-use crate::config_file::{ConfigError, decode, validated};
+use crate::config_file::{ConfigError, decode, repeats, validated};
 use crate::limits::JWT_ISSUERS_MAX;
 
 /// Which requests without credentials are served as `system:anonymous`.
@@ -74,6 +74,21 @@ impl AuthenticationConfig {
             algorithms,
             reserved_issuers,
         )
+    }
+
+    /// What upstream refuses in this configuration. Earlier releases accepted it.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
+        let urls = self.jwt.iter().map(|jwt| jwt.issuer.discovery_url.as_str());
+        let mut warnings = repeats("jwt[*].issuer.discoveryURL", urls.filter(|url| !url.is_empty()));
+        for (index, jwt) in self.jwt.iter().enumerate() {
+            warnings.extend(
+                jwt.warnings()
+                    .iter()
+                    .map(|warning| format!("jwt[{index}].{warning}")),
+            );
+        }
+        warnings
     }
 
     fn compile(file: File, algorithms: &[String], reserved_issuers: &[String]) -> Result<Self, ConfigError> {

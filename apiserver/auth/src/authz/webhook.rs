@@ -80,6 +80,12 @@ impl MatchConditions {
         Self(compiled.collect())
     }
 
+    /// What upstream refuses in these conditions. Earlier releases accepted it.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
+        crate::config_file::conditions_warnings("matchConditions", self.0.iter())
+    }
+
     /// Whether every request is sent.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

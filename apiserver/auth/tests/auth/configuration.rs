@@ -263,3 +263,45 @@ fn mutated_inputs_never_panic_or_forge_a_token() {
         },
     );
 }
+
+#[test]
+fn doubtful_issuers_and_rules_cause_a_warning() {
+    let warnings = |file: &str| {
+        AuthenticationConfig::parse(file.as_bytes(), &[])
+            .unwrap()
+            .warnings()
+    };
+    for host in ["issuer.test", "issuer.test:8443", "issuer.test:", "[::1]"] {
+        assert_eq!(
+            warnings(&AUTHENTICATION.replace("issuer.test", &format!("{host}/a"))),
+            [""; 0]
+        );
+    }
+    for (sound, doubtful, expected) in [
+        ("issuer.test", "issuer.test:https", "jwt[0].issuer.url"),
+        ("issuer.test", "issuer.test:70000", "invalid port"),
+        ("[cluster, other]", "[cluster, cluster]", "audiences"),
+        ("claims.exp - claims.nbf <= 3600", "claims.active", "is a boolean"),
+    ] {
+        let found = warnings(&AUTHENTICATION.replace(sound, doubtful));
+        assert!(
+            matches!(&found[..], [only] if only.contains(expected)),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn repeated_match_condition_causes_a_warning() {
+    let file = AUTHORIZATION.replace(
+        "request.resourceAttributes.namespace == 'prod'",
+        "has(request.resourceAttributes)",
+    );
+    for (file, count) in [(AUTHORIZATION, 0), (&file, 1)] {
+        let entries = authz::config::parse(file.as_bytes()).unwrap();
+        assert_eq!(
+            entries[0].webhook.as_ref().unwrap().conditions.warnings().len(),
+            count
+        );
+    }
+}

@@ -5,6 +5,7 @@ use keelson_admission::Config;
 use keelson_admission::plugins::default_toleration_seconds::DefaultTolerationSeconds;
 use keelson_admission::plugins::{MUTATING_WEBHOOK, PLUGINS, VALIDATING_WEBHOOK};
 use keelson_admission::settings::{ManifestDirectories, Settings};
+use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::Configured;
 use super::image_policy::ImagePolicyClient;
@@ -50,11 +51,23 @@ pub(crate) fn load(options: &Options) -> anyhow::Result<(Config, Configured)> {
             "{FLAG}: section has no effect: it is empty or repeated, or the plugin is disabled or takes no settings"
         );
     }
+    for error in invalid_tolerations(&config.settings.pod_toleration_restriction.lists()).0 {
+        tracing::warn!("{FLAG}: plugin PodTolerationRestriction: no pod can have this toleration: {error}");
+    }
     config.settings.default_toleration_seconds = DefaultTolerationSeconds {
         not_ready_s: flags.default_not_ready_toleration_seconds,
         unreachable_s: flags.default_unreachable_toleration_seconds,
     };
     Ok((config, Configured::with_manifests(&directories).context(FLAG)?))
+}
+
+/// Upstream refuses these, but earlier releases started with them.
+fn invalid_tolerations(lists: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::default();
+    for list in ["default", "whitelist"] {
+        keelson_kinds::check_tolerations(&mut errors, &Cursor::root(lists).child(list));
+    }
+    errors
 }
 
 /// The backends and credentials that the configuration file names.
@@ -83,5 +96,20 @@ impl Remotes {
             mutating: identities(MUTATING_WEBHOOK)?,
             validating: identities(VALIDATING_WEBHOOK)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_tolerations_that_no_pod_can_have() {
+        let lists = serde_json::json!({"default": [{"operator": "Exists"}], "whitelist": [{"value": "a"}]});
+        let errors = invalid_tolerations(&lists).0;
+        assert!(
+            matches!(&errors[..], [only] if only.field == "whitelist[0].operator"),
+            "{errors:?}"
+        );
     }
 }

@@ -5,7 +5,7 @@ use keelson_machinery::{FieldErrors, Path, names};
 
 use super::{JwtAuthenticator, Rule, Source, spec};
 use crate::authn::client_ca::ClientCa;
-use crate::config_file::{Expression, Variable};
+use crate::config_file::{Expression, Variable, conditions_warnings, repeats};
 
 fn claims() -> Variable {
     Variable("claims", Type::map(Type::String, Type::Dyn))
@@ -79,6 +79,37 @@ impl JwtAuthenticator {
             username: source(&mappings.username, &at.child("username"), errors)?,
         })
     }
+
+    /// Each warning begins with the path of a field.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let issuer = &self.issuer;
+        let mut warnings = repeats("issuer.audiences", issuer.audiences.iter().map(String::as_str));
+        for (field, url) in [("url", &issuer.url), ("discoveryURL", &issuer.discovery_url)] {
+            if has_invalid_port(url) {
+                warnings.push(format!("issuer.{field}: {url:?} has an invalid port"));
+            }
+        }
+        for (list, rules) in [
+            ("claimValidationRules", &self.claim_rules),
+            ("userValidationRules", &self.user_rules),
+        ] {
+            warnings.extend(conditions_warnings(
+                list,
+                rules.iter().map(|rule| &rule.expression),
+            ));
+        }
+        warnings
+    }
+}
+
+fn has_invalid_port(url: &str) -> bool {
+    let authority = url
+        .parse::<http::Uri>()
+        .ok()
+        .and_then(|url| url.into_parts().authority);
+    authority.is_some_and(|authority| {
+        authority.port().is_none() && authority.as_str().trim_end_matches(':') != authority.host()
+    })
 }
 
 fn validate_issuer(issuer: &spec::Issuer, path: &Path, errors: &mut FieldErrors) {
