@@ -197,17 +197,25 @@ fn checked(plugin: &str, object: Value) -> anyhow::Result<Value> {
     Ok(object)
 }
 
+/// Returns a warning for an update of a configuration whose name is reserved for files. Earlier releases stored those.
+///
 /// # Errors
-/// The request creates a configuration with a name that is reserved for files.
-pub(crate) fn refuse_reserved_name(a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
+/// The request creates such a configuration.
+pub(crate) fn check_reserved_name(
+    a: &AdmissionAttributes<'_>,
+    object: &Value,
+) -> Result<Option<String>, Status> {
     let name = meta::name(object);
-    if a.operation != Operation::Create || !is_exempt(a) || !name.ends_with(STATIC_SUFFIX) {
-        return Ok(());
+    if !is_exempt(a) || !a.subresource.is_empty() || !name.ends_with(STATIC_SUFFIX) {
+        return Ok(None);
     }
     let detail = format!(
         "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and \
          cannot be managed via the API"
     );
+    if a.operation != Operation::Create {
+        return Ok(Some(format!("metadata.name: {detail}")));
+    }
     let mut errors = FieldErrors::default();
     errors.invalid(&keelson_machinery::Path::new("metadata.name"), name, detail);
     Err(Status::invalid(&a.kind.group_kind(), name, &errors))

@@ -30,7 +30,7 @@ use crate::request::context::Context;
 use versions::Shown;
 
 pub use configured::Configured;
-pub(crate) use manifests::refuse_reserved_name;
+pub(crate) use manifests::check_reserved_name;
 pub(crate) use mutate::mutate;
 pub use validate::validate;
 pub use waiting::Waiting;

@@ -165,8 +165,10 @@ impl<'a> Write<'a> {
             })
             .await?;
             request.name.clone_from(&self.target.name);
-            if request.group == REGISTRATION {
-                admission::refuse_reserved_name(&self.attributes(api, context), object)?;
+            if request.group == REGISTRATION
+                && let Some(warning) = admission::check_reserved_name(&self.attributes(api, context), object)?
+            {
+                context.warn(warning);
             }
             if request.group == pod_certificates::GROUP {
                 pod_certificates::authorize(&self.attributes(api, context), object)?;
