@@ -1,6 +1,7 @@
 //! The configuration file of `--config`. Unknown fields are errors; fields without effect produce a warning.
 
 mod args;
+mod doubtful;
 mod migrate;
 mod types;
 pub mod validate;
@@ -159,11 +160,15 @@ pub fn read(path: Option<&Path>) -> anyhow::Result<Configuration> {
     Ok(all)
 }
 
-/// As [`read`], but a repeated key is an error instead of a warning.
+/// As [`read`], but a repeated key is an error instead of a warning, and an incomplete file causes warnings.
 pub fn check(path: &Path) -> anyhow::Result<()> {
     let (documents, repeated) = read_with_repeated_keys(path)?;
     ensure!(repeated.is_empty(), "{}: {}", invalid(path), repeated.join("\n"));
-    warn_without_effect(&from_documents(documents).with_context(|| invalid(path))?);
+    let all = from_documents(documents).with_context(|| invalid(path))?;
+    warn_about_fields(&all);
+    doubtful::of_whole_file(&all)
+        .into_iter()
+        .for_each(crate::io::output::warn);
     Ok(())
 }
 
@@ -173,7 +178,7 @@ pub fn read_partial(path: Option<&Path>) -> anyhow::Result<Configuration> {
         return Ok(Configuration::default());
     };
     let all = convert(read_documents(path)?).with_context(|| invalid(path))?;
-    warn_without_effect(&all);
+    warn_about_fields(&all);
     Ok(all)
 }
 
@@ -181,10 +186,13 @@ fn invalid(path: &Path) -> String {
     format!("invalid configuration file {}", path.display())
 }
 
-fn warn_without_effect(all: &Configuration) {
+fn warn_about_fields(all: &Configuration) {
     for field in all.without_effect.iter().chain(all.cluster.feature_gates.keys()) {
         crate::io::output::warn(format!("{field} has no effect in Keelson"));
     }
+    doubtful::of_fields(all)
+        .into_iter()
+        .for_each(crate::io::output::warn);
     warn_about_version(all.cluster.kubernetes_version.as_deref());
 }
 
