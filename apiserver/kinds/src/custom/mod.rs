@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, excerpt, meta, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
 
@@ -184,15 +184,7 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
             expressions.judge(value, Some(value), &mut e);
         }
     }
-    for error in &mut e.0 {
-        error.field = match error.field.as_str() {
-            "" | "<nil>" => excerpt::of(default.path()),
-            field => {
-                let field = field.strip_prefix('.').unwrap_or(field);
-                excerpt::of(format_args!("{}.{field}", default.path()))
-            }
-        };
-    }
+    rules::move_below(&default.path().to_string(), &mut e);
     e
 }
 
@@ -443,12 +435,6 @@ impl Subresource for Status {
             checks
                 .status_rules
                 .check_write("status", status, old.get("status"), &mut e);
-            // Upstream validates the status on its own, so its messages use paths relative to it.
-            for error in &mut e.0 {
-                if let Some(relative) = error.detail.strip_prefix("status.") {
-                    error.detail = relative.to_owned();
-                }
-            }
         }
         if let Some(scaling) = &self.scaling {
             scaling.check_status(new, &mut e);

@@ -260,11 +260,13 @@ impl Rules {
         }
     }
 
-    /// As [`Self::check`] for a whole object or status. As upstream, one that already had duplicates may have any.
-    pub(super) fn check_write(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
+    /// As [`Self::check`] for a whole object, or for its status if `root` names that field.
+    ///
+    /// As upstream, messages use paths relative to the value, and a value that already had duplicates may have any.
+    pub(super) fn check_write(&self, root: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
         let errors = |value, old| {
             let mut found = FieldErrors::default();
-            self.check(path, value, old, &mut found);
+            self.check("", value, old, &mut found);
             found
         };
         let is_duplicate = |error: &FieldError| error.kind == ErrorType::Duplicate;
@@ -274,8 +276,9 @@ impl Rules {
         {
             found.0.retain(|error| !is_duplicate(error));
         }
+        move_below(root, &mut found);
         e.extend(found);
-        let Some(old) = old.filter(|_| path.is_empty()) else {
+        let Some(old) = old.filter(|_| root.is_empty()) else {
             return;
         };
         for name in TYPE_FIELDS.into_iter().filter(|name| value[*name] == old[*name]) {
@@ -493,6 +496,19 @@ impl Rules {
         for name in self.required.iter().filter(|name| !map.contains_key(*name)) {
             e.required(&Path::new(&place(name)), "");
         }
+    }
+}
+
+/// Turns fields that are relative to a value into fields of the object. The object itself is called `<nil>`.
+pub(super) fn move_below(root: &str, e: &mut FieldErrors) {
+    for error in &mut e.0 {
+        let field = error.field.strip_prefix('.').unwrap_or(&error.field);
+        error.field = match (root, field) {
+            ("", "") => "<nil>".to_owned(),
+            ("", field) => field.to_owned(),
+            (root, "" | "<nil>") => excerpt::of(root),
+            (root, field) => excerpt::of(format_args!("{root}.{field}")),
+        };
     }
 }
 

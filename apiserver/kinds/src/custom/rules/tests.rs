@@ -259,3 +259,16 @@ fn pattern_that_cannot_be_evaluated_is_not_a_mismatch() {
         );
     }
 }
+
+#[test]
+fn errors_of_the_whole_value_name_the_object_or_its_status() {
+    let schema = json!({"type": "object", "minProperties": 2, "not": {"required": ["f"]},
+        "properties": {"f": {"type": "string"}}});
+    for (root, whole, field) in [("", "<nil>", "f"), ("status", "status", "status.f")] {
+        let mut e = FieldErrors::default();
+        Rules::of(&schema).check_write(root, &json!({"f": 1}), None, &mut e);
+        let fields: Vec<&str> = e.0.iter().map(|error| error.field.as_str()).collect();
+        assert_eq!(fields, [whole, whole, field]);
+        assert!(e.0.iter().all(|error| !error.detail.contains("status")), "{e}");
+    }
+}
