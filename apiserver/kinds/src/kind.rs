@@ -124,6 +124,12 @@ pub trait Kind: Send + Sync + 'static {
         scale::scale_of(obj)
     }
 
+    /// The declared path of the desired replicas, if the object has no value there.
+    #[doc(hidden)]
+    fn missing_replicas(&self, _obj: &Value) -> Option<&str> {
+        None
+    }
+
     /// The object with the replicas of a Scale.
     fn apply_scale(&self, obj: &Value, scale: &Value) -> Value {
         scale::apply_scale(obj, scale)

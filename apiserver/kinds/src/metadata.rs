@@ -268,6 +268,7 @@ pub fn path() -> Path {
 /// Checks `generateName` if an update changes it.
 pub(crate) fn changed_prefix(e: &mut FieldErrors, new: &Value, old: &Value, rule: NameRule) {
     if let Some(prefix) = new["metadata"]["generateName"].as_str()
+        && !prefix.is_empty()
         && old["metadata"]["generateName"] != prefix
     {
         for message in rule(&mask_trailing_dash(prefix)) {

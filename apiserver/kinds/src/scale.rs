@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 use keelson_machinery::labels::Selector;
-use keelson_machinery::{Cursor, FieldErrors, Value};
+use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use crate::column::Column;
-use crate::{cells, check, set};
+use crate::{cells, check, metadata, set};
 
 /// What `kubectl get --subresource=scale` shows.
 pub const COLUMNS: &[Column] = &[
-    cells::NAME,
+    cells::text("Name", "The name of the scaled object."),
     cells::integer(
         "Desired",
         "replicas is the desired number of instances for the scaled object.",
@@ -78,7 +78,10 @@ pub fn validate(scale: &Value) -> FieldErrors {
 /// Errors of the metadata that is sent with a built-in kind's Scale. It is not stored.
 pub fn validate_metadata(scale: &Value) -> FieldErrors {
     let mut e = FieldErrors::default();
-    crate::metadata::validate_collections(&mut e, &Cursor::root(scale).child("metadata"));
+    let meta = Cursor::root(scale).child("metadata");
+    metadata::changed_prefix(&mut e, scale, &Value::Null, names::is_dns1123_subdomain);
+    check::non_negative(&mut e, &meta.child("generation"));
+    metadata::validate_collections(&mut e, &meta);
     e
 }
 

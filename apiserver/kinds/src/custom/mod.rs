@@ -395,6 +395,10 @@ impl Kind for CustomResource {
         false
     }
 
+    fn missing_replicas(&self, obj: &Value) -> Option<&str> {
+        self.scaling.as_ref()?.missing_replicas(obj)
+    }
+
     fn scale_of(&self, obj: &Value) -> Value {
         match &self.scaling {
             Some(scaling) => scaling.scale_of(obj),

@@ -28,6 +28,13 @@ impl Scaling {
         })
     }
 
+    pub(super) fn missing_replicas(&self, obj: &Value) -> Option<&str> {
+        self.spec_replicas
+            .first(obj)
+            .is_none()
+            .then_some(&self.declared[0])
+    }
+
     pub(super) fn scale_of(&self, obj: &Value) -> Value {
         let number = |path: &JsonPath| path.first(obj).and_then(Value::as_i64).unwrap_or(0);
         let mut spec = json!({});

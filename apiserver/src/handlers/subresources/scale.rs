@@ -21,12 +21,21 @@ use crate::wire::negotiate::Shape;
 
 const SCALE: GroupVersionKind = GroupVersionKind::new("autoscaling", "v1", "Scale");
 
+/// The replicas that a patch starts from if the object has none, as upstream.
+const UNSET_REPLICAS: i32 = i32::MIN;
+
 /// Answers get, update and patch of a Scale.
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     match context.info.verb.as_str() {
         "get" => {
             let entry = get::fetch(api, context, target).await?;
-            respond(target, &target.served.kind.scale_of(&entry.value()))
+            let (kind, object) = (&target.served.kind, entry.value());
+            if let Some(path) = kind.missing_replicas(&object) {
+                return Err(Status::internal(format!(
+                    "the spec replicas field {path:?} does not exist"
+                )));
+            }
+            respond(target, &kind.scale_of(&object))
         }
         "update" | "patch" => write(api, context, target).await,
         _ => Err(method_not_allowed()),
@@ -72,10 +81,7 @@ async fn write(api: &Api, context: &mut Context, target: &Target) -> Result<Resp
             Some(current) => {
                 let wanted = match &sent {
                     Sent::Whole(whole) => Ok(whole.clone()),
-                    Sent::Patch(body) => {
-                        let scale = target.served.kind.scale_of(&current.value);
-                        patched(context, target, &scale, body, def)
-                    }
+                    Sent::Patch(body) => patched(context, target, &current.value, body, def),
                 };
                 match wanted {
                     Err(status) => Err(status),
@@ -132,26 +138,37 @@ async fn decide(
 fn patched(
     context: &mut Context,
     target: &Target,
-    scale: &Value,
+    object: &Value,
     body: &[u8],
     def: &types::TypeDef,
 ) -> Result<Value, Status> {
-    let merged = patch::plain(context, target, scale, body, def)?;
+    let kind = &target.served.kind;
+    let (mut scale, missing) = (kind.scale_of(object), kind.missing_replicas(object));
+    if missing.is_some() {
+        scale["spec"]["replicas"] = UNSET_REPLICAS.into();
+    }
+    let merged = patch::plain(context, target, &scale, body, def)?;
     let mut decoded = schema_decode::value(merged, def, decode::strictness(context)?)?;
     for warning in decoded.warnings {
         context.warn(warning);
     }
     rules::name(&mut decoded.value, target)?;
-    Ok(decoded.value)
+    match missing.filter(|_| decoded.value["spec"]["replicas"] == UNSET_REPLICAS) {
+        Some(path) => Err(Status::bad_request(format!(
+            "the spec replicas field {path:?} cannot be empty"
+        ))),
+        None => Ok(decoded.value),
+    }
 }
 
 fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Status> {
-    let mut errors = scale::validate(wanted);
-    if errors.is_empty() && types::of_kind(&target.served.gvk).is_some() {
-        errors = scale::validate_metadata(wanted);
-    }
-    if !errors.is_empty() {
-        return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
+    // A custom resource reports a bad count at its own field.
+    if types::of_kind(&target.served.gvk).is_some() {
+        let mut errors = scale::validate_metadata(wanted);
+        errors.extend(scale::validate(wanted));
+        if !errors.is_empty() {
+            return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
+        }
     }
     let (uid, stored) = (meta::uid(wanted), meta::uid(object));
     if !uid.is_empty() && uid != stored {
