@@ -15,6 +15,9 @@ const LENIENT_UPDATES: &[&str] = &[
     "StatefulSet",
 ];
 
+/// Kinds whose name rule applies only to the generated name, and never to `generateName` itself.
+const LENIENT_PREFIXES: &[&str] = &["DeviceClass", "ReplicationController"];
+
 /// Metadata of a create or an update of a built-in kind, by its scope and its rule of names.
 pub fn metadata_errors(kind: &dyn Kind, new: &Value, old: Option<&Value>, rule: NameRule) -> FieldErrors {
     let is_lenient = old.is_some() && LENIENT_UPDATES.contains(&&*kind.info().kind);
@@ -24,6 +27,11 @@ pub fn metadata_errors(kind: &dyn Kind, new: &Value, old: Option<&Value>, rule: 
         rule
     };
     let mut e = metadata::validate(new, old, kind.info().namespaced, rule);
+    if LENIENT_PREFIXES.contains(&&*kind.info().kind) {
+        e.0.retain(|error| error.field != "metadata.generateName");
+        let old = old.unwrap_or(&Value::Null);
+        metadata::changed_prefix(&mut e, new, old, metadata::path_segment_name);
+    }
     metadata::added_finalizers(&mut e, new, old);
     e
 }

@@ -92,3 +92,5 @@ differences:
   - {reason: version, why: 'A template''s image volume needs a reference.',
      at: ^(code|error)$, upstream: ^$, keelson: 'template\.spec\.volumes\[\d+\]\.image\.reference: Required value$'}
   - {reason: version, why: *why9, case: '^Pod/scheduling [^C].*/resources/limits.*hugepages', at: ^error$, upstream: '^\w+: spec\.resources\.\w+\[hugepages', keelson: ^$}
+  - {reason: version, why: 'These kinds apply their name rule to the generated name, and no longer to its prefix.',
+     case: '^(ReplicationController|DeviceClass)\b.*generateName', at: ^(code|error)$, either: 'metadata\.generateName: Invalid value'}

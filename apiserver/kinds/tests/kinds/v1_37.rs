@@ -123,3 +123,24 @@ fn bad_key_of_a_device_is_reported_at_its_map() {
         );
     }
 }
+
+#[test]
+fn some_kinds_need_only_a_path_segment_as_their_name_prefix() {
+    for (group, resource, is_lenient) in [
+        ("", "replicationcontrollers", true),
+        ("resource.k8s.io", "deviceclasses", true),
+        ("apps", "replicasets", false),
+    ] {
+        let kind = find(group, resource).unwrap();
+        for (prefix, is_accepted) in [("Unused_", is_lenient), ("a/b", false)] {
+            let mut object = sample(kind);
+            object["metadata"]["generateName"] = prefix.into();
+            let errors = kind.validate(&object, None).to_string();
+            assert_eq!(
+                !errors.contains("metadata.generateName"),
+                is_accepted,
+                "{resource}: {errors}"
+            );
+        }
+    }
+}
