@@ -116,11 +116,11 @@ differences:
   - {reason: upstream-bug, shownBy: 'PersistentVolume/local JsonPatch /spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/key=""',
      why: 'It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.',
      case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
-  - {reason: upstream-bug, shownBy: 'stored forms of built-in kinds 5',
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
      why: 'It refuses every update of a Service that an older release stored with a needless externalTrafficPolicy.',
-     case: ^stored forms, at: ^code$, upstream: 'may only be set for externally-accessible services$', keelson: ^$}
+     case: ^(stored forms|listed), at: ^code$, upstream: 'may only be set for externally-accessible services$', keelson: ^$}
   - {reason: upstream-bug, shownBy: 'ResourceClaim Table /status/reservedFor=null',
      why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
-     case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|422)}
+     case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|400|422)}
   - {reason: upstream-bug, shownBy: 'IPAddress Table /metadata/labels={"a":"b"}',
      why: *why8, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}

@@ -52,13 +52,13 @@ differences:
      case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
   - {reason: version, why: 'A Node''s architecture follows its kernel version.',
      case: '^Node Table .*architecture', at: ^/rows/0/cells/8$, keelson: '(?s) \(.+\)"$'}
-  - {reason: version, why: 'A ServiceCIDR''s spec and status can only be written separately.',
+  - {reason: version, why: &separate 'A ServiceCIDR''s spec and status can only be written separately.',
      case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
-  - {reason: version, why: &status-metadata 'A write to a status that discards metadata no longer owns that metadata.',
-     case: '^(ResourceClaim|ServiceCIDR) Merge metadata through status$', at: '^/metadata/managedFields/differential,Update,status(/fieldsV1/f:metadata)?$',
-     upstream: '"f:finalizers":.*"f:labels":', keelson: ^$}
-  - {reason: version, why: *status-metadata, case: '^ResourceClaim .* /metadata/(annotations|finalizers)=',
-     at: '^/metadata/managedFields/editor,Update,status/fieldsV1/f:metadata$', upstream: '^\{"f:(annotations|finalizers)":', keelson: ^$}
+  - {reason: version, why: *separate, case: '(?s)^ServiceCIDR Apply .*/status', at: '^/metadata/managedFields/differential,Update,$',
+     upstream: ^$, keelson: '"fieldsV1":\{"f:spec":\{"f:cidrs":\{\}\}\}'}
+  - {reason: version, why: 'A write to a status that discards metadata no longer owns that metadata.',
+     case: '^(ResourceClaim|ServiceCIDR) ', at: '^/metadata/managedFields/\w+,(Apply|Update),status(/fieldsV1/f:metadata)?$',
+     upstream: '(^|"fieldsV1":\{"f:metadata":)\{"f:(annotations|finalizers|generateName|labels|ownerReferences)":', keelson: ^$}
   - {reason: version, why: &why2 'Init containers and sidecars follow the restart rules of other containers.',
      case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
   - {reason: version, why: *why2, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}

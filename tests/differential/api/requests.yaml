@@ -397,6 +397,61 @@ shared-fields:
     - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 1}}
   - - APPLY /apis/shared.example/v1/as/a?fieldManager=kubectl&dryRun=All
     - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 2, map: {b: c}}}
+scale:
+  - [POST /apis/apps/v1/~/deployments, {metadata: {name: scaled}, spec: &scaled {replicas: 2, selector: {matchLabels: {a: b}}, template: &scaled-pods {metadata: {labels: {a: b}}, spec: {containers: *containers}}}}]
+  - [POST /apis/apps/v1/~/replicasets, {metadata: {name: scaled}, spec: *scaled}]
+  - [POST /apis/apps/v1/~/statefulsets, {metadata: {name: scaled}, spec: *scaled}]
+  - [POST /api/v1/~/replicationcontrollers, {metadata: {name: scaled}, spec: {template: *scaled-pods}}]
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    - metadata: {name: as.scaled.example}
+      spec:
+        group: scaled.example
+        scope: Cluster
+        names: {plural: as, kind: A}
+        versions:
+          - <<: *version
+            subresources: {status: {}, scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size, labelSelectorPath: .status.selector}}
+            schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+  - [WAIT /apis/scaled.example/v1/as, '']
+  - - POST /apis/scaled.example/v1/as
+    - {apiVersion: scaled.example/v1, kind: A, metadata: {name: scaled}, spec: {size: 2}}
+    - {apiVersion: scaled.example/v1, kind: A, metadata: {name: unsized}}
+  - - PUT /apis/apps/v1/~/deployments/scaled/scale?dryRun=All
+    - &more {metadata: {name: scaled}, spec: {replicas: 3}, status: {replicas: 9}}
+    - &none {metadata: {name: scaled}}
+    - &negative {metadata: {name: scaled}, spec: {replicas: -1}}
+    - &stale {metadata: {name: scaled, resourceVersion: "1"}, spec: {replicas: 3}}
+    - {metadata: {name: scaled, labels: {"a b": c}}, spec: {replicas: -1}}
+    - {metadata: {name: scaled, generateName: A_, generation: -1}}
+    - {metadata: {name: other}}
+  - [PUT /apis/apps/v1/~/replicasets/scaled/scale?dryRun=All, *more, *none, *negative, *stale]
+  - [PUT /apis/apps/v1/~/statefulsets/scaled/scale?dryRun=All, *more, *none, *negative, *stale]
+  - [PUT /api/v1/~/replicationcontrollers/scaled/scale?dryRun=All, *more, *none, *negative, *stale]
+  - [PUT /apis/scaled.example/v1/as/scaled/scale?dryRun=All, *more, *none, *negative, *stale]
+  - [PUT /apis/scaled.example/v1/as/unsized/scale?dryRun=All, {metadata: {name: unsized}}]
+  - [MERGE /apis/apps/v1/~/deployments/absent/scale?dryRun=All, {spec: {replicas: 1}}]
+  - [MERGE /apis/apps/v1/~/statefulsets/scaled/scale?dryRun=All, {metadata: {uid: a}}, {spec: {replicas: null}}, '[']
+  - [MERGE /apis/scaled.example/v1/as/unsized/scale?dryRun=All, {spec: {replicas: 0}}, {spec: {replicas: 2}}, {metadata: {labels: {a: b}}}]
+  - [GET /apis/scaled.example/v1/as/unsized/scale?dryRun=All, '']
+  - [GET /apis/scaled.example/v1/as/scaled/scale?dryRun=All, '']
+  - [TABLE-GET /apis/apps/v1/~/replicasets/scaled/scale?dryRun=All, '']
+root-errors:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    - metadata: {name: as.root.example}
+      spec:
+        group: root.example
+        scope: Cluster
+        names: {plural: as, kind: A}
+        versions:
+          - <<: *version
+            subresources: {status: {}}
+            schema: {openAPIV3Schema: {type: object, properties: {status: {
+              type: object, minProperties: 1, not: {required: [b]}, properties: {a: {type: integer, not: {minimum: 5}}, b: {type: string}}}}}}
+          - {name: v2, served: true, storage: false, schema: {openAPIV3Schema: {type: object, minProperties: 4}}}
+  - [WAIT /apis/root.example/v1/as, '']
+  - [POST /apis/root.example/v1/as, {apiVersion: root.example/v1, kind: A, metadata: {name: a}}]
+  - [POST /apis/root.example/v2/as?dryRun=All, {apiVersion: root.example/v2, kind: A, metadata: {name: b}}]
+  - [MERGE /apis/root.example/v1/as/a/status?dryRun=All, {status: {}}, {status: {b: b}}, {status: {a: 6}}, {status: {a: a}}]
 control-characters:
   - - POST /api/v1/~/podtemplates?dryRun=All
     - {metadata: {name: a}, template: {spec: {containers: [{name: a, image: a}], affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
@@ -409,6 +464,10 @@ control-characters:
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da%00type%5C%3DForged', '']
 # Directed cases of deviations.yaml.
 upstream-bugs:
+  - - STORE /registry/services/specs/default/bugs
+    - {apiVersion: v1, kind: Service, metadata: {name: bugs, namespace: default, uid: bugs, creationTimestamp: "2018-01-01T00:00:00Z"},
+       spec: {clusterIP: 10.96.0.78, ports: [{port: 80}], externalTrafficPolicy: Cluster}}
+  - [MERGE /api/v1/~/services/bugs?dryRun=All, {metadata: {labels: {a: b}}}]
   - - POST /apis/storage.k8s.io/v1/volumeattachments
     - {metadata: {name: bugs}, spec: {attacher: a, nodeName: a, source: {persistentVolumeName: a}}}
   - - MERGE /apis/storage.k8s.io/v1/volumeattachments/bugs/status?dryRun=All

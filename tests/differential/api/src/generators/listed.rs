@@ -45,6 +45,7 @@ fn request(line: &str, body: &Value) -> Result<Request> {
         .with_context(|| format!("no path in {line:?}"))?;
     let (method, content_type) = match form {
         "WAIT" => return Ok(Request::wait_for(path)),
+        "STORE" => return Ok(Request::store(path, body)),
         "GET" | "POST" | "PUT" | "DELETE" => (form, case::JSON),
         "POST-YAML" => ("POST", case::YAML),
         "JSON-PATCH" => ("PATCH", case::JSON_PATCH),
