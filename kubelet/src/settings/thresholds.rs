@@ -26,6 +26,9 @@ const SIGNALS: [(&str, Signal); 6] = [
     ("pid.available", Signal::Pids),
 ];
 
+/// Accepted without effect, as upstream: the writable layers get the thresholds of nodefs or imagefs.
+const DERIVED_SIGNALS: [&str; 2] = ["containerfs.available", "containerfs.inodesFree"];
+
 /// Upstream's, where the configuration names none.
 pub(crate) const DEFAULTS: [(&str, &str); 5] = [
     ("memory.available", "100Mi"),
@@ -189,6 +192,9 @@ impl Thresholds {
             }
             None => defaults(),
         };
+        for (field, signal) in ineffective(file) {
+            tracing::warn!("{field} has no effect for the signal {signal:?}");
+        }
         let mut all = read("evictionHard", &hard, file)?;
         for mut soft in read("evictionSoft", &file.eviction_soft, file)? {
             soft.grace = Some(soft_grace(soft.signal, file)?);
@@ -219,6 +225,26 @@ impl Thresholds {
     }
 }
 
+/// The field and the signal of each entry that no threshold can use.
+fn ineffective(file: &KubeletConfiguration) -> Vec<(&'static str, &str)> {
+    let fields = [
+        ("evictionHard", file.eviction_hard.as_ref()),
+        ("evictionSoft", Some(&file.eviction_soft)),
+        ("evictionSoftGracePeriod", Some(&file.eviction_soft_grace_period)),
+        ("evictionMinimumReclaim", Some(&file.eviction_minimum_reclaim)),
+    ];
+    let mut entries = Vec::new();
+    for (field, given) in fields {
+        let signals = given.into_iter().flat_map(BTreeMap::keys).map(String::as_str);
+        entries.extend(
+            signals
+                .filter(|name| !Signal::names().contains(name))
+                .map(|name| (field, name)),
+        );
+    }
+    entries
+}
+
 /// The thresholds of one field. Upstream takes 0% and 100% for none.
 fn read(
     field: &str,
@@ -227,6 +253,9 @@ fn read(
 ) -> Result<Vec<Threshold>, Error> {
     let mut out = Vec::new();
     for (name, text) in given {
+        if DERIVED_SIGNALS.contains(&name.as_str()) {
+            continue;
+        }
         let signal = Signal::named(field, name)?;
         let least = Amount::parse(field, name, text)?;
         let reclaim = match file.eviction_minimum_reclaim.get(name) {
@@ -340,6 +369,30 @@ mod tests {
             "evictionSoftGracePeriod": {"memory.available": "1m30s"}});
         let soft = thresholds(soft).unwrap();
         assert_eq!(soft.all.last().unwrap().grace, Some(Duration::from_secs(90)));
+    }
+
+    #[test]
+    fn containerfs_thresholds_are_accepted_without_effect() {
+        let plain = json!({"evictionHard": {"nodefs.available": "20%"}});
+        let with_containerfs = json!({
+            "evictionHard": {"nodefs.available": "20%", "containerfs.available": "40%"},
+            "evictionSoft": {"containerfs.inodesFree": "50%"},
+            "evictionSoftGracePeriod": {"containerfs.inodesFree": "1m"},
+        });
+        assert_eq!(thresholds(with_containerfs).unwrap(), thresholds(plain).unwrap());
+    }
+
+    #[test]
+    fn reports_entries_without_effect() {
+        let file = json!({
+            "evictionHard": {"nodefs.available": "20%", "containerfs.available": "40%"},
+            "evictionMinimumReclaim": {"nodefs.availabel": "1Gi", "pid.available": "10"},
+        });
+        let expected = [
+            ("evictionHard", "containerfs.available"),
+            ("evictionMinimumReclaim", "nodefs.availabel"),
+        ];
+        assert_eq!(ineffective(&file::typed(file).unwrap().0), expected);
     }
 
     #[test]
