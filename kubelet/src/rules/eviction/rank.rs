@@ -135,9 +135,11 @@ pub fn message(victim: &Candidate, shortage: &Shortage) -> String {
         amount(shortage.least),
         amount(shortage.available),
     );
-    for (name, used, asked) in offenders(victim, shortage.signal) {
+    let of_pod = offending_pod(victim, shortage.signal).map(|offender| ("Pod", offender));
+    let of_containers = offenders(victim, shortage.signal).map(|offender| ("Container", offender));
+    for (kind, (name, used, asked)) in of_pod.into_iter().chain(of_containers) {
         message += &format!(
-            "Container {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
+            "{kind} {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
         );
     }
     message
@@ -148,11 +150,28 @@ pub(crate) fn annotations(victim: &Candidate, signal: Signal) -> BTreeMap<String
     let (names, usages): (Vec<_>, Vec<_>) = offenders(victim, signal)
         .map(|(name, used, _)| (name, used))
         .unzip();
-    BTreeMap::from([
+    let mut annotations = BTreeMap::from([
         ("starved_resource".to_owned(), signal.resource().to_owned()),
         ("offending_containers".to_owned(), names.join(",")),
         ("offending_containers_usage".to_owned(), usages.join(",")),
-    ])
+    ]);
+    if let Some((name, used, _)) = offending_pod(victim, signal) {
+        annotations.insert("offending_pod".to_owned(), name.to_owned());
+        annotations.insert("offending_pod_usage".to_owned(), used);
+    }
+    annotations
+}
+
+/// The pod's name, usage and request, if its containers use more memory than it requests at the pod level.
+fn offending_pod(victim: &Candidate, signal: Signal) -> Option<(&str, String, String)> {
+    let resources = pod::spec(&victim.pod)
+        .resources
+        .as_ref()
+        .filter(|_| signal == Signal::Memory)?;
+    let asked = quantity::get(&resources.requests, signal.resource())?;
+    let used = victim.used(signal, Parts::ALL);
+    let exceeds = i128::from(used) > i128::from(quantity::value(asked));
+    exceeds.then(|| (pod::name(&victim.pod), amount(signal, used), asked.0.clone()))
 }
 
 /// The name, usage and request of each container that uses more than it requests.
@@ -163,7 +182,7 @@ fn offenders(victim: &Candidate, signal: Signal) -> impl Iterator<Item = (&str, 
             Signal::NodeFs | Signal::ImageFs => container.layer.bytes + container.logs.bytes,
             _ => return None,
         };
-        let asked = asked(&victim.pod, &container.name, signal.resource());
+        let asked = asked(&victim.pod, &container.name, signal.resource())?;
         let exceeds = i128::from(used) > i128::from(quantity::value(&asked));
         exceeds.then(|| (container.name.as_str(), amount(signal, used), asked.0))
     })
@@ -177,14 +196,18 @@ fn amount(signal: Signal, of: u64) -> String {
     }
 }
 
+/// A container's request; none for an ephemeral container, which cannot have one.
 fn asked(
     pod: &Pod,
     container: &str,
     resource: &str,
-) -> k8s_openapi::apimachinery::pkg::api::resource::Quantity {
-    let asked = |c: &Container| quantity::get(&c.resources.as_ref()?.requests, resource).cloned();
-    let found = pod::find(pod, container).and_then(|member| asked(&member.container));
-    found.unwrap_or_else(|| k8s_openapi::apimachinery::pkg::api::resource::Quantity("0".into()))
+) -> Option<k8s_openapi::apimachinery::pkg::api::resource::Quantity> {
+    let spec = pod::workload_containers(pod).find(|spec| spec.name == container)?;
+    let found = spec
+        .resources
+        .as_ref()
+        .and_then(|all| quantity::get(&all.requests, resource).cloned());
+    Some(found.unwrap_or_else(|| k8s_openapi::apimachinery::pkg::api::resource::Quantity("0".into())))
 }
 
 /// The limit of its own that a pod passed, in words: of an emptyDir, of the whole pod, of a container.
@@ -361,6 +384,37 @@ mod tests {
             json!(annotations(&victim, shortage.signal)),
             json!({"starved_resource": "memory", "offending_containers": "c", "offending_containers_usage": "70Mi"})
         );
+    }
+
+    #[test]
+    fn ephemeral_container_is_no_offender() {
+        let mut victim = candidate("p", 0, json!({}), 5);
+        let spec = json!({"containers": [{"name": "app"}], "ephemeralContainers": [{"name": "c"}]});
+        victim.pod = Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap());
+        assert_eq!(annotations(&victim, Signal::Memory)["offending_containers"], "");
+    }
+
+    #[test]
+    fn pod_above_its_pod_level_request_is_an_offender() {
+        let using = |memory_mib| {
+            let mut victim = candidate("p", 0, json!({}), memory_mib);
+            let resources = serde_json::from_value(json!({"requests": {"memory": "30Mi"}})).unwrap();
+            Arc::make_mut(&mut victim.pod).spec.as_mut().unwrap().resources = resources;
+            victim
+        };
+        let shortage = Shortage {
+            signal: Signal::Memory,
+            least: 2,
+            available: 1,
+            hard: true,
+        };
+        assert!(message(&using(31), &shortage).contains(". Pod p was using 31Mi, request is 30Mi, "));
+        let found = annotations(&using(31), Signal::Memory);
+        assert_eq!(
+            [&found["offending_pod"], &found["offending_pod_usage"]],
+            ["p", "31Mi"]
+        );
+        assert!(!annotations(&using(30), Signal::Memory).contains_key("offending_pod"));
     }
 
     #[test]
