@@ -295,6 +295,8 @@ fn is_due(idle: Duration, lacks_space: bool, ages: Ages) -> bool {
 
 /// Bytes to free; zero below the high mark.
 fn to_free(capacity: u64, available: u64, marks: Marks) -> u64 {
+    // Some file systems report more available space than they have.
+    let available = available.min(capacity);
     if marks.high_percent >= 100 || capacity == 0 || 100 - available * 100 / capacity < marks.high_percent {
         return 0;
     }
@@ -322,6 +324,7 @@ mod tests {
         assert_eq!(to_free(100, 16, marks), 0);
         assert_eq!(to_free(100, 15, marks), 5);
         assert_eq!(to_free(0, 0, marks), 0);
+        assert_eq!(to_free(100, 120, marks), 0);
         assert_eq!(
             to_free(
                 100,
