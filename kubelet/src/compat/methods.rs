@@ -67,7 +67,15 @@ impl Summary {
         volumes: &[VolumeStats],
         runtime_pid: Option<u32>,
     ) -> serde_json::Value {
-        self.document(&host.settings, &host.cgroups, pods, volumes, runtime_pid)
+        let directories = crate::loops::eviction::node::Directories::assumed(&host.settings);
+        self.document(
+            &host.settings,
+            &host.cgroups,
+            &directories,
+            pods,
+            volumes,
+            runtime_pid,
+        )
     }
 }
 

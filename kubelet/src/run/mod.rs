@@ -400,7 +400,7 @@ fn limits_of_all(config: &Config, facts: &object::Facts) -> (PodLimits, Option<i
 
 /// The conditions for admission until the eviction loop runs.
 fn initial_pressure(settings: &Settings, cgroups: &Cgroups) -> Conditions {
-    let directories = Directories::new(&settings.root_dir, &settings.pod_logs_dir, &settings.image_root);
+    let directories = Directories::assumed(settings);
     let observed = directories.observe(settings.limits.memory_bytes, cgroups);
     Pressure::default()
         .observe(&settings.thresholds, &observed, Duration::ZERO)

@@ -1,6 +1,7 @@
 //! The handlers of `/metrics`, `/metrics/resource`, `/metrics/cadvisor` and `/stats/summary`.
 
 use super::{Answer, Server, json, text, with_type};
+use crate::loops::eviction::node::Directories;
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::usage::Usage;
 use crate::resources::cri;
@@ -100,6 +101,19 @@ async fn usage(
         .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
+/// Asks the runtime for its directories until it has answered once.
+async fn directories(server: &Server) -> Directories {
+    let assumed = || Directories::assumed(&server.inputs.settings);
+    let located = server.directories.get_or_try_init(|| async {
+        let mut directories = assumed();
+        directories
+            .locate_layers(&server.inputs.cri)
+            .await
+            .map(|()| directories)
+    });
+    located.await.map_or_else(|_| assumed(), Directories::clone)
+}
+
 pub(super) async fn summary(server: Arc<Server>) -> Answer {
     let pods = match stats::collect(&server.inputs.cri, &server.inputs.cgroups, &*server.pods).await {
         Ok(pods) => pods,
@@ -109,6 +123,7 @@ pub(super) async fn summary(server: Arc<Server>) -> Answer {
         .volumes
         .get(&server.inputs.settings.root_dir, &server.pods.list())
         .await;
+    let directories = directories(&server).await;
     let runtime = tokio::net::UnixStream::connect(&server.inputs.config.runtime.socket).await;
     let runtime_pid = runtime
         .ok()
@@ -117,6 +132,7 @@ pub(super) async fn summary(server: Arc<Server>) -> Answer {
         json(&server.summary.lock().document(
             &server.inputs.settings,
             &server.inputs.cgroups,
+            &directories,
             &pods,
             &volumes,
             runtime_pid,

@@ -20,6 +20,7 @@ mod system_logs;
 
 pub use crate::compat::server::*;
 
+use crate::loops::eviction::node::Directories;
 use crate::pods::ListPods;
 use crate::resources::certificates::self_signed::self_signed;
 use crate::resources::certificates::serving::Serving;
@@ -80,6 +81,7 @@ pub(crate) struct Server {
     streams: Shares,
     answers_log_queries: bool,
     volumes: stats::volumes::Cache,
+    directories: tokio::sync::OnceCell<Directories>,
     summary: parking_lot::Mutex<stats::summary::Summary>,
 }
 
@@ -111,6 +113,7 @@ pub(crate) async fn listen(
         streams: Shares::new(pools::STREAMS),
         answers_log_queries: config.added().enable_system_log_query,
         volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
+        directories: tokio::sync::OnceCell::new(),
         summary: Default::default(),
         inputs,
         pods,

@@ -56,9 +56,8 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
     {
         inputs.metrics.evictions(signal, 0);
     }
-    let settings = &inputs.settings;
     let mut evictor = Evictor {
-        directories: Directories::new(&settings.root_dir, &settings.pod_logs_dir, &settings.image_root),
+        directories: Directories::assumed(&inputs.settings),
         has_located_layers: false,
         inputs,
         pods,

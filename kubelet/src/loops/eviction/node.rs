@@ -3,6 +3,7 @@
 use super::usage;
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::Cri;
+use crate::resources::node_settings::Settings;
 use crate::rules::eviction::pressure::{Deficit, Scope};
 use crate::rules::eviction::rank::Parts;
 use crate::settings::thresholds::{Left, Signal};
@@ -29,6 +30,11 @@ impl Directories {
             images: images.into(),
             layers: images.into(),
         }
+    }
+
+    /// As [`Self::new`], with what the kubelet knew at its start.
+    pub(crate) fn assumed(settings: &Settings) -> Self {
+        Self::new(&settings.root_dir, &settings.pod_logs_dir, &settings.image_root)
     }
 
     /// Asks the runtime where the images and the writable layers are. CRI-O can keep them apart.

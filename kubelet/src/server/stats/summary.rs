@@ -3,6 +3,7 @@
 use super::contention::add_to_summary;
 use super::volumes::{DiskUsage, VolumeStats};
 use super::{PodStats, procfs};
+use crate::loops::eviction::node::Directories;
 use crate::resources::cgroups::usage::Usage;
 use crate::resources::cgroups::{Cgroups, contention};
 use crate::resources::node_settings::Settings;
@@ -13,6 +14,7 @@ use crate::system::machine;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Over a shorter time, such as between the requests of two clients, a CPU rate is mostly noise.
@@ -34,15 +36,16 @@ impl Summary {
         &mut self,
         settings: &Settings,
         cgroups: &Cgroups,
+        directories: &Directories,
         pods: &[PodStats],
         volumes: &[VolumeStats],
         runtime_pid: Option<u32>,
     ) -> Value {
         self.previous = std::mem::take(&mut self.current);
-        let images = DiskUsage::of_filesystem(&settings.image_root);
+        let [root, images, layers] = file_systems(directories);
         let pods: Vec<Value> = pods
             .iter()
-            .map(|stats| self.pod(settings, cgroups, stats, volumes, images))
+            .map(|stats| self.pod(settings, cgroups, stats, volumes, layers))
             .collect();
         let (usage, boot, (threads, threads_max)) = (procfs::node(), procfs::boot_time(), machine::threads());
         let of_process = |pid| Some((procfs::process(pid)?, procfs::cgroup(pid).unwrap_or_default()));
@@ -71,8 +74,8 @@ impl Summary {
         node["nodeName"] = json!(settings.node_name);
         node["memory"]["availableBytes"] = machine::meminfo("MemAvailable").into();
         node["network"] = network(&procfs::interfaces(std::process::id()));
-        node["fs"] = disk(DiskUsage::of_filesystem(&settings.root_dir));
-        node["runtime"] = json!({"imageFs": disk(images), "containerFs": disk(images)});
+        node["fs"] = disk(root);
+        node["runtime"] = json!({"imageFs": disk(images), "containerFs": disk(layers)});
         node["rlimit"] = json!({"time": usage.time.to_string(), "maxpid": threads_max, "curproc": threads});
         json!({"node": node, "pods": pods})
     }
@@ -83,7 +86,7 @@ impl Summary {
         cgroups: &Cgroups,
         stats: &PodStats,
         volumes: &[VolumeStats],
-        images: DiskUsage,
+        layers: DiskUsage,
     ) -> Value {
         let pod = &stats.pod;
         let started = pod
@@ -105,7 +108,7 @@ impl Summary {
                 let rootfs = DiskUsage {
                     bytes: container.rootfs_bytes,
                     inodes: container.rootfs_inodes,
-                    ..images
+                    ..layers
                 };
                 let logs = DiskUsage::of_directory(&Path::new(&log_directory).join(&container.name));
                 local.extend([rootfs, logs]);
@@ -168,6 +171,18 @@ impl Summary {
     }
 }
 
+/// The file systems of the kubelet, the images and the writable layers. Each is read once, so that clients can tell
+/// from equal figures which of them are the same.
+fn file_systems(directories: &Directories) -> [DiskUsage; 3] {
+    let mut by_device = HashMap::new();
+    [&directories.root, &directories.images, &directories.layers].map(|path| {
+        let device = std::fs::metadata(path).map(|meta| meta.dev()).ok();
+        *by_device
+            .entry(device)
+            .or_insert_with(|| DiskUsage::of_filesystem(path))
+    })
+}
+
 /// Adds the memory that is left below a cgroup's limit, if it has one.
 fn add_available(entry: &mut Value, cgroups: &Cgroups, cgroup: &str) {
     // cgroup v1 shows the absence of a limit as a number near `i64::MAX`.
@@ -202,6 +217,17 @@ fn network(interfaces: &[procfs::Interface]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writable_layers_have_the_figures_of_their_own_file_system() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut directories = Directories::new(dir.path(), "", Path::new("/proc"));
+        let [root, images, layers] = file_systems(&directories).map(disk);
+        assert!(layers == images && layers != root);
+        directories.layers = dir.path().into();
+        let [root, images, layers] = file_systems(&directories).map(disk);
+        assert!(layers == root && layers["capacityBytes"] != images["capacityBytes"]);
+    }
 
     #[test]
     fn cpu_rate_ignores_a_request_just_before() {
