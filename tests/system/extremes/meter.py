@@ -34,7 +34,9 @@ class Ended(Exception):
 def pids() -> dict[str, int]:
     """The container runtime is left out, because it is not ours."""
     files = Path(os.environ["KEELSON_DIR"]).glob("run/*.pid")
-    return {file.stem: int(file.read_text()) for file in files if file.stem not in ("containerd", "supervisor")}
+    texts = {file.stem: file.read_text() for file in files if file.stem not in ("containerd", "supervisor")}
+    # A file is empty for a moment while its program starts.
+    return {name: int(text) for name, text in texts.items() if text}
 
 
 def stat_fields(task: Path) -> list[str]:
