@@ -53,6 +53,8 @@
   kind: Deployment
   spec:
     selector: *selector
+    # It limits minReadySeconds.
+    progressDeadlineSeconds: 6000
     strategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 1}}
     # No scheduler takes these pods. The Pod above is for the node.
     template: &template
