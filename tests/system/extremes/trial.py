@@ -153,15 +153,19 @@ class Trials:
                 self.step(f"update in {ENCODING_NAMES[encoding]}", partial(put, changed), 0)
 
     def remove(self, case: Case, names: list[str]) -> None:
-        path, pods = self.path(case, case.namespace), f"/api/v1/namespaces/{case.namespace}/pods?labelSelector=app!=target"
-        self.api.remove(path, names)
+        """Does not repeat a deletion that is under way, so that a slow machine does not cost more requests."""
+        path, pods = self.path(case, case.namespace), f"/api/v1/namespaces/{case.namespace}/pods"
         for name in names:
-            self.api.exchange("PATCH", f"{path}/{name}", b'{"metadata":{"finalizers":null}}', "application/merge-patch+json")
-        deadline, pause = time.monotonic() + REMOVAL_SECONDS_MAX, 0.1
-        while json.loads(self.api.exchange("GET", pods, None, accept=METADATA_ONLY)[1]).get("items"):
-            time.sleep(pause := pause * 1.5)
+            _, answer = self.api.exchange("DELETE", f"{path}/{name}?gracePeriodSeconds=1&propagationPolicy=Background", None)
+            if b'"finalizers":[' in answer:
+                self.api.exchange("PATCH", f"{path}/{name}", b'{"metadata":{"finalizers":null}}', "application/merge-patch+json")
+        selected, deadline, pause = f"{pods}?labelSelector=app!=target", time.monotonic() + REMOVAL_SECONDS_MAX, 0.1
+        # A controller may have made more pods before it saw the deletion.
+        while left := json.loads(self.api.exchange("GET", selected, None, accept=METADATA_ONLY)[1]).get("items"):
             is_late = time.monotonic() > deadline
-            # A controller may have made more pods before it saw the deletion.
-            self.api.exchange("DELETE", f"{pods}&gracePeriodSeconds={0 if is_late else 1}", None)
+            for pod in (one["metadata"] for one in left):
+                if is_late or pod.get("deletionGracePeriodSeconds", 2) > 1:
+                    self.api.exchange("DELETE", f"{pods}/{pod['name']}?gracePeriodSeconds={0 if is_late else 1}", None)
             if is_late:
                 break
+            time.sleep(pause := pause * 1.5)
