@@ -60,6 +60,13 @@ class Report:
         for key, value in values.items():
             self.worst[key] = max(self.worst.get(key, (value, "")), (value, str(case)))
 
+    def merge(self, other: "Report") -> None:
+        self.objects += other.objects
+        self.refusals += other.refusals
+        self.faults += other.faults
+        self.misses += other.misses
+        self.worst |= {key: max(worst, self.worst.get(key, worst)) for key, worst in other.worst.items()}
+
     def comparable(self) -> list[Miss]:
         return [miss for miss in self.misses if miss.is_excusable and miss.key[0] in COUNTERPARTS]
 

@@ -6,6 +6,7 @@ import pickle
 import random
 import re
 import sys
+import time
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -27,7 +28,8 @@ from growth import (
 )
 from meter import CPU, MEMORY, mebibytes, pids, restart
 from report import GROWTH_MAX, LIMITS, REFUSAL_SECONDS_MAX, Miss, Report
-from trial import SAMPLES, UNLIMITED, Case, Result, Trials
+from tasks import Tasks
+from trial import API_SERVER, SAMPLES, UNLIMITED, Case, Result, Trials
 
 # Smaller costs are not examined further. Memory that a program has kept can hide a part of its peak.
 NOTABLE = {CPU: 0.5, MEMORY: LIMITS[MEMORY] / 2}
@@ -42,7 +44,6 @@ TEMPLATE_FIELDS = re.compile(r"template\.(metadata\.labels|spec\.tolerations|spe
 # The fields of these have the type and the code of `containers`.
 OTHER_CONTAINERS = re.compile(r"(init|ephemeral)Containers\.")
 NAMES_A_LIMIT = re.compile(r"\b(than|at most|under|between|exceeds?|limit|max\w*|range|up to)\b.{0,60}[\d`]", re.IGNORECASE)
-API_SERVER = "kube-apiserver"
 
 
 def without_long_values(message: str) -> str:
@@ -50,14 +51,16 @@ def without_long_values(message: str) -> str:
 
 
 class Survey:
-    def __init__(self, options: argparse.Namespace) -> None:
-        self.options, self.trials, self.report = options, Trials(), Report()
+    def __init__(self, options: argparse.Namespace, tasks: Tasks) -> None:
+        self.options, self.tasks, self.trials, self.report = options, tasks, Trials(), Report()
         self.resident = {name: mebibytes(pid, "RssAnon") for name, pid in pids().items()}
-        # By kind, the names of the lists that have been filled with empty items.
-        self.emptied: dict[str, set[str | int]] = defaultdict(set)
 
     def run(self, cases: list[Case]) -> Result:
+        began = time.monotonic()
         result = self.trials.run(cases)
+        if self.options.verbose and not cases[0].is_dry:
+            costs = [f"{key[0]} {cost:.1f} {key[1]}" for key, cost in result.costs.items() if cost > NOTABLE[key[1]]]
+            print(f"{time.monotonic() - began:.0f} s: {'; '.join(map(str, cases))}: {', '.join(costs)}", flush=True)
         for fault in result.faults:
             self.report.fail(f"{'; '.join(map(str, cases))}: {fault}")
         return result
@@ -71,7 +74,7 @@ class Survey:
         return REFUSAL_SECONDS_MAX if case.is_dry and result.refusal and key[1] == CPU else LIMITS[key[1]]
 
     def judge(self, case: Case, large: Result) -> None:
-        """Compares notable costs with those of a tenth of the size. A cost that seems too high is measured again."""
+        """Compares notable costs with those of a tenth of the size. A time that seems too high is measured again."""
         notable = [key for key, cost in large.costs.items() if cost > NOTABLE[key[1]]]
         # A refusal may come before the work that a smaller object causes, so it has no ratio.
         small = self.run([case.tenth()]) if notable and not case.is_dry else Result()
@@ -82,11 +85,11 @@ class Survey:
         def is_too_high(key: tuple[str, str]) -> bool:
             return large.costs[key] > self.limit(case, large, key) or ratio(key) > GROWTH_MAX
 
-        doubtful = [key for key in notable if is_too_high(key) and large.costs[key] < 2 * LIMITS[key[1]]]
+        doubtful = [key for key in notable if key[1] == CPU and is_too_high(key) and large.costs[key] < 2 * LIMITS[CPU]]
         if doubtful:
             # The first reading may include the work that an earlier object has left behind.
             again = self.run([case])
-            large.costs |= {key: min(large.costs[key], again.costs.get(key, 0)) for key in doubtful if key[1] == CPU}
+            large.costs |= {key: min(large.costs[key], again.costs.get(key, 0)) for key in doubtful}
         self.report.note(case, large, {key: ratio(key) for key in notable})
         for key in filter(is_too_high, notable):
             cost, is_refusal = large.costs[key], self.limit(case, large, key) != LIMITS[key[1]]
@@ -118,7 +121,10 @@ class Survey:
 
     def singles(self, sample: int, fields: list[list[Dimension]]) -> list[Sizes]:
         """Each field at its largest size, and each list also filled with empty items."""
-        singles, emptied = [], self.emptied[SAMPLES[sample]["kind"]]
+        # Lists of one name are filled once, by the first sample of the kind that has them.
+        earlier = [index for index in range(sample) if SAMPLES[index]["kind"] == SAMPLES[sample]["kind"]]
+        emptied = {one.path[-1] for index in earlier for field in self.fields(index) for one in field if one.unit == EMPTY_ITEMS}
+        singles = []
         for variants in fields:
             legal = self.first_legal(sample, [one for one in variants if one.unit != EMPTY_ITEMS])
             chosen = legal or variants[0]
@@ -170,7 +176,8 @@ class Survey:
             self.report.objects += len(cases)
         self.refresh({name for (name, unit), cost in result.costs.items() if unit == MEMORY and cost > NOTABLE[unit]})
 
-    def sample(self, sample: int) -> None:
+    def choose(self, sample: int) -> None:
+        """Adds a task for each batch of the sample's cases."""
         # A kind gets the same cases alone as in a whole run.
         rng = random.Random(f"{self.options.seed} {sample}")
         fields = self.fields(sample)
@@ -179,28 +186,29 @@ class Survey:
         cheap = [sizes for sizes in singles if sizes[0][0].unit in (CHARACTERS, COUNT)]
         batches = [[sizes] for sizes in singles + pairs if sizes not in cheap]
         batches += [cheap[start : start + BATCH] for start in range(0, len(cheap), BATCH)]
-        for batch in batches:
+        for number, batch in enumerate(batches):
             # Without a quota, a count would measure the many objects that it asks for.
             has_count = any(dimension.unit == COUNT for sizes in batch for dimension, _ in sizes)
             namespace, encoding = NAMESPACE if has_count else rng.choice([NAMESPACE, UNLIMITED]), rng.choice([JSON, PROTOBUF])
-            self.measure([Case(sample, sizes, namespace, encoding) for sizes in batch])
-            for problem in self.trials.programs.problems():
-                self.report.fail(f"{Case(sample, batch[0], namespace)}: {problem}")
+            cases = [Case(sample, sizes, namespace, encoding) for sizes in batch]
+            self.tasks.add(f"measure-{sample:02}-{number:03}", ("examine", cases))
         grown = {sizes[0][0].in_any_item() for sizes in singles}
         print(f"{SAMPLES[sample]['kind']}: {len(grown)} of {len(fields)} fields grew; {len(pairs)} pairs", flush=True)
 
+    def examine(self, cases: list[Case]) -> None:
+        self.measure(cases)
+        for problem in self.trials.programs.problems():
+            self.report.fail(f"{cases[0]}: {problem}")
+
     def compare(self, misses: list[Miss]) -> None:
-        """Notes what the same objects cost this cluster, which has upstream's programs."""
-        self.trials.patience = 1
-        for case in dict.fromkeys(miss.case for miss in misses):
-            own = [miss for miss in misses if miss.case == case]
-            result = self.trials.run([case])
-            if any(miss.key[1] == MEMORY and result.costs.get(miss.key, 0) < miss.cost for miss in own):
-                self.refresh({miss.key[0] for miss in own})
-                result = self.trials.run([case])
-            for miss in own:
-                miss.upstream = result.costs.get(miss.key)
-                print(f"compared: {miss}", flush=True)
+        """Notes what the object of the misses costs this cluster, which has upstream's programs."""
+        self.trials.patience, self.trials.enough = 1, {miss.key: miss.cost for miss in misses}
+        self.refresh({miss.key[0] for miss in misses if miss.key[1] == MEMORY})
+        result = self.trials.run([misses[0].case])
+        for miss in misses:
+            miss.upstream = result.costs.get(miss.key)
+            self.report.misses.append(miss)
+            print(f"compared: {miss}", flush=True)
 
 
 def shortened(message: str) -> str:
@@ -208,20 +216,18 @@ def shortened(message: str) -> str:
 
 
 def main() -> None:
-    """The file holds the options and, after the first cluster, the report."""
-    file = Path(sys.argv[1])
-    options, report = pickle.loads(file.read_bytes())
+    tasks = Tasks(Path(sys.argv[1]))
     prepare(NAMESPACE, UNLIMITED)
-    survey = Survey(options)
-    try:
-        if report:
-            survey.compare(report.comparable())
-        else:
-            for index, sample in enumerate(SAMPLES):
-                if not options.kinds or sample["kind"] in options.kinds:
-                    survey.sample(index)
-    finally:
-        file.write_bytes(pickle.dumps((options, report or survey.report)))
+    survey = Survey(pickle.loads((tasks.directory / "options").read_bytes()), tasks)
+    for name, (method, argument) in tasks.take():
+        survey.report = Report()
+        try:
+            getattr(survey, method)(argument)
+        except BaseException as error:
+            survey.report.fail(f"the task {name} has ended with {error!r}")
+            raise
+        finally:
+            tasks.finish(name, survey.report)
 
 
 if __name__ == "__main__":

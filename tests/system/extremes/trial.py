@@ -4,18 +4,22 @@ import itertools
 import json
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from http.client import HTTPException
+from threading import Thread
 
 from cluster import JSON, NAMESPACE, PROTOBUF, Api, Programs, load_samples
 from growth import Sizes, grown, tenth
-from meter import Costs, Ended, Meter, restart
+from meter import WINDOW_SECONDS, Costs, Ended, Meter, restart
 
 # Both names have one length, as have the values of the label, so that they can be replaced in protobuf.
 UNLIMITED = "no-quota"
 LABEL, FIRST, UPDATED = "revision", b"revision-0", {PROTOBUF: b"revision-1", JSON: b"revision-2"}
 ENCODING_NAMES = {JSON: "JSON", PROTOBUF: "protobuf"}
 METADATA_ONLY = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+API_SERVER = "kube-apiserver"
 CONFLICTS_MAX = 5
 REMOVAL_SECONDS_MAX = 30
 SAMPLES = load_samples()
@@ -69,6 +73,8 @@ class Trials:
         self.collections = [self.api.collection(sample) for sample in SAMPLES]
         # The shortest wait for programs that act after a delay.
         self.patience = 0.0
+        # A trial that has passed all these costs is cut short.
+        self.enough: Costs = {}
         self.result = Result()
 
     def run(self, cases: list[Case]) -> Result:
@@ -79,16 +85,40 @@ class Trials:
         try:
             if case.is_dry:
                 (body,) = bodies.values()
-                self.step("dry run", lambda: self.send("POST", f"{self.path(case, NAMESPACE)}?dryRun=All", body), None)
+                self.dry_run(f"{self.path(case, NAMESPACE)}?dryRun=All", body)
             else:
                 self.live(case, bodies)
         except Ended as ended:
             result.faults.append(f"{ended} has ended")
             restart(self.programs, {str(ended)})
             self.remove(case, list(bodies))
+        except TimeoutError:
+            result.faults.append("a request got no answer")
+            restart(self.programs, {API_SERVER})
+            self.remove(case, list(bodies))
         if result.runaways:
             restart(self.programs, result.runaways)
         return result
+
+    def is_enough(self, costs: Costs) -> bool:
+        return bool(self.enough) and all(costs.get(key, 0) > cost for key, cost in self.enough.items())
+
+    def dry_run(self, path: str, body: bytes) -> None:
+        """Upstream takes minutes and gigabytes for some refusals, and goes on when its client has left."""
+        if not self.enough:
+            self.step("dry run", lambda: self.send("POST", path, body), None)
+            return
+
+        def post() -> None:
+            with suppress(OSError, HTTPException):
+                self.api.exchange("POST", path, body)
+
+        meter, request = Meter(), Thread(target=post)
+        request.start()
+        while request.is_alive() and not self.is_enough(meter.costs()):
+            request.join(WINDOW_SECONDS)
+        self.result.add("dry run", meter.costs())
+        self.result.runaways = {API_SERVER} if request.is_alive() else set()
 
     def path(self, case: Case, namespace: str) -> str:
         return self.collections[case.sample].replace(f"/{NAMESPACE}/", f"/{namespace}/")
@@ -104,10 +134,12 @@ class Trials:
     def step(self, name: str, act: Callable[[], object], at_least: float | None) -> None:
         """Does not wait for the cluster if `at_least` is `None`."""
         meter = Meter()
-        act()
-        if at_least is not None and not self.result.runaways:
-            self.result.runaways = meter.settle(at_least + self.patience)
-        self.result.add(name, meter.costs())
+        try:
+            act()
+            if at_least is not None and not self.result.runaways:
+                self.result.runaways = meter.settle(at_least + self.patience)
+        finally:
+            self.result.add(name, meter.costs())
 
     def live(self, case: Case, bodies: dict[str, bytes]) -> None:
         """Rehearses the creation in the other namespace and encoding. Then creates, updates in both encodings, and deletes."""
@@ -130,9 +162,12 @@ class Trials:
         for encoding in {JSON: [JSON, PROTOBUF], PROTOBUF: [JSON]}[case.encoding]:
             for body in sent[encoding]:
                 self.step(f"dry run in {ENCODING_NAMES[encoding]}", partial(rehearse, encoding, body), None)
+        if self.is_enough(self.result.costs):
+            return
         self.step(f"creation in {ENCODING_NAMES[case.encoding]}", create, 0.4 if path.endswith("/pods") else 0)
         for encoding in UPDATED:
-            self.update([f"{path}/{name}" for name in bodies], encoding)
+            if not self.is_enough(self.result.costs):
+                self.update([f"{path}/{name}" for name in bodies], encoding)
         self.step("deletion", lambda: self.remove(case, list(bodies)), 0)
 
     def update(self, paths: list[str], encoding: str) -> None:
