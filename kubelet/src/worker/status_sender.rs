@@ -8,7 +8,7 @@ use crate::rules::status::patch;
 use crate::rules::{pod, version};
 use crate::settings::pools;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{Api, ApiResource, DeleteParams, NotUsed, Object, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -19,6 +19,9 @@ use tokio::sync::watch;
 const FIELD_MANAGER: &str = "kubelet";
 const RETRY_FIRST: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// A pod in an answer. Its spec is not needed, and may take a hundred times the memory of its text.
+type Answer = Object<Option<NotUsed>, PodStatus>;
 
 /// One pod's mail to the API server.
 struct Slot {
@@ -287,8 +290,12 @@ impl StatusSender {
         })
     }
 
-    fn api(&self, step: &Step) -> Api<Pod> {
-        Api::namespaced(self.client.clone(), &step.namespace)
+    fn api(&self, step: &Step) -> Api<Answer> {
+        Api::namespaced_with(
+            self.client.clone(),
+            &step.namespace,
+            &ApiResource::erase::<Pod>(&()),
+        )
     }
 
     async fn send(&self, uid: &str, step: &Step) -> Result<(), kube::Error> {
@@ -303,6 +310,11 @@ impl StatusSender {
                 let patch = Patch::Strategic(body);
                 let answer = self.api(step).patch_status(&step.name, &params, &patch).await?;
                 ACTIVITY.status_updates.observe(started.elapsed().as_secs_f64());
+                let answer = Pod {
+                    metadata: answer.metadata,
+                    spec: None,
+                    status: answer.status,
+                };
                 self.answered(uid, body, status, &answer);
             }
             What::Delete => {
@@ -328,7 +340,7 @@ impl StatusSender {
             kube::Error::Api(status) if status.code == 404 => true,
             kube::Error::Api(status) if matches!(status.code, 409 | 422) => {
                 let found = self.api(step).get_opt(&step.name).await;
-                found.is_ok_and(|found| found.is_none_or(|pod| pod::uid(&pod) != step.uid))
+                found.is_ok_and(|found| found.is_none_or(|pod| pod.metadata.uid.as_ref() != Some(&step.uid)))
             }
             _ => false,
         }
