@@ -13,6 +13,7 @@ pub(crate) mod partitions;
 pub(crate) mod placement;
 pub mod plan;
 pub mod pod;
+pub(crate) mod pod_copies;
 pub mod preemption;
 pub(crate) mod reply_head;
 pub mod runtime;

@@ -249,10 +249,9 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) -> Informer<Pod> {
         _ => table.relist(),
     });
     let own = watcher::Config::default().fields(&format!("spec.nodeName={}", host.settings.node_name));
-    // A clone has no spare capacity in its lists, whose items take kilobytes each.
     let watched = informer::informer_trimmed::<Pod>(Api::all(host.client.clone()), own, |pod| {
         crate::rules::pod::annotate_source(pod);
-        *pod = Pod::clone(pod);
+        crate::rules::pod_copies::compact(pod);
     });
     pods.follow(&watched).await;
     watched

@@ -35,6 +35,7 @@ use crate::resources::activity::ACTIVITY;
 use crate::rules::amounts;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
+use crate::rules::pod_copies;
 use crate::rules::runtime::resources;
 use crate::rules::status::Known;
 use jiff::{SignedDuration, Timestamp};
@@ -143,17 +144,16 @@ impl Worker {
             failed: rejected,
             ..Known::default()
         };
+        let remembered = crate::rules::allocation::remembered(&pod_copies::without_volumes(&pod));
         let seen = Seen {
             restart_bounds: Some(host.config.restart_bounds),
-            applied_to_pod: pod::spec(&crate::rules::allocation::remembered(&pod))
-                .resources
-                .clone(),
+            applied_to_pod: pod::spec(&remembered).resources.clone(),
             superseded: probes::remembered::superseded(&pod).collect(),
             ..Seen::default()
         };
         let probes = Probes::with(probes::Inputs::from(&*host), mailbox.clone());
         Worker {
-            sandbox_limits: resources::of_pod(&crate::rules::allocation::remembered(&pod)),
+            sandbox_limits: resources::of_pod(&remembered),
             amounts: amounts::check(&pod),
             created_sandbox: false,
             cgroup_is_outdated: crate::rules::allocation::is_in_progress(&pod),

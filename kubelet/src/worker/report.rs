@@ -3,7 +3,7 @@
 use super::{Mailbox, Worker};
 use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::actions::Waiting;
-use crate::rules::{pod, status};
+use crate::rules::{pod, pod_copies, status};
 use crate::settings::limits;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
@@ -155,9 +155,9 @@ impl Worker {
         }
     }
 
-    /// The pod with the status reported last: the API server's copy may be older than that.
+    /// The pod without its volumes, and with the status reported last: the API server's copy may be older than that.
     pub(super) fn basis(&self) -> Pod {
-        let mut pod = Pod::clone(&self.pod);
+        let mut pod = pod_copies::without_volumes(&self.pod);
         if let Some(reported) = &self.reported {
             let api = pod.status.take().unwrap_or_default();
             pod.status = Some(merge(api, reported.clone()));
