@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use keelson_client::EventType;
 use std::collections::HashMap;
 use std::pin::{Pin, pin};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// What happened while the worker awaited a step.
@@ -68,13 +69,13 @@ impl Worker {
         let result = loop {
             match next_progress(step.as_mut(), &self.mailbox, &mut slow_at).await {
                 Progress::Done(result) => break result,
-                Progress::Slow => self.report(),
+                Progress::Slow => self.report_or_delay(&mut slow_at),
                 Progress::Mail => {
                     has_mail = true;
                     if self.take_verdicts() {
                         // A startup probe that has succeeded lets the other probes begin.
                         self.probes.reconcile(&self.pod, &self.seen);
-                        self.report();
+                        self.report_or_delay(&mut slow_at);
                     }
                 }
             }
@@ -83,6 +84,13 @@ impl Worker {
             self.mailbox.wake();
         }
         result
+    }
+
+    fn report_or_delay(&mut self, due: &mut Option<Instant>) {
+        match self.report_delay() {
+            Duration::ZERO => self.report(),
+            delay => *due = Some(Instant::now() + delay),
+        }
     }
 
     /// Only for containers that set one: an API server that has the feature turned off drops the field in both places.

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::ContainerConfig;
 use std::collections::{HashMap, HashSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// How soon a container is tried again that could not be created, and one that could not be started.
 const CREATE_RETRY_S: i64 = 10;
@@ -91,10 +91,19 @@ impl Worker {
         pod::workload_containers(&self.pod).count() + pod::ephemeral_containers(&self.pod).len()
     }
 
-    /// A report takes time for every container. The next sync, or a slow step before it, makes up for a skipped one.
+    /// The next sync, or a slow step before it, makes up for a skipped report.
     fn reports_now(&self) -> bool {
-        self.container_count() <= limits::CONTAINERS_REPORTED_SINGLY_MAX
-            || self.reported_at.elapsed() >= limits::SLOW_STEP
+        self.report_delay().is_zero()
+    }
+
+    /// A report takes time for every container, here and in the API server, so the pause between two grows with their number.
+    pub(super) fn report_delay(&self) -> Duration {
+        match self.container_count() {
+            ..=limits::CONTAINERS_REPORTED_SINGLY_MAX => Duration::ZERO,
+            count => limits::SLOW_STEP
+                .mul_f64(count as f64 / limits::CONTAINERS_REPORTED_SINGLY_MAX as f64)
+                .saturating_sub(self.reported_at.elapsed()),
+        }
     }
 
     /// Without an earlier instance the logs continue the count, so that no two instances share a file.
