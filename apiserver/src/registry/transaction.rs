@@ -2,6 +2,7 @@
 //!
 //! The first read comes from the cache and may be stale, so an error or a no-op is confirmed against the store.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,17 +43,18 @@ impl Current {
     }
 
     /// A pod whose `value` has an abridged spec.
-    fn abridged(entry: &Entry, hub: &Hub, permit: AbridgePermit) -> Option<(Self, FixedSpec)> {
-        let json = entry.json();
-        let (short, spec) = FixedSpec::abridge(
-            &json,
-            codec::member_after(&json, entry.metadata_end(), "spec")?,
-            permit,
-        );
+    fn abridged(
+        json: Bytes,
+        spec: Range<usize>,
+        revision: i64,
+        hub: &Hub,
+        permit: AbridgePermit,
+    ) -> Option<(Self, FixedSpec)> {
+        let (short, spec) = FixedSpec::abridge(&json, spec, permit);
         Some((
             Self {
                 json,
-                ..Self::parse(short, entry.revision, hub)?
+                ..Self::parse(short, revision, hub)?
             },
             spec,
         ))
@@ -99,6 +101,8 @@ pub struct Transaction<'a> {
     current: Option<Current>,
     /// Set while `current` has an abridged spec.
     fixed_spec: Option<FixedSpec>,
+    /// Set while the write can do with an abridged spec, so that a repeated attempt costs no more than the first.
+    permit: Option<AbridgePermit>,
     /// `current` as it is stored, where it was read from the store.
     stored: Option<Decrypted>,
     /// Whether `current` was read from the store.
@@ -126,11 +130,16 @@ impl<'a> Transaction<'a> {
         permit: AbridgePermit,
     ) -> Self {
         let (current, fixed_spec) = cached(hub, &key)
-            .and_then(|entry| Current::abridged(&entry, hub, permit))
+            .and_then(|entry| {
+                let json = entry.json();
+                let spec = codec::member_after(&json, entry.metadata_end(), "spec")?;
+                Current::abridged(json, spec, entry.revision, hub, permit)
+            })
             .unzip();
         Self {
             current,
             fixed_spec,
+            permit: Some(permit),
             fresh: false,
             ..Self::create(backend, hub, key)
         }
@@ -144,6 +153,7 @@ impl<'a> Transaction<'a> {
             key,
             current: None,
             fixed_spec: None,
+            permit: None,
             stored: None,
             fresh: true,
             attempts: 0,
@@ -169,6 +179,7 @@ impl<'a> Transaction<'a> {
         if self.fixed_spec.take().is_none() {
             return false;
         }
+        self.permit = None;
         let abridged = self.current.take();
         self.current = abridged.and_then(|pod| Current::parse(pod.json, pod.revision, self.hub));
         true
@@ -202,25 +213,21 @@ impl<'a> Transaction<'a> {
 
     /// Replaces the current object with the store's.
     async fn take(&mut self, found: Option<KeyValue>) -> Result<(), Status> {
-        (self.current, self.stored) = match &found {
-            None => (None, None),
-            Some(kv) => {
-                let stored = self
-                    .hub
-                    .store()
-                    .encryption()
-                    .decrypt(&self.hub.resource(), &kv.key, &kv.value)
-                    .await;
-                let stored = stored.map_err(|error| {
-                    Status::internal(format!("unable to read {}: {error}", self.full_key()))
-                })?;
-                (
-                    Some(self.read(&stored.plain, kv.mod_revision).await?),
-                    Some(stored),
-                )
-            }
-        };
-        (self.fixed_spec, self.fresh) = (None, true);
+        // The earlier version is freed before the next one is parsed.
+        (self.current, self.fixed_spec, self.stored) = (None, None, None);
+        if let Some(kv) = found {
+            let stored = self
+                .hub
+                .store()
+                .encryption()
+                .decrypt(&self.hub.resource(), &kv.key, &kv.value)
+                .await;
+            let stored = stored
+                .map_err(|error| Status::internal(format!("unable to read {}: {error}", self.full_key())))?;
+            let (current, fixed_spec) = self.read(&stored.plain, kv.mod_revision).await?;
+            (self.current, self.fixed_spec, self.stored) = (Some(current), fixed_spec, Some(stored));
+        }
+        self.fresh = true;
         Ok(())
     }
 
@@ -242,8 +249,19 @@ impl<'a> Transaction<'a> {
         )
     }
 
-    async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
-        Current::parse(self.read_json(stored, revision).await?, revision, self.hub).ok_or_else(unreadable)
+    async fn read(&self, stored: &[u8], revision: i64) -> Result<(Current, Option<FixedSpec>), Status> {
+        let json = self.read_json(stored, revision).await?;
+        let abridged = self.permit.and_then(|permit| {
+            let spec = codec::member(&json, 0, "spec")?;
+            Current::abridged(json.clone(), spec, revision, self.hub, permit)
+        });
+        match abridged {
+            Some((current, spec)) => Ok((current, Some(spec))),
+            None => Ok((
+                Current::parse(json, revision, self.hub).ok_or_else(unreadable)?,
+                None,
+            )),
+        }
     }
 
     /// A stored value as it is served.
