@@ -13,21 +13,43 @@ use keelson_schema::types::TypeDef;
 
 use crate::storage::codec;
 
-/// The fields of a spec and its containers that no default, admission plugin or validation of these writes depends on.
+/// The fields of a spec and its [`PARTS`] that no default, admission plugin or validation of these writes depends on.
 /// A valid spec stays valid without them.
-const OMITTED: [&[u8]; 12] = [
+const OMITTED: [&[u8]; 21] = [
     b"args",
     b"command",
     b"env",
     b"envFrom",
+    b"hostAliases",
+    b"imagePullSecrets",
+    b"labelSelector",
     b"lifecycle",
     b"livenessProbe",
+    b"matchLabelKeys",
+    b"mismatchLabelKeys",
+    b"nodeAffinity",
+    b"options",
     b"ports",
+    b"readinessGates",
     b"readinessProbe",
     b"startupProbe",
+    b"topologySpreadConstraints",
     b"volumeDevices",
     b"volumeMounts",
     b"volumes",
+];
+/// The structs, and lists of structs, that have such fields.
+const PARTS: [&[u8]; 10] = [
+    b"affinity",
+    b"containers",
+    b"dnsConfig",
+    b"ephemeralContainers",
+    b"initContainers",
+    b"podAffinity",
+    b"podAffinityTerm",
+    b"podAntiAffinity",
+    b"preferredDuringSchedulingIgnoredDuringExecution",
+    b"requiredDuringSchedulingIgnoredDuringExecution",
 ];
 
 #[derive(Clone, Debug)]
@@ -102,26 +124,28 @@ fn replace_spec(pod: &mut Value, from: &Value, to: &Value) {
     }
 }
 
-/// Copies a spec or a container without the omitted fields.
-fn write_abridged(object: &[u8], out: &mut Vec<u8>) {
+/// Copies a spec or one of its parts without the omitted fields.
+fn write_abridged(value: &[u8], out: &mut Vec<u8>) {
+    if value.starts_with(b"[{") {
+        for (index, item) in codec::items(value).enumerate() {
+            out.push(if index == 0 { b'[' } else { b',' });
+            write_abridged(item, out);
+        }
+        return out.push(b']');
+    }
+    if !value.starts_with(b"{") {
+        return out.extend_from_slice(value);
+    }
     out.push(b'{');
-    let kept = codec::members(object).filter(|member| !OMITTED.contains(&member.key));
+    let kept = codec::members(value).filter(|member| !OMITTED.contains(&member.key));
     for (index, member) in kept.enumerate() {
         out.extend((index > 0).then_some(b','));
-        if !matches!(
-            member.key,
-            b"containers" | b"initContainers" | b"ephemeralContainers"
-        ) || !member.value.starts_with(b"[{")
-        {
+        if PARTS.contains(&member.key) {
+            out.extend_from_slice(&member.text[..member.text.len() - member.value.len()]);
+            write_abridged(member.value, out);
+        } else {
             out.extend_from_slice(member.text);
-            continue;
         }
-        out.extend_from_slice(&member.text[..=member.text.len() - member.value.len()]);
-        for (index, container) in codec::items(member.value).enumerate() {
-            out.extend((index > 0).then_some(b','));
-            write_abridged(container, out);
-        }
-        out.push(b']');
     }
     out.push(b'}');
 }
@@ -143,7 +167,9 @@ mod tests {
             json!({"name": "a", "env": [{"name": "]}\"", "value": "\\"}], "restartPolicy": "Never"});
         let pod = json!({"metadata": {"labels": {"spec": "env"}}, "status": {}, "spec": {
             "volumes": [{"name": "v"}], "containers": [container, container], "nodeSelector": {"env": "a"},
-            "priority": 1, "fieldOfLaterRelease": true,
+            "priority": 1, "fieldOfLaterRelease": true, "dnsConfig": {"searches": ["a"], "options": [{"name": "a"}]},
+            "affinity": {"nodeAffinity": {}, "podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
+                {"labelSelector": {}, "topologyKey": "a"}]}},
         }});
         let text = Bytes::from(json::to_vec(&pod, def()));
         let permit = keelson_admission::chain(&Default::default())
@@ -155,11 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn omits_large_fields_of_the_spec_and_its_containers_only() {
+    fn omits_large_fields_of_the_spec_and_its_parts_only() {
         let container = json!({"name": "a", "restartPolicy": "Never"});
         let expected = json!({
             "containers": [container, container], "nodeSelector": {"env": "a"}, "priority": 1,
-            "fieldOfLaterRelease": true,
+            "fieldOfLaterRelease": true, "dnsConfig": {"searches": ["a"]},
+            "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "a"}]}},
         });
         assert_eq!(example().1["spec"], expected);
     }

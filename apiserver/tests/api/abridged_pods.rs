@@ -33,11 +33,21 @@ fn pod() -> Value {
         "livenessProbe": probe, "readinessProbe": probe, "startupProbe": probe,
         "volumeMounts": [{"name": "host", "mountPath": "/h"}], "volumeDevices": [{"name": "disk", "devicePath": "/d"}],
         "resources": {"limits": {"cpu": "1", "example.com/gpu": "1"}}});
+    let term = json!({"topologyKey": "kubernetes.io/hostname", "namespaces": ["other"], "labelSelector": {},
+        "matchLabelKeys": ["b"], "mismatchLabelKeys": ["c"]});
+    let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term],
+        "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term}]});
+    let nodes = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {"a": "1"}}, "spec": {
         "containers": [container], "initContainers": [{"name": "i", "image": "i", "args": ["2"]}],
         "volumes": [{"name": "host", "hostPath": {"path": "/"}},
             {"name": "disk", "persistentVolumeClaim": {"claimName": "d"}}],
         "tolerations": [{"key": "own", "operator": "Exists"}],
+        "affinity": {"nodeAffinity": nodes, "podAffinity": terms, "podAntiAffinity": terms},
+        "dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.1"], "options": [{"name": "a"}]},
+        "hostAliases": [{"ip": "192.0.2.1"}], "imagePullSecrets": [{"name": "s"}],
+        "readinessGates": [{"conditionType": "a"}],
+        "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "a", "whenUnsatisfiable": "DoNotSchedule"}],
     }})
 }
 
@@ -101,6 +111,8 @@ fn change_spec(pod: &mut Value, rng: &mut StdRng) {
         ),
         ("tolerations", json!([])),
         ("activeDeadlineSeconds", json!(100)),
+        ("dnsConfig options 0 name", json!("b")),
+        ("affinity nodeAffinity", json!({})),
     ];
     let (path, value) = changes.choose(rng).unwrap();
     set(&mut pod["spec"], path, value.clone());
