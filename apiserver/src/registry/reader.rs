@@ -160,11 +160,11 @@ impl ObjectReader for CacheReader {
         node: &str,
         mention: &str,
         index: fn(&Value) -> Value,
-        key: &str,
+        test: &dyn Fn(&Value) -> bool,
     ) -> bool {
         self.pod_entries(namespace, node, mention).any(|entry| {
             let make = || without_field_sets(&entry).map_or(Value::Null, |pod| index(&pod));
-            entry.outline_or(make).get(key).is_some()
+            test(&entry.outline_or(make))
         })
     }
 

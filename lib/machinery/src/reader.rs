@@ -50,7 +50,7 @@ pub trait ObjectReader: Send + Sync {
             .any(|pod| test(pod))
     }
 
-    /// Whether `index` gives an object with the member `key` for one of [`Self::pods_on_node`].
+    /// Whether what `index` gives passes the test for one of [`Self::pods_on_node`].
     ///
     /// The result for a large pod may be kept, so all calls must pass the same `index`.
     fn has_indexed_pod_on_node(
@@ -59,9 +59,9 @@ pub trait ObjectReader: Send + Sync {
         node: &str,
         mention: &str,
         index: fn(&Value) -> Value,
-        key: &str,
+        test: &dyn Fn(&Value) -> bool,
     ) -> bool {
-        self.has_pod_on_node(namespace, node, mention, &|pod| index(pod).get(key).is_some())
+        self.has_pod_on_node(namespace, node, mention, &|pod| test(&index(pod)))
     }
 
     /// All CRDs, for their names, versions and status. Their schemas, labels and annotations may be left out.

@@ -44,17 +44,17 @@ pub fn exists(reader: &dyn ObjectReader, node: &str, target: Target, namespace: 
 }
 
 fn by_pod(reader: &dyn ObjectReader, node: &str, kind: Referenced, namespace: &str, name: &str) -> bool {
-    reader.has_indexed_pod_on_node(
-        namespace,
-        node,
-        mentioned(kind, name),
-        references,
-        &key(kind, name),
-    )
+    let test = |all: &Value| contains(all, kind, name);
+    reader.has_indexed_pod_on_node(namespace, node, mentioned(kind, name), references, &test)
+}
+
+/// Whether a pod's [`references`] have this one.
+pub(super) fn contains(references: &Value, kind: Referenced, name: &str) -> bool {
+    references.get(key(kind, name)).is_some()
 }
 
 /// An object with a member for each reference. Mirror pods are made by nodes and give them nothing.
-fn references(pod: &Value) -> Value {
+pub(super) fn references(pod: &Value) -> Value {
     let mut all = Map::new();
     if !is_mirror(pod) {
         visit(pod, &mut |kind, name| {

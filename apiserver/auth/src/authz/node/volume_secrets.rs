@@ -10,8 +10,8 @@ use keelson_machinery::{ObjectReader, meta};
 use parking_lot::RwLock;
 use serde_json::Value;
 
-use super::path::{VOLUMES, claimed_on};
-use crate::pod_references::{Referenced, refers};
+use super::path::{VOLUMES, claimed_on, contains, references};
+use crate::pod_references::Referenced;
 
 /// The references that a kubelet needs; the controller's CSI secrets are not among them.
 const REFERENCES: [(&str, &str); 10] = [
@@ -90,9 +90,9 @@ impl Index {
         };
         let candidates = self.by_secret.get(&(secret.0.to_owned(), secret.1.to_owned()));
         candidates.into_iter().flatten().any(|(namespace, claims)| {
-            reader.has_pod_on_node(namespace, node, "", &|pod| {
+            reader.has_indexed_pod_on_node(namespace, node, "", references, &|all| {
                 claims.iter().any(|(claim, volume)| {
-                    refers(pod, Referenced::PersistentVolumeClaim, claim) && is_current(volume)
+                    contains(all, Referenced::PersistentVolumeClaim, claim) && is_current(volume)
                 })
             })
         })
