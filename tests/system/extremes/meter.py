@@ -17,6 +17,7 @@ WINDOW_SECONDS = 0.1
 REST_SHARE = 0.15
 # Work that never ends, such as a probe or a schedule, is measured for this long. A program that is always busy gets longer.
 SETTLE_SECONDS, BUSY_SECONDS = 6, 90
+NFT_USERS = ("kube-proxy", "keelson-network")
 CANARY = """
 timeout 120 sh -c 'until kubectl get --raw /readyz 2> /dev/null; do sleep 0.5; done'
 kubectl rollout restart deployment target
@@ -44,10 +45,19 @@ def stat_fields(task: Path) -> list[str]:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Includes the helpers that the process has waited for, such as nft."""
+    """Includes the helpers that the process has waited for."""
     # Linux derives the clock of a process from its ID.
     own = time.clock_gettime(~pid << 3 | 2)
     return own + sum(map(int, stat_fields(Path(f"/proc/{pid}"))[13:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def helpers_cpu_seconds(pid: int) -> float:
+    """The time of the helpers that are still running."""
+    total = 0.0
+    for file in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError, IndexError):
+            total += sum(cpu_seconds(int(child)) for child in file.read_text().split())
+    return total
 
 
 def mebibytes(pid: int, field: str) -> float:
@@ -80,12 +90,17 @@ class Meter:
         for name, pid in self.pids.items():
             try:
                 totals |= {(name, CPU): cpu_seconds(pid), (name, MEMORY): mebibytes(pid, "VmHWM")}
+                totals[name, CPU] += helpers_cpu_seconds(pid) if name in NFT_USERS else 0
             except (OSError, IndexError):
                 raise Ended(name) from None
         return totals
 
     def costs(self) -> Costs:
         return {key: total - self.start[key] for key, total in self.totals().items()}
+
+    def is_busy(self) -> bool:
+        has_helpers = any(helpers_cpu_seconds(pid) for name, pid in self.pids.items() if name in NFT_USERS)
+        return has_helpers or bool(running() & set(self.pids.values()))
 
     def settle(self, at_least: float) -> set[str]:
         """Waits until the cluster is at rest. Returns the programs that were too costly to wait for."""
@@ -99,7 +114,7 @@ class Meter:
             if waited >= at_least and used < REST_SHARE * WINDOW_SECONDS and not running():
                 return set()
             if waited > SETTLE_SECONDS - 1:
-                busy_windows = busy_windows + 1 if running() & set(self.pids.values()) else 0
+                busy_windows = busy_windows + 1 if self.is_busy() else 0
             if waited > (BUSY_SECONDS if busy_windows >= 5 else SETTLE_SECONDS):
                 return set()
             before = now
