@@ -3,6 +3,7 @@
 //! The hooks run after DNAT, so rules see the endpoint behind a Service address. Traffic from the node itself, such as
 //! probes, passes neither hook. The chains are flushed and never deleted, so an update leaves no gap.
 
+use std::collections::HashSet;
 use std::fmt::Display;
 
 use super::compile::ingress::Sources;
@@ -93,11 +94,13 @@ fn hairpin(local: &Addresses, family: &str) -> Option<String> {
     ))
 }
 
+/// Equal rules are written once, because the kernel holds a core for minutes to load tens of thousands of sets.
 fn chain(allows: &[Allow], local: &str, remote: &str, verdict: &str) -> String {
     let rules = allows
         .iter()
         .flat_map(|allow| FAMILIES.map(|family| rule(allow, family, local, remote, verdict)));
-    rules.flatten().collect()
+    let mut seen = HashSet::new();
+    rules.flatten().filter(|rule| seen.insert(rule.clone())).collect()
 }
 
 /// `None` if the rule cannot match in this family.
@@ -133,4 +136,19 @@ fn rule(allow: &Allow, family: &str, local: &str, remote: &str, verdict: &str) -
 fn set(elements: impl Iterator<Item = impl Display>) -> Option<String> {
     let elements: Vec<String> = elements.map(|element| element.to_string()).collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_rules_are_written_once() {
+        let allows = ["10.0.0.1", "10.0.0.2", "10.0.0.1"].map(|ip| Allow {
+            local: [ip.parse().unwrap()].into(),
+            peer: Peer::Any,
+            ports: None,
+        });
+        assert_eq!(chain(&allows, "saddr", "daddr", "return").lines().count(), 2);
+    }
 }
