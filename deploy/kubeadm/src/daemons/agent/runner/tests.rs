@@ -1,3 +1,5 @@
+//! The runner, with every row of the table and with scripted work.
+
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::sync::Arc;
