@@ -126,6 +126,8 @@ pub fn refuse_briefly(script: &mut Script) {
     let methods = match script.case.removals_max {
         Some(_) => &["DELETE"][..],
         None if script.case.steps.iter().flatten().any(has_success_policy) => &["POST", "DELETE", "PATCH"],
+        // `ReplicaFailure` keeps one of two causes. Upstream's is the first, unless its watch is late.
+        None if script.case.name.starts_with("quota-") => &["DELETE", "PUT", "PATCH"],
         None => &["POST", "DELETE", "PUT", "PATCH"],
     };
     for step in 1..script.case.steps.len() {
