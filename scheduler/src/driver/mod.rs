@@ -372,7 +372,8 @@ async fn bind_reserved(
         prepared = prebind::prepare(&context.client, pod, reservation, &mut waiter) => Some(prepared),
         () = signals.cancelled.notified() => None,
     };
-    let Some(prepared) = prepared.filter(|_| signals.end_wait()) else {
+    // After a failure the pod will not be bound, so a preemptor can still cancel it instead of deleting it.
+    let Some(prepared) = prepared.filter(|result| result.is_err() || signals.end_wait()) else {
         let note = "the pod was deleted or preempted while its volumes and devices were being prepared, \
                     or its node was deleted";
         record_failure(context, pod, note.to_owned());

@@ -85,7 +85,7 @@ async fn retries_a_pod_whose_status_was_not_written() {
 }
 
 #[tokio::test]
-async fn clears_the_nomination_when_provisioning_fails() {
+async fn failed_provisioning_clears_the_nomination_and_needs_no_deletion() {
     let (api, pod) = (Refusing::new().await, Arc::new(pod("a", "{}")));
     let choice = VolumeChoice {
         claim: Arc::new(object(json!({"metadata": {"name": "data"}}))),
@@ -99,8 +99,10 @@ async fn clears_the_nomination_when_provisioning_fails() {
         volume_timeout: Duration::from_secs(60),
         device_timeout: Duration::ZERO,
     };
-    let waiter = Waits::default().add(&pod, &reservation, api.context.volume_waits.clone());
+    let mut waits = Waits::default();
+    let waiter = waits.add(&pod, &reservation, api.context.volume_waits.clone());
     assert!(!bind_reserved(&api.context, &pod, &reservation, waiter).await);
+    assert!(waits.cancel(&pod.uid), "a preemptor would delete the unbound pod");
     let requests = api.requests.lock();
     let nominations = requests
         .iter()
