@@ -1,7 +1,8 @@
 //! Chooses the victim for a deficit. Pure.
 //!
 //! Upstream evicts pods in the order of their rank until the deficit is gone, or no pod is left. This takes the same
-//! order, but passes over pods whose eviction would not help. It never evicts a pod that upstream would keep.
+//! order, but passes over pods whose eviction would not help. It never evicts a pod that upstream would keep,
+//! except one that is already being deleted.
 
 use super::pressure::Deficit;
 use super::rank::{self, Candidate, Disk, Parts};
@@ -93,7 +94,15 @@ pub(crate) fn victim(
     let small = &consumers[..first_large.unwrap_or(consumers.len())];
     let end = (1..=small.len()).find(|end| suffice(&small[..*end]));
     let first_needed = end.and_then(|end| (0..end).rfind(|start| suffice(&small[*start..end])));
-    Some(consumers.swap_remove(first_needed.or(first_large)?).candidate)
+    let chosen = first_needed.or(first_large)?;
+    // A pod that is being deleted anyway goes instead, if it is no more important and ends the shortage alone.
+    let priority = |one: &Consumer| pod::spec(&one.candidate.pod).priority.unwrap_or(0);
+    let substitute = consumers.iter().position(|one| {
+        one.candidate.pod.metadata.deletion_timestamp.is_some()
+            && priority(one) <= priority(&consumers[chosen])
+            && used(one) >= deficit.missing
+    });
+    Some(consumers.swap_remove(substitute.unwrap_or(chosen)).candidate)
 }
 
 fn freed_image_bytes(images: &[HeldImage], evicted: &[Consumer]) -> u64 {
@@ -174,6 +183,22 @@ mod tests {
             gone.push(uid.to_owned());
         }
         gone
+    }
+
+    #[test]
+    fn terminating_pod_that_ends_the_shortage_saves_a_running_one() {
+        for (priority, missing, expected) in [
+            (0, 1000, "terminating"),
+            (0, 4500, "running"),
+            (1, 1000, "running"),
+        ] {
+            let mut terminating = consumer("terminating", priority, 4000);
+            Arc::make_mut(&mut terminating.candidate.pod)
+                .metadata
+                .deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+            let pods = [consumer("running", 0, 5000), terminating];
+            assert_eq!(evicted(&pods, &[], missing), [expected]);
+        }
     }
 
     #[test]
