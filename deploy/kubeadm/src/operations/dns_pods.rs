@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Endpoints, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
@@ -53,9 +53,7 @@ pub(crate) async fn update(client: &Client) -> anyhow::Result<()> {
     let Some(found) = found else {
         return Ok(());
     };
-    let mut wanted = json!(found);
-    dns_pods::configure(&mut wanted, &cluster)?;
-    let wanted: Deployment = serde_json::from_value(wanted)?;
+    let wanted = configured(&found, &cluster)?;
     if wanted != found {
         let replaced = deployments(client)
             .replace(NAME, &PostParams::default(), &wanted)
@@ -63,6 +61,20 @@ pub(crate) async fn update(client: &Client) -> anyhow::Result<()> {
         replaced.context("update the DNS pods")?;
     }
     Ok(())
+}
+
+/// Whether [`update`] would leave `found` as it is, according to kubeadm's ConfigMap.
+pub(crate) fn is_current(found: &Deployment, settings: Option<ConfigMap>) -> bool {
+    let documents = settings.and_then(|settings| settings.data).unwrap_or_default();
+    Cluster::from_uploaded(&Vec::from_iter(documents.into_values())).is_ok_and(|cluster| {
+        dns_pods::apply_to(&cluster) && configured(found, &cluster).is_ok_and(|wanted| wanted == *found)
+    })
+}
+
+fn configured(found: &Deployment, cluster: &Cluster) -> anyhow::Result<Deployment> {
+    let mut wanted = json!(found);
+    dns_pods::configure(&mut wanted, cluster)?;
+    Ok(serde_json::from_value(wanted)?)
 }
 
 /// Replaces the pods one by one, so that they run the image that their nodes have now.
@@ -118,4 +130,27 @@ async fn select(client: &Client, selector: Value) -> anyhow::Result<()> {
     patched
         .map(drop)
         .context("set the selector of the Service kube-dns")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+
+    #[test]
+    fn pods_are_current_if_scaled_but_not_with_other_arguments_or_on_our_network() {
+        let mut cluster = crate::testing::sample().cluster;
+        let is_current = |found: &Value, cluster: &Cluster| {
+            let settings = from_value(cluster.config_map("192.0.2.1:6443")).unwrap();
+            is_current(&from_value(found.clone()).unwrap(), Some(settings))
+        };
+        let mut found = dns_pods::deployment(&cluster).unwrap();
+        assert!(!is_current(&found, &cluster));
+        cluster.keelson.network.disabled = true;
+        found["spec"]["replicas"] = 5.into();
+        assert!(is_current(&found, &cluster));
+        found["spec"]["template"]["spec"]["containers"][0]["args"] = json!([]);
+        assert!(!is_current(&found, &cluster));
+    }
 }

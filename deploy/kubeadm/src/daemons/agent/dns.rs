@@ -40,11 +40,16 @@ const NO_RIGHTS: &str = "the ServiceAccount, a role or a binding keelson-dns is 
     follow Services; run 'kubeadm init phase addon coredns', then \
     'kubectl -n kube-system rollout restart deployment keelson-dns'";
 
-/// Applies each version of the cluster's settings once, so an operator's changes to the pods last until the next.
+/// Keeps the pods' arguments as the cluster's settings have them, and removes the pods that those do not call for.
 pub(super) async fn update_pods(run: &Run) -> anyhow::Result<()> {
-    run.follow_config_map(versions::CONFIG_MAP, async |_, cause| match cause {
-        Cause::NewVersion => pods::update(&run.client).await,
-        Cause::SlowPass => Ok(()),
+    run.follow_config_map(versions::CONFIG_MAP, async |settings, cause| {
+        if cause == Cause::SlowPass {
+            let found = run.cached(pods::deployments(&run.client), NAME).await;
+            if found.is_none_or(|found| pods::is_current(&found, settings)) {
+                return Ok(());
+            }
+        }
+        pods::update(&run.client).await
     })
     .await
 }

@@ -4,12 +4,16 @@ use std::any::Any;
 use std::cell::{OnceCell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use futures::{Stream, TryStreamExt};
 use k8s_openapi::api::core::v1::ConfigMap;
-use keelson_client::watch_object;
+use keelson_client::watcher::name_selector;
+use keelson_client::{Object, informer, watch_object};
+use kube::Api;
+use kube::runtime::watcher::Config;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -147,6 +151,13 @@ impl Run {
     pub(super) fn kept<T: 'static>(&self, create: impl FnOnce() -> T) -> &T {
         let kept = self.kept.get_or_init(|| Box::new(create()));
         kept.downcast_ref().expect("a duty keeps a value of one type")
+    }
+
+    /// For a slow pass that needs a second object. The first call starts its watch, which is the duty's kept value.
+    pub(super) async fn cached<K: Object>(&self, api: Api<K>, name: &str) -> Option<Arc<K>> {
+        let cache = self.kept(|| informer(api, Config::default().fields(&name_selector(name))));
+        cache.synced().await;
+        cache.list().pop()
     }
 
     /// Ends a successful pass, and waits for the trigger of the next one. Returns `None` for a slow pass.

@@ -34,10 +34,19 @@ struct InvalidSwitch;
 struct MissingAddons;
 
 pub(super) async fn in_cluster(run: &Run) -> anyhow::Result<()> {
-    run.follow_config_map(CONFIG_MAP, async |found, cause| match cause {
-        Cause::NewVersion => switch_cluster(&run.client, &run.settings, found).await,
-        // Each request takes effect once.
-        Cause::SlowPass => Ok(()),
+    run.follow_config_map(CONFIG_MAP, async |found, cause| {
+        let Some(uid) = request(found)? else {
+            return Ok(());
+        };
+        if cause == Cause::SlowPass {
+            let addons = run
+                .cached(cluster::config_maps(&run.client), optional::CONFIG_MAP)
+                .await;
+            if !is_pending(&uid, addons.as_deref().cloned())? {
+                return Ok(());
+            }
+        }
+        switch_cluster(&run.client, &run.settings, &uid).await
     })
     .await
 }
@@ -70,16 +79,9 @@ fn is_pending(uid: &str, addons: Option<ConfigMap>) -> Result<bool, MissingAddon
     Ok(handled(addons).as_deref() != Some(uid))
 }
 
-async fn switch_cluster(
-    client: &Client,
-    settings: &Settings,
-    found: Option<ConfigMap>,
-) -> anyhow::Result<()> {
-    let Some(uid) = request(found)? else {
-        return Ok(());
-    };
+async fn switch_cluster(client: &Client, settings: &Settings, uid: &str) -> anyhow::Result<()> {
     let addons = cluster::config_maps(client).get_opt(optional::CONFIG_MAP).await?;
-    if !is_pending(&uid, addons)? {
+    if !is_pending(uid, addons)? {
         return Ok(());
     }
     let mut stored = Cluster::fetch(client).await?;
