@@ -20,7 +20,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 
 use self::dispatch::Retries;
-use super::duty::Run;
+use super::duty::{Run, SLOW_PASS_INTERVAL};
 use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
@@ -31,6 +31,7 @@ const CONFINEMENT_LIFETIME: Duration = Duration::from_secs(60);
 const RETRIES: Retries = Retries {
     delay: Duration::from_secs(1),
     window: credentials::SIGNING_TIMEOUT,
+    slow_pass_interval: SLOW_PASS_INTERVAL,
 };
 
 /// The certificate that a request gets, or why it gets none.

@@ -16,8 +16,9 @@ const ERROR_BYTES_MAX: usize = 500;
 pub(super) struct Retries {
     /// From the oldest failure that has not been retried.
     pub(super) delay: Duration,
-    /// They stop this long after the last request has arrived.
+    /// This long after the last request has arrived, they are left to the slow pass.
     pub(super) window: Duration,
+    pub(super) slow_pass_interval: Duration,
 }
 
 /// Runs until `requests` ends or fails.
@@ -40,10 +41,15 @@ pub(super) async fn run<E>(
         } else if let Some(csr) = queue.pop() {
             if let Err(error) = handle(&csr).await {
                 warn(&csr, &error, &mut last_warning);
-                if last_arrival.elapsed() < retries.window {
-                    failed.push(csr);
-                    retry_at.get_or_insert(Instant::now() + retries.delay);
-                }
+                failed.push(csr);
+                let is_recent = last_arrival.elapsed() < retries.window;
+                let due = Instant::now()
+                    + if is_recent {
+                        retries.delay
+                    } else {
+                        retries.slow_pass_interval
+                    };
+                retry_at = Some(retry_at.map_or(due, |at: Instant| at.min(due)));
             }
             continue;
         } else if let Some(at) = retry_at {
@@ -84,14 +90,17 @@ mod tests {
     use super::super::queue::tests::request;
     use super::*;
 
+    const LONG: Duration = Duration::from_secs(60);
+
     /// The attempts for two workers' requests: `a`, which fails twice, and `b`. Ends once `a` succeeds, or after `limit`.
-    async fn attempts(window: Duration, limit: Duration) -> String {
+    async fn attempts(window: Duration, slow_pass_interval: Duration, limit: Duration) -> String {
         let requests = ["a", "b"].map(|name| anyhow::Ok(request(name, name)));
         let (mut attempts, succeeded) = (String::new(), Notify::new());
         let idle = stream::pending().take_until(async { timeout(limit, succeeded.notified()).await });
         let retries = Retries {
             delay: Duration::ZERO,
             window,
+            slow_pass_interval,
         };
         let running = run(stream::iter(requests).chain(idle), retries, async |csr| {
             attempts.push_str(&csr.name_any());
@@ -107,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn retries_a_failed_request_after_the_others() {
-        assert_eq!(attempts(Duration::MAX, Duration::from_secs(60)).await, "abaa");
+        assert_eq!(attempts(Duration::MAX, LONG * 2, LONG).await, "abaa");
     }
 
     /// Each turn of another worker brings a new request, so the queue is never idle.
@@ -120,6 +129,7 @@ mod tests {
         let retries = Retries {
             delay: Duration::ZERO,
             window: Duration::MAX,
+            slow_pass_interval: LONG,
         };
         let mut attempts = String::new();
         let running = run(requests, retries, async |csr| {
@@ -137,7 +147,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn does_not_retry_after_the_window() {
-        assert_eq!(attempts(Duration::ZERO, Duration::from_millis(100)).await, "ab");
+    async fn leaves_retries_to_the_slow_pass_after_the_window() {
+        assert_eq!(
+            attempts(Duration::ZERO, LONG, Duration::from_millis(100)).await,
+            "ab"
+        );
+        assert_eq!(
+            attempts(Duration::ZERO, Duration::from_millis(1), LONG).await,
+            "abaa"
+        );
     }
 }
