@@ -153,7 +153,8 @@ fn of_the_cluster(settings: &Settings) -> Vec<Duty> {
             .only_if(is_adopted)
             .patience(Patience::Short),
         Duty::new("trial pods", async |run: &Run| {
-            run.lasting(delegated::serve(&run.client, &run.settings)).await
+            run.lasting(delegated::serve(&run.client, &run.settings, SLOW_PASS_INTERVAL))
+                .await
         }),
         Duty::new("packages", packages::serve)
             .only_if(host::orders::are_supported(settings))

@@ -11,8 +11,8 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{ListParams, Patch, PatchParams};
-use kube::runtime::watcher;
+use kube::api::{Patch, PatchParams};
+use kube::runtime::{reflector, watcher};
 use kube::{Api, Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -116,24 +116,19 @@ fn progress(node: &Node, id: &str, waited: Duration) -> Progress {
 }
 
 /// The control node's side. It returns only if the API fails.
-pub(crate) async fn serve(client: &Client, own: &Settings) -> anyhow::Result<()> {
-    let nodes = Api::<Node>::all(client.clone());
-    let mut events =
-        keelson_client::watch(nodes.clone(), watcher::Config::default().labels(KEY)).boxed_local();
+pub(crate) async fn serve(client: &Client, own: &Settings, slow_pass: Duration) -> anyhow::Result<()> {
+    let (asking, mut writer) = reflector::store::<Node>();
+    let labelled = watcher::Config::default().labels(KEY);
+    let mut events = keelson_client::watch(Api::<Node>::all(client.clone()), labelled).boxed_local();
     let mut trials = FuturesUnordered::<LocalBoxFuture<'_, String>>::new();
     let mut busy = BTreeSet::<String>::new();
     loop {
-        let is_due = tokio::select! {
-            event = events.try_next() => match event?.context("the watch has ended")? {
-                watcher::Event::Apply(node) => !busy.contains(&node.name_any()),
-                other => matches!(other, watcher::Event::InitDone),
-            },
-            Some(name) = trials.next() => busy.remove(&name),
-        };
-        if !is_due {
-            continue;
+        tokio::select! {
+            event = events.try_next() => writer.apply_watcher_event(&event?.context("the watch has ended")?),
+            Some(name) = trials.next() => drop(busy.take(&name)),
+            () = tokio::time::sleep(slow_pass) => {}
         }
-        for node in nodes.list(&ListParams::default().labels(KEY)).await?.items {
+        for node in asking.state() {
             if busy.len() < TRIALS_MAX && busy.insert(node.name_any()) {
                 trials.push(Box::pin(async move {
                     // Another agent may have taken the request. After other errors, the worker asks again.
