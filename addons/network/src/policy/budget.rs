@@ -1,7 +1,7 @@
 //! Limits the rules that one namespace's policies add to a node's table. A rule that does not fit allows nothing.
 
-/// For each direction. A rule of a policy counts once for each pair of a peer and a port, and a named port once
-/// for each number that it stands for.
+/// For each direction. A rule of a policy counts once for each pair of a peer and a port, a named port once for each
+/// number that it stands for, and a block once for each of its parts.
 pub const RULES_MAX: usize = 4096;
 /// The addresses and ranges in those rules, each as often as it occurs.
 pub const ADDRESSES_MAX: usize = 500_000;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::{
-    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
+    NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -21,6 +21,7 @@ use keelson_rules::selector;
 use kube::ResourceExt;
 
 use super::budget::Budget;
+use super::peer::{Addresses, Peer, blocks};
 use super::sandboxes::Sandbox;
 
 /// On a mirror pod, the UID that the runtime knows the static pod by.
@@ -28,7 +29,6 @@ pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 const DNS_PORT: u16 = 53;
 
 type Labels = BTreeMap<String, String>;
-pub type Addresses = BTreeSet<IpAddr>;
 
 /// The API objects that policies depend on.
 #[derive(Default)]
@@ -40,14 +40,6 @@ pub struct Cluster {
     pub dns_ips: Addresses,
     /// By node name. A kubelet writes its pods' addresses, so only those in its own ranges count.
     pub pod_ranges: HashMap<String, Vec<IpNet>>,
-}
-
-/// The other end of a connection.
-#[derive(Clone)]
-pub enum Peer {
-    Any,
-    Addresses(Addresses),
-    Block { cidr: IpNet, except: Vec<IpNet> },
 }
 
 /// An inclusive range of destination ports.
@@ -262,7 +254,11 @@ impl Compiler<'_> {
         };
         let size = |peer: &Peer| local.len() + peer.size();
         let of_dns: usize = dns.iter().map(|allow| size(&allow.peer)).sum();
-        if !budget.take_addresses(peers.iter().map(size).sum::<usize>() * ports + of_dns) {
+        // The last peer holds the selected pods. Further ones are the parts of blocks with many exceptions.
+        let parts = peers.len().saturating_sub(rule.0.len() + 1);
+        if !budget.take_rules(parts * ports)
+            || !budget.take_addresses(peers.iter().map(size).sum::<usize>() * ports + of_dns)
+        {
             return Vec::new();
         }
         let allow = |peer| self.allow(direction, local, peer, rule.1, budget);
@@ -281,12 +277,11 @@ impl Compiler<'_> {
                 .pod
                 .is_some_and(|pod| self.selects(namespace, peers, endpoint.namespace, pod.labels()))
         });
-        let blocks = peers.iter().filter_map(|peer| block(peer.ip_block.as_ref()?));
         let mut addresses: Addresses = pods.map(|(ip, _)| *ip).collect();
         if direction == Direction::Ingress && self.selects_ingress(namespace, peers) {
             addresses.extend(&self.proxies);
         }
-        blocks.chain([Peer::Addresses(addresses)]).collect()
+        blocks(peers).chain([Peer::Addresses(addresses)]).collect()
     }
 
     /// Whether `peers` select a pod with this namespace and these labels.
@@ -400,24 +395,6 @@ impl Compiler<'_> {
     }
 }
 
-impl Peer {
-    fn size(&self) -> usize {
-        match self {
-            Self::Any => 0,
-            Self::Addresses(addresses) => addresses.len(),
-            Self::Block { except, .. } => 1 + except.len(),
-        }
-    }
-
-    fn contains(&self, ip: &IpAddr) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Addresses(addresses) => addresses.contains(ip),
-            Self::Block { cidr, except } => cidr.contains(ip) && !except.iter().any(|net| net.contains(ip)),
-        }
-    }
-}
-
 /// `None` if the policy does not restrict this direction. The API server defaults `policyTypes`.
 fn rules_of(spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule<'_>>> {
     fn list<T>(items: &Option<Vec<T>>) -> &[T] {
@@ -447,17 +424,6 @@ fn rules_of(spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule<'
 
 fn matches(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
     selector.is_none_or(|selector| selector::matches(selector, Some(labels)))
-}
-
-fn block(block: &IPBlock) -> Option<Peer> {
-    let cidr = block.cidr.parse::<IpNet>().ok()?.trunc();
-    let parse = |text: &String| text.parse().ok().filter(|net: &IpNet| cidr.contains(net));
-    let except = block.except.iter().flatten().map(parse).collect::<Option<_>>()?;
-    // nftables rejects overlapping intervals.
-    Some(Peer::Block {
-        cidr,
-        except: IpNet::aggregate(&except),
-    })
 }
 
 fn parse_protocol(name: Option<&str>) -> Option<&'static str> {

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use keelson_hostnet::ranges::is_remote_host;
 
-use super::compile::Addresses;
+use super::peer::Addresses;
 use crate::plan::Member;
 
 /// Selects the slices of the DNS Service in `kube-system`.

@@ -7,6 +7,7 @@
 mod budget;
 mod compile;
 mod dns;
+mod peer;
 mod render;
 mod sandboxes;
 mod watches;
@@ -143,7 +144,10 @@ impl<'a> Enforcer<'a> {
             _ if self.is_active && !self.table.is_intact() => {
                 tracing::warn!("blocking new pod connections until the network policies are loaded");
                 self.table
-                    .ensure(&render::table(&compile(&Cluster::default(), &[], self.node)))
+                    .ensure(&render::table(
+                        &compile(&Cluster::default(), &[], self.node),
+                        None,
+                    ))
                     .await?;
             }
             _ => {}
@@ -156,7 +160,7 @@ impl<'a> Enforcer<'a> {
         let followed = self.results.follow(&state_dir.join("results"));
         let pod_ranges = cluster.pod_ranges.get(self.node).map_or(&[][..], Vec::as_slice);
         let rules = compile(cluster, &sandboxes::read(state_dir, pod_ranges), self.node);
-        let transaction = render::table(&rules) + self.ingress_chains(&rules.sources).as_str();
+        let transaction = render::table(&rules, self.ingress_uid(&rules.sources));
         self.table.ensure(&transaction).await?;
         (self.is_active, self.over_limit) = (true, rules.over_limit);
         if let Err(error) = followed {
@@ -171,20 +175,18 @@ impl<'a> Enforcer<'a> {
         Ok(())
     }
 
-    /// Empty unless a policy needs the identity of the ingress and this host has its user.
-    fn ingress_chains(&self, sources: &Sources) -> String {
+    /// The ingress's user, if a policy needs its identity and this host has it.
+    fn ingress_uid(&self, sources: &Sources) -> Option<u32> {
         if sources.translated.is_empty() || sources.addresses.is_empty() {
-            return String::new();
+            return None;
         }
-        let uid = user_id(self.ingress_user).or_else(|| {
+        user_id(self.ingress_user).or_else(|| {
             // The user is created when the add-on reaches this node.
             if let Err(error) = self.results.follow(Path::new(ACCOUNTS_DIR)) {
                 tracing::warn!("cannot wait for the user of the ingress: {error:#}");
             }
             user_id(self.ingress_user)
-        });
-        uid.map(|uid| render::ingress_chains(sources, uid))
-            .unwrap_or_default()
+        })
     }
 }
 

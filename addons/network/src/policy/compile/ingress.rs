@@ -12,9 +12,10 @@ use std::net::IpAddr;
 use k8s_openapi::api::networking::v1::{NetworkPolicyPeer, NetworkPolicySpec};
 use kube::ResourceExt;
 
-use super::{Addresses, Allow, Cluster, Compiler, Direction, Labels, Peer, Rule, block, matches, rules_of};
+use super::{Allow, Cluster, Compiler, Direction, Labels, Rule, matches, rules_of};
 use crate::plan::ingress_address;
 use crate::policy::budget::Budget;
+use crate::policy::peer::{Addresses, Peer, blocks};
 
 const NAMESPACE: &str = "keelson-ingress";
 const NAME_LABEL: &str = "app.kubernetes.io/name";
@@ -106,8 +107,7 @@ impl Compiler<'_> {
                         budget.take_rules(count) && budget.take_addresses((pods.len() + peer.size()) * count);
                     fits.then(|| self.allow(Direction::Ingress, &pods, peer, ports, &mut budget))?
                 };
-                let blocks = peers.iter().filter_map(|peer| block(peer.ip_block.as_ref()?));
-                for peer in blocks.chain(peers.is_empty().then_some(Peer::Any)) {
+                for peer in blocks(peers).chain(peers.is_empty().then_some(Peer::Any)) {
                     kept.extend(allow(&peer)?);
                 }
                 if self.selects_ingress(namespace, peers) {
