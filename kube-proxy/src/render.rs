@@ -1,5 +1,6 @@
 //! nft's text for pieces and for the difference between two of them. Pure.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
@@ -48,10 +49,37 @@ pub struct Transaction {
     sets: String,
     chains: String,
     rules: String,
-    elements_gone: String,
-    elements: String,
+    elements_gone: Elements,
+    elements: Elements,
     flushes: String,
     chains_gone: String,
+}
+
+/// The elements to add or to delete, by their set's family, table and name.
+#[derive(Debug, Default)]
+struct Elements(BTreeMap<String, Vec<String>>);
+
+impl Elements {
+    /// Several in one command halve the memory of `nft`, which quotes the whole command in an error.
+    const PER_COMMAND: usize = 64;
+
+    fn push(&mut self, d: Dialect, set: &str, element: &str) {
+        let elements = self.0.entry(format!("{} {TABLE} {set}", d.ip())).or_default();
+        elements.push(element.to_owned());
+    }
+
+    fn commands(&self, verb: &str) -> String {
+        let mut text = String::new();
+        for (set, elements) in &self.0 {
+            for some in elements.chunks(Self::PER_COMMAND) {
+                line(
+                    &mut text,
+                    format_args!("{verb} element {set} {{ {} }}", some.join(", ")),
+                );
+            }
+        }
+        text
+    }
 }
 
 impl Transaction {
@@ -67,8 +95,8 @@ impl Transaction {
             &self.sets,
             &self.chains,
             &self.rules,
-            &self.elements_gone,
-            &self.elements,
+            &self.elements_gone.commands("delete"),
+            &self.elements.commands("add"),
             &self.flushes,
             &self.chains_gone,
         ]
@@ -165,19 +193,11 @@ impl Transaction {
     }
 
     pub(crate) fn add_element(&mut self, d: Dialect, set: &str, element: &str) {
-        let ip = d.ip();
-        line(
-            &mut self.elements,
-            format_args!("add element {ip} {TABLE} {set} {{ {element} }}"),
-        );
+        self.elements.push(d, set, element);
     }
 
     pub(crate) fn delete_element(&mut self, d: Dialect, set: &str, key: &str) {
-        let ip = d.ip();
-        line(
-            &mut self.elements_gone,
-            format_args!("delete element {ip} {TABLE} {set} {{ {key} }}"),
-        );
+        self.elements_gone.push(d, set, key);
     }
 
     fn take_away(&mut self, d: Dialect, old: &Piece, new: &Piece) {
