@@ -250,9 +250,6 @@ impl PortRules<'_> {
                     Action::Goto(self.name("endpoint", Some(e))),
                 )
             }));
-            let chains = endpoints.iter().map(|e| self.name("endpoint", Some(e))).collect();
-            rules.push(rule([], Action::Spread(chains)));
-            return rules;
         }
         // Not a map: the kernel needs quadratic time to load one anonymous map per Service.
         let count = endpoints.len();
