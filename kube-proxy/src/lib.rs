@@ -22,10 +22,12 @@ mod watches;
 pub mod conntrack;
 pub mod flags;
 mod metrics;
-mod precedence;
+mod omitted;
 pub mod server;
 pub mod service_rules;
 
+mod precedence;
+mod shares;
 mod slots;
 
 pub mod render;
@@ -36,6 +38,7 @@ pub mod frame;
 pub mod rules;
 
 mod census;
-pub mod limits;
 pub mod model;
 mod unimplemented;
+
+pub mod limits;

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 /// Watch events waiting for the loop; the watches wait beyond that.
 pub const EVENTS_MAX: usize = 512;
+/// The map elements and rules of one Service, as `shares` counts them.
+pub(crate) const SERVICE_ENTRIES_MAX: usize = 100_000;
+/// The same for all Services of a namespace.
+pub(crate) const NAMESPACE_ENTRIES_MAX: usize = 500_000;
 /// How long a failed transaction waits before the next.
 pub const RETRY: Duration = Duration::from_secs(1);
 /// Connections of each health, metrics or health check node port. One source may hold half of them.

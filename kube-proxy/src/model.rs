@@ -9,6 +9,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_machinery::names::parse_ip_sloppy;
 use keelson_rules::node_addresses;
 
+use crate::limits::SERVICE_ENTRIES_MAX;
+
 /// Namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceName {
@@ -218,6 +220,8 @@ impl Slice {
         if !matches!(slice.address_type.as_str(), "IPv4" | "IPv6") {
             return Self::default();
         }
+        // Each port has a copy of the endpoints, and no Service could use more than these.
+        let per_port = SERVICE_ENTRIES_MAX.div_ceil(slice.ports.iter().flatten().count().max(1));
         let ports = slice.ports.iter().flatten().filter_map(|p| {
             let number = u16::try_from(p.port?).ok().filter(|number| *number > 0)?;
             let protocol = Protocol::parse(p.protocol.as_deref())?;
@@ -225,7 +229,8 @@ impl Slice {
                 .endpoints
                 .iter()
                 .flatten()
-                .filter_map(|e| endpoint(e, number, own_node));
+                .filter_map(|e| endpoint(e, number, own_node))
+                .take(per_port);
             Some((p.name.clone().unwrap_or_default(), protocol, endpoints.collect()))
         });
         Self {

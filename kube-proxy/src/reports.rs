@@ -7,8 +7,9 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder};
 use tokio::time::Instant;
 
-use crate::limits::REPORT_INTERVAL;
+use crate::limits::{NAMESPACE_ENTRIES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX};
 use crate::model::ServiceName;
+use crate::shares::Size;
 
 pub(crate) struct Reports {
     recorder: Recorder,
@@ -62,6 +63,18 @@ impl Reports {
             "Address {ip} is ignored: it is a cluster IP, or the load balancer address of another namespace"
         );
         self.on_service(name, uid, "AddressConflict", message);
+    }
+
+    pub(crate) fn reduced(&mut self, name: &ServiceName, uid: Option<&String>, size: Size) {
+        const REASON: &str = "ServiceLimitExceeded";
+        if self.is_due(REASON, Some(name)) {
+            let message = format!(
+                "Only {} ports, {} external addresses and {} endpoints of each port are served, because a Service \
+                 may have {SERVICE_ENTRIES_MAX} entries in a node's rules, and a namespace {NAMESPACE_ENTRIES_MAX}",
+                size.ports, size.addresses, size.endpoints
+            );
+            self.on_service(name, uid, REASON, message);
+        }
     }
 
     fn is_due(&mut self, reason: &'static str, service: Option<&ServiceName>) -> bool {

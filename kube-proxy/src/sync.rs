@@ -23,8 +23,8 @@ use crate::limits::RETRY;
 use crate::metrics::Metrics;
 use crate::model::{Entry, Family, NodeInfo, ServiceName};
 use crate::node_ports::NodePorts;
+use crate::omitted::Omitted;
 use crate::own_node::{NodeChanged, next_node};
-use crate::precedence::Denied;
 use crate::render::{Dialect, TABLE};
 use crate::reports::Reports;
 use crate::service_rules::Context;
@@ -46,8 +46,8 @@ pub struct Proxy {
     /// Services that changed since the last successful sync, with their state at that time.
     changed: BTreeMap<ServiceName, Entry>,
     /// As of the last successful sync.
-    denied: Denied,
-    /// For Events, of the Services that have external or load balancer addresses, or a health check.
+    omitted: Omitted,
+    /// For Events.
     uids: BTreeMap<ServiceName, String>,
     unchecked: Backlog,
     /// The next successful sync checks the flows of all Services.
@@ -95,7 +95,7 @@ impl Proxy {
             v6: Some(table(Family::V6, nft::Family::Ip6)),
             model: BTreeMap::new(),
             changed: BTreeMap::new(),
-            denied: Denied::default(),
+            omitted: Omitted::default(),
             uids: BTreeMap::new(),
             unchecked: Backlog::default(),
             checks_all_flows: false,
@@ -182,11 +182,7 @@ impl Proxy {
                 };
             }
             Message::Service(name, uid, info) => {
-                let is_external = info.iter().any(|info| {
-                    info.external_ips.len() + info.load_balancer_ips.len() > 0
-                        || info.health_check_node_port > 0
-                });
-                match uid.filter(|_| is_external) {
+                match uid.filter(|_| info.is_some()) {
                     Some(uid) => self.uids.insert(name.clone(), uid),
                     None => self.uids.remove(&name),
                 };
@@ -218,27 +214,35 @@ impl Proxy {
         let began = Instant::now();
         let addresses = self.node_ports.fetch(&self.context.node).await?;
         self.write_rules(&addresses).await?;
-        let denied = Denied::of(&self.model);
+        let omitted = Omitted::of(&self.model);
+        for name in omitted.differences(&self.omitted) {
+            if let Some(entry) = self.model.get(name) {
+                self.changed.entry(name.clone()).or_insert_with(|| entry.clone());
+            }
+        }
         for (name, old) in std::mem::take(&mut self.changed) {
             let new = self
                 .model
                 .get(&name)
-                .map(|entry| shared_frontends(&denied.apply(&name, entry), &addresses));
-            let old = shared_frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
+                .map(|entry| shared_frontends(&omitted.apply(&name, entry), &addresses));
+            let old = shared_frontends(&self.omitted.apply(&name, &old), &self.node_port_ips);
             self.unchecked
                 .frontends
                 .extend(conntrack::changed_among(&old, &new.unwrap_or_default()));
         }
-        for (name, ip) in denied.beyond(&self.denied) {
+        for (name, ip) in omitted.denied.beyond(&self.omitted.denied) {
             reports.denied(name, self.uids.get(name), ip);
         }
+        for (name, size) in omitted.reduced.beyond(&self.omitted.reduced) {
+            reports.reduced(name, self.uids.get(name), size);
+        }
         if std::mem::take(&mut self.checks_all_flows) || addresses != self.node_port_ips {
-            let entries = self.model.iter().map(|(name, entry)| denied.apply(name, entry));
+            let entries = self.model.iter().map(|(name, entry)| omitted.apply(name, entry));
             self.unchecked
                 .frontends
                 .extend(entries.flat_map(|entry| shared_frontends(&entry, &addresses)));
         }
-        self.denied = denied;
+        self.omitted = omitted;
         self.node_port_ips = addresses;
         // This follows the rules, or the next packet would recreate a stale entry.
         let mut left = self.unchecked.frontends.clone();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use crate::census::Census;
 use crate::frame::frame;
 use crate::model::{Entry, Family, ServiceName};
-use crate::precedence::Denied;
+use crate::omitted::Omitted;
 use crate::render::{Dialect, Transaction};
 use crate::rules::{Key, Map, Piece};
 use crate::service_rules::{Context, SHARED_CHAIN, service_rules_with};
@@ -22,7 +22,7 @@ pub struct Table {
     frame: Piece,
     services: BTreeMap<ServiceName, (Piece, Slots)>,
     owners: HashMap<(Map, Key), ServiceName>,
-    denied: Denied,
+    omitted: Omitted,
     /// Refused for now because another service owns one of its keys.
     waiting: BTreeSet<ServiceName>,
     /// False until a transaction succeeded, and after one failed: then the next one starts from nothing.
@@ -38,7 +38,7 @@ impl Table {
             frame: Piece::default(),
             services: BTreeMap::new(),
             owners: HashMap::new(),
-            denied: Denied::default(),
+            omitted: Omitted::default(),
             waiting: BTreeSet::new(),
             known: false,
         }
@@ -85,13 +85,12 @@ impl Table {
         } else {
             changed.clone()
         };
-        let denied = Denied::of(model);
-        let differences = denied.beyond(&self.denied).chain(self.denied.beyond(&denied));
-        names.extend(differences.map(|(name, _)| name.clone()));
-        self.denied = denied;
+        let omitted = Omitted::of(model);
+        names.extend(omitted.differences(&self.omitted).cloned());
+        self.omitted = omitted;
         names.append(&mut self.waiting);
         let piece = |name: ServiceName| {
-            let entry = model.get(&name).map(|entry| self.denied.apply(&name, entry));
+            let entry = model.get(&name).map(|entry| self.omitted.apply(&name, entry));
             let mut slots = Slots::default();
             let wanted =
                 entry.map(|entry| service_rules_with(&entry, &self.context, family, Some(&mut slots)));
