@@ -32,6 +32,8 @@ pub fn remove(obj: &mut Value, key: &str) -> Option<Value> {
 /// Copies a field from another object, absence included.
 pub fn copy(to: &mut Value, from: &Value, key: &str) {
     match from.get(key) {
+        // A status update leaves the spec equal, and a third copy of a large one would raise the peak by half.
+        Some(value) if to.get(key) == Some(value) => {}
         Some(value) => put(to, key, value.clone()),
         None => drop(remove(to, key)),
     }

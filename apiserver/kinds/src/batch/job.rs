@@ -65,6 +65,9 @@ impl Kind for Job {
     }
 
     fn with_deferred_defaults(&self, obj: &Value) -> Option<Value> {
+        if !set::is_zero(meta::labels(obj)) || set::is_zero(meta::labels(&obj["spec"]["template"])) {
+            return None;
+        }
         let mut job = obj.clone();
         inherit_labels(&mut job);
         Some(job)
