@@ -2,9 +2,11 @@
 //!
 //! A removal waits at most `REMOVALS_HELD_LONGEST`, and not at all when more than `REMOVALS_HELD_MAX` are queued.
 
-use super::shares::{Owner, Share, Shares};
+use super::shares::{Exceeded, Owner, Share, Shares};
+use crate::rules::runtime::labels;
 use crate::settings::limits;
 use crate::settings::pools::{self, Pool};
+use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,6 +30,7 @@ impl Load {
 pub struct Throttle {
     starts: Shares,
     removals: Shares,
+    listed_bytes: Shares,
     load: watch::Sender<Load>,
 }
 
@@ -45,6 +48,7 @@ impl Throttle {
         Throttle {
             starts: Shares::new(Pool::slots("starts", starts)),
             removals: Shares::new(pools::REMOVALS),
+            listed_bytes: Shares::new(pools::LISTED_BYTES),
             load: watch::Sender::default(),
         }
     }
@@ -55,6 +59,15 @@ impl Throttle {
         StartPermit {
             _share: self.starts.wait(owner, 1).await,
             _active: active,
+        }
+    }
+
+    /// Takes the pod's room in the runtime's lists, which it keeps for as long as the runtime has its sandbox.
+    pub(crate) fn room_in_lists(&self, pod: &Pod) -> Result<Share, Exceeded> {
+        let bytes = labels::listed_bytes(pod).saturating_sub(pools::LISTED_BYTES_FREE);
+        match bytes {
+            0 => Ok(self.listed_bytes.empty(Owner::of(pod))),
+            _ => self.listed_bytes.take(Owner::of(pod), bytes),
         }
     }
 
@@ -155,5 +168,19 @@ mod tests {
         assert!(poll!(&mut one_more).is_pending(), "others came before it");
         assert!(poll!(&mut held[0]).is_ready(), "too many wait: the first goes");
         assert!(poll!(&mut held[1]).is_pending(), "as many as may wait are left");
+    }
+
+    #[test]
+    fn large_annotations_use_up_the_room_of_their_namespace_but_stop_no_ordinary_pod() {
+        let throttle = Throttle::new(1);
+        let room = |namespace: &str, uid: usize, bytes: usize| {
+            let metadata = serde_json::json!({"namespace": namespace, "uid": uid.to_string(),
+                "annotations": {"a": "x".repeat(bytes)}});
+            let pod = serde_json::json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}});
+            throttle.room_in_lists(&serde_json::from_value(pod).unwrap())
+        };
+        let held = Vec::from_iter((0..100).filter_map(|uid| room("a", uid, 250_000).ok()));
+        assert_eq!(held.len(), 17);
+        assert!(room("a", 100, 10_000).is_ok() && room("b", 101, 250_000).is_ok());
     }
 }

@@ -51,6 +51,19 @@ pub(crate) const VOLUME_BYTES: Pool = Pool::held("bytes of volume files", 96 * M
 pub(crate) const MOUNTS: Pool = Pool::held("volumes and subPath mounts", 4096, 32_768, 65_536);
 pub(crate) const TOKENS: Pool = Pool::held("service account tokens", 256, 8192, 16_384);
 pub(crate) const POD_CERTIFICATES: Pool = Pool::held("pod certificates", 128, 1024, 2048);
+/// A runtime lists all sandboxes, or all containers, in one message of at most 16 MiB, and keeps a dead instance beside
+/// each live one. Without that list the kubelet can neither collect garbage nor evict.
+pub(crate) const LISTED_BYTES: Pool = Pool {
+    assured: 0,
+    ..Pool::held(
+        "bytes of labels and annotations in the runtime",
+        2 * MIB,
+        4 * MIB,
+        6 * MIB,
+    )
+};
+/// What each pod has outside [`LISTED_BYTES`], so that ordinary pods never wait for it.
+pub(crate) const LISTED_BYTES_FREE: usize = 16 << 10;
 pub(crate) const CACHED_CREDENTIALS: Pool =
     Pool::held("cached credentials", 512, 512, limits::CREDENTIALS_CACHED_MAX);
 

@@ -3,7 +3,7 @@
 use super::stop::Target;
 use super::{Next, Worker};
 use crate::resources::activity::{self, ACTIVITY};
-use crate::resources::shares::Owner;
+use crate::resources::shares::{Exceeded, Owner};
 use crate::resources::volumes::MountError;
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
@@ -197,6 +197,9 @@ impl Worker {
         if let Err(error) = self.ensure_user_namespace(&handler) {
             return self.sandbox_failed(&error.to_string());
         }
+        if let Err(error) = self.take_room_in_lists() {
+            return self.sandbox_failed(&error.to_string());
+        }
         let config = self.render_sandbox(attempt);
         if let Err(error) = sandbox_config::check_hostname(&config) {
             return self.sandbox_failed(&error.to_string());
@@ -224,6 +227,13 @@ impl Worker {
             }
             Err(status) => self.sandbox_failed(&cri::describe(&status)),
         }
+    }
+
+    /// The pod's labels and annotations may have changed since its last sandbox.
+    pub(super) fn take_room_in_lists(&mut self) -> Result<(), Exceeded> {
+        self.listed = None;
+        self.listed = Some(self.host.turns.room_in_lists(&self.pod)?);
+        Ok(())
     }
 
     /// The handler of the pod's RuntimeClass; empty for the default.

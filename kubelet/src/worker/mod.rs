@@ -32,6 +32,7 @@ pub use host::Host;
 pub use mailbox::{Eviction, Mailbox, Verdict};
 
 use crate::resources::activity::ACTIVITY;
+use crate::resources::shares::Share;
 use crate::rules::amounts;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
@@ -83,6 +84,8 @@ pub struct Worker {
     volumes: VolumeState,
     refresh: Option<refresh::Refresh>,
     sandbox_failures: u32,
+    /// The pod's room in the runtime's lists.
+    listed: Option<Share>,
     /// The current wait for the pod network has had its event.
     network_wait_noted: bool,
     others: Option<Arc<dyn ListLeaving>>,
@@ -172,6 +175,7 @@ impl Worker {
             volumes: VolumeState::default(),
             refresh: None,
             sandbox_failures: 0,
+            listed: None,
             network_wait_noted: false,
             others: None,
             obstacle_noted: None,

@@ -79,6 +79,10 @@ impl Worker {
                 Err(status) => return Err(status),
             }
         }
+        if self.listed.is_none() && !seen.sandboxes.is_empty() {
+            // The sandbox of an earlier process stays, even if it does not fit.
+            _ = self.take_room_in_lists();
+        }
         seen.sort();
         Ok(seen)
     }

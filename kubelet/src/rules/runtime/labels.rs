@@ -86,6 +86,24 @@ pub fn container_annotations(
     out
 }
 
+/// About what the pod's sandbox and containers add to the runtime's lists.
+pub(crate) fn listed_bytes(pod: &Pod) -> usize {
+    const PROTOBUF_BYTES_PER_ENTRY: usize = 8;
+    let bytes = |map: HashMap<String, String>| -> usize {
+        let entries = map
+            .iter()
+            .map(|(key, value)| key.len() + value.len() + PROTOBUF_BYTES_PER_ENTRY);
+        entries.sum()
+    };
+    let of_container = |container: &Container| {
+        bytes(container_labels(pod, container))
+            + bytes(container_annotations(pod, container, 0))
+            + container.image.as_ref().map_or(0, String::len)
+    };
+    let of_containers: usize = pod::workload_containers(pod).map(of_container).sum();
+    bytes(sandbox_labels(pod)) + bytes(sandbox_annotations(pod)) + of_containers
+}
+
 fn identify(pod: &Pod, labels: &mut HashMap<String, String>) {
     labels.insert(POD_NAME.into(), pod::name(pod).into());
     labels.insert(POD_NAMESPACE.into(), pod::namespace(pod).into());
