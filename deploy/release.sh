@@ -9,8 +9,8 @@
 #     --pgo             optimize the API server and the store with a profile
 #     --out DIR         output directory (default: target/dist)
 #     --cross ARCH      also compile and package for amd64 or arm64; no test runs those programs
-#     --only TEST,...   run these tests on the packages instead of download, upgrade and first-steps: those three, swaps, restore,
-#                       upgrade-older, stock-host, rollouts, minor-upgrade, offsite, adopt, edge, endurance, or none
+#     --only TEST,...   run these tests on the packages instead of download, upgrade and first-steps: those three, the suites
+#                       with the option release in tests/suites.tsv, or none
 #     --resume          keep the packages in the output directory, and run only the tests that have no result for them
 #     --url URL         publish: the address under which users will reach the download site
 #     --key KEY         publish: the signing key in GnuPG's keyring
@@ -27,7 +27,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 fail() { echo "error: $*" >&2; exit 1; }
 
 required=(download upgrade first-steps)
-all_tests=("${required[@]}" swaps upgrade-older restore stock-host rollouts minor-upgrade offsite adopt edge endurance)
+mapfile -t all_tests < <(printf '%s\n' "${required[@]}" && awk -F '\t' '$7 ~ /(^| )release( |$)/ { print $1 }' "$repo/tests/suites.tsv")
 tests=("${required[@]}") since=() advisories=() cross='' bin=() pgo=() out=$target/dist publish=() signing_key=() resume=no is_partial=no
 while [ $# -gt 0 ]; do
     case $1 in
@@ -52,7 +52,7 @@ while [ $# -gt 0 ]; do
 done
 [ "${tests[*]}" != none ] || tests=()
 for name in "${tests[@]}"; do
-    [[ " ${all_tests[*]} " = *" $name "* ]] || fail "unknown test $name (see --help)"
+    [[ " ${all_tests[*]} " = *" $name "* ]] || fail "unknown test $name: use ${all_tests[*]}"
 done
 cd "$repo"
 [ ${#bin[@]} != 0 ] || [ -z "$(git status --porcelain)" ] || fail "the tree has uncommitted changes"

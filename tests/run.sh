@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the suites that tests/README.md lists, and records their results in tests/results.tsv.
+# Runs the suites that tests/suites.tsv lists, and records their results in tests/results.tsv.
 #   tests/run.sh                    what CI runs: the tiers quick and ci
 #   tests/run.sh --no-cluster       the same without the suites that start clusters
 #   tests/run.sh quick              formatting, script lints, the manual, and unit tests
@@ -20,12 +20,13 @@ logs=$run_directory/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=$run_d
 export CARGO_TERM_COLOR=never KEELSON_BIN=$run_directory/programs
 ignored=all
 [ -d "$spec/fixtures" ] || ignored=default
+refuse() { echo "error: $*" >&2; exit 2; }
 # shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
 # shellcheck source=tests/harness/stages.sh
 . tests/harness/stages.sh
-# shellcheck source=tests/harness/needs.sh
-. tests/harness/needs.sh
+# shellcheck source=tests/harness/table.sh
+. tests/harness/table.sh
 # shellcheck source=tests/harness/prepare.sh
 . tests/harness/prepare.sh
 # shellcheck source=tests/harness/results.sh
@@ -33,25 +34,10 @@ ignored=all
 # shellcheck source=tests/harness/suites.sh
 . tests/harness/suites.sh
 
-refuse() { echo "error: $*" >&2; exit 2; }
-
-list_with_minutes() {
-    tr -d '`' < tests/README.md | awk -F ' *[|] *' '$3 ~ /^(quick|ci|long)$/ { print $2, $3, ($5 == "" ? "-" : $5), $4 }'
-}
-
-list() { list_with_minutes | while read -r name tier _ needs; do printf '%-20s %-6s %s\n' "$name" "$tier" "$needs"; done; }
-
 # rows NAME...: the rows of `list` for these suites and tiers.
 rows() {
     local name
-    for name; do
-        case $name in
-            hardened) name=data ;;
-            snapshot) name=deletions ;;
-            fuzz) rows fuzz-store fuzz-apiserver && continue ;;
-        esac
-        list | awk -v name="$name" '$1 == name || $2 == name' | grep . || refuse "unknown suite $name (see --list)"
-    done
+    for name; do list "$name" | grep . || refuse "unknown suite $name (see --list)"; done
 }
 
 # selects PATTERN: whether a selected suite has such a tier or need.
@@ -172,8 +158,10 @@ in_turn clippy &
 in_turn unit integration doc-tests store-transcripts store-settings store-faults campaign
 wait
 if [ "$jobs" != 1 ]; then
-    # The upgrades' benchmarks and campaign-long need the cores to themselves.
-    mapfile -t machine_suites < <(awk '$3 ~ /^machines/ && $1 !~ /^(upgrade|upgrade-older|campaign-long)$/ { print $1 }' <<< "$selected")
+    machine_suites=()
+    for name in "${names[@]}"; do
+        [[ $(cell needs "$name") != machines* ]] || has_option alone "$name" || machine_suites+=("$name")
+    done
     for _ in $(seq "$jobs"); do in_turn "${machine_suites[@]}" & done
     wait
 fi

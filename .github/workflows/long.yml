@@ -20,7 +20,6 @@ jobs:
       # The image has no micromamba, so the suites that need it are left out.
       command: >-
         tests/run.sh $(tests/run.sh --list | awk '$2 == "long" && !/micromamba/ && n++ % 8 == ${{ matrix.shard }} { print $1 }')
-      packages: apt-utils createrepo-c dnf gnupg iperf3 ipset qemu-system-x86 rpm wireguard-tools wrk
       logs: long-${{ matrix.shard }}
 
   advisories:

@@ -7,10 +7,6 @@ on:
       command:
         type: string
         required: true
-      packages:
-        description: Debian packages that tests/harness/install.sh does not install
-        type: string
-        default: ""
       logs:
         description: The name of the artifact with the logs of a failed run
         type: string
@@ -40,13 +36,11 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - name: Prepare
-        env:
-          PACKAGES: ${{ inputs.packages }}
         run: |
           git config --global --add safe.directory "$PWD"
           rustup component add clippy rustfmt
           apt-get -qq update
-          echo "$PACKAGES" | DEBIAN_FRONTEND=noninteractive xargs apt-get -qq install -y --no-install-recommends python3-venv
+          DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends python3-venv
       - uses: actions/setup-node@v5
         with:
           node-version: 20

@@ -15,6 +15,7 @@ mock() { { echo '#!/usr/bin/env bash' && cat; } | install -D /dev/stdin "$1"; }
 create_repository() {
     local script
     install -D "$here/../release.sh" "$repo/deploy/release.sh"
+    install -D -t "$repo/tests" "$here/../../tests/suites.tsv"
     install -D -t "$repo/deploy/lib" "$here"/../lib/{build,needs}.sh
     for script in "$work/deb/usr"/{lib/keelson/bin/kubeadm,share/doc/keelson/sbom.cdx.json}; do mock "$script" <<< true; done
     mock "$work/path/cargo" <<< 'echo serde v1 MIT'

@@ -1,21 +1,12 @@
 # shellcheck shell=bash disable=SC2154
 # Installs, fetches and builds what the selected suites need; sourced, not run.
-# Expects: names, mode, target, logs, optimized, KEELSON_BIN, and the functions rows, selects and is_recorded.
+# Expects: names, mode, target, logs, optimized, KEELSON_BIN, table.sh, and the functions selects, lack_of and is_recorded.
 #
 # Every build names the whole workspace: a selection by package has other features and would compile its dependencies again.
 
-# all FUNCTION SUITE...: the distinct words that the function prints for these suites.
-all() {
-    local name
-    for name in "${@:2}"; do "$1" "$name"; done | tr ' ' '\n' | sort -u
-}
-
-# is_selected PATTERN: whether a selected suite has such a name.
-is_selected() { printf '%s\n' "${names[@]}" | grep -xE "$1" > /dev/null; }
-
 install_packages() {
     local packages
-    mapfile -t packages < <(all packages_of "${names[@]}")
+    mapfile -t packages < <(options apt "${names[@]}")
     ! selects qemu || packages+=(kmod qemu-system-x86)
     tests/harness/install.sh "${packages[@]}"
 }
@@ -26,8 +17,8 @@ fetch() {
     cargo fetch --locked
     for name in kubernetes etcd; do tests/harness/reference/fetch.sh $name; done
     selects 'cluster|machines|qemu' || return 0
-    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik $(all references_of "${runnable[@]}"); do
-        tests/harness/reference/fetch.sh "$name"
+    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik $(options fetch "${runnable[@]}"); do
+        [[ $name = opensearch && -n ${OPENSEARCH:-} ]] || tests/harness/reference/fetch.sh "$name"
     done
     tests/fixtures/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
@@ -40,7 +31,7 @@ collect() { rm -rf "$2" && mkdir "$2" && (cd "$1" && ln -t "$2" "${@:3}"); }
 # Builds what the clusters need. The programs are arranged as in the package, with one executable under several names.
 build() {
     local programs
-    mapfile -t programs < <(all tools_of "${plain[@]}")
+    mapfile -t programs < <(options bin "${plain[@]}")
     programs+=("${shipped_packages[@]}")
     if [ ${#plain[@]} != 0 ]; then
         # With any test among the targets, the libraries get the same features as in the other builds.
@@ -67,7 +58,7 @@ build_tests() {
 # Programs in KEELSON_OPTIMIZED_BIN are used as they are.
 build_long() {
     local name programs=()
-    for name in $(all tools_of "${long[@]}"); do
+    for name in $(options bin "${long[@]}"); do
         [[ -n ${KEELSON_OPTIMIZED_BIN:-} && -e $KEELSON_OPTIMIZED_BIN/$name ]] || programs+=("$name")
     done
     [ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || programs+=("${shipped_packages[@]}")
@@ -83,18 +74,12 @@ build_long() {
     fi
 }
 
-# Sets the directories previous, older and previous_minor for suites.sh.
+# Sets the directories previous, older and previous_minor for the suites' commands.
 # shellcheck disable=SC2034
 build_earlier() {
-    if is_selected 'upgrade|rollouts|edge'; then
-        previous=${KEELSON_PREVIOUS_BIN:-$(deploy/release/build-earlier.sh "$last_release")} || return
-    fi
-    if is_selected upgrade-older; then
-        older=${KEELSON_OLDER_BIN:-$(deploy/release/build-earlier.sh "$older_release")} || return
-    fi
-    if is_selected minor-upgrade; then
-        previous_minor=$(deploy/release/build-earlier.sh "$previous_minor_release") || return
-    fi
+    ! has_option earlier:previous "${names[@]}" || previous=${KEELSON_PREVIOUS_BIN:-$(deploy/release/build-earlier.sh "$last_release")} || return
+    ! has_option earlier:older "${names[@]}" || older=${KEELSON_OLDER_BIN:-$(deploy/release/build-earlier.sh "$older_release")} || return
+    ! has_option earlier:previous_minor "${names[@]}" || previous_minor=$(deploy/release/build-earlier.sh "$previous_minor_release")
 }
 
 # step NAME COMMAND...: a stage that no suite can do without. Its time is recorded when it served all of CI.
@@ -112,21 +97,20 @@ prepare() {
     for name in "${names[@]}"; do
         ! lack_of "$name" > /dev/null || continue
         runnable+=("$name")
-        case $(rows "$name") in
-            # These start no program.
-            *-simulation\ * | combinations\ *) ;;
-            *\ optimized*) long+=("$name") ;;
-            *\ build* | *\ cluster* | *\ machines* | *\ qemu*) plain+=("$name") ;;
+        ! has_option no-programs "$name" || continue
+        case $(cell needs "$name") in
+            *optimized*) long+=("$name") ;;
+            *build* | *cluster* | *machines* | *qemu*) plain+=("$name") ;;
         esac
     done
-    mapfile -t test_programs < <(all tests_of "${runnable[@]}")
+    mapfile -t test_programs < <(options test "${runnable[@]}")
     export KEELSON_SCENARIOS=
     [[ " ${test_programs[*]} " != *' --test=scenarios '* ]] || KEELSON_SCENARIOS=$logs/scenarios.json
     fetch > "$logs/fetch.log" 2>&1 &
     fetching=$!
     step build build
     [ ${#long[@]} = 0 ] || step optimized-build build_long
-    ! is_selected 'upgrade|upgrade-older|minor-upgrade|rollouts|edge' || step earlier-build build_earlier
+    [ -z "$(options earlier "${names[@]}")" ] || step earlier-build build_earlier
     wait $fetching || { cat "$logs/fetch.log"; exit 1; }
     mkdir -p "$target/path"
     ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"

@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2154
-# The table of results in tests/results.tsv; sourced, not run. Expects: logs, and list, list_with_minutes and sources_of.
+# The table of results in tests/results.tsv; sourced, not run. Expects: logs and table.sh.
 # A row's code is a hash of the files that its suite depends on, as they were in the working tree when the run began.
 
 results=tests/results.tsv
-# The estimate for a suite that has never passed and has none in tests/README.md.
+# The estimate for a suite that has never passed and has none in tests/suites.tsv.
 minutes_default=20
 
 # Notes the working tree in an index of its own, so that edits during a run do not count as tested.
@@ -14,19 +14,22 @@ note_sources() {
     noted_index=$1
 }
 
-# code_of SUITE
+# code_of SUITE: also covers the cells that say how the suite runs. A long suite's pass outlasts changes to other rows.
 code_of() {
-    local paths
-    sources_of "$1" | while read -ra paths; do
-        GIT_INDEX_FILE=$noted_index git ls-files --stage -- "${paths[@]}" ":!$results"
-    done | sha256sum | cut -c 1-12
+    local column paths
+    {
+        for column in needs command options; do cell $column "$1"; done
+        sources_of "$1" | while read -ra paths; do
+            GIT_INDEX_FILE=$noted_index git ls-files --stage -- "${paths[@]}" ":!$results"
+        done
+    } | sha256sum | cut -c 1-12
 }
 
 row_of() { [ ! -e $results ] || awk -v suite="$1" '$1 == suite' $results; }
 
 # repeats_seed SUITE: whether this is a long suite that has had a row with this run's seed, at any commit.
 repeats_seed() {
-    list | grep -E "^$1 +long " > /dev/null &&
+    [ "$(cell tier "$1")" = long ] &&
         { row_of "$1" && git log --patch --format= -- $results | sed -n 's/^+//p'; } |
         awk -v suite="$1" -v seed="$KEELSON_SEED" '$1 == suite && $5 == seed { found = 1 } END { exit !found }'
 }
@@ -61,7 +64,8 @@ record() (
 # passed at COMMIT or later is not stale. A suite is `changed` if it has failed on other code than today's.
 states() {
     local name tier minutes result code at seconds age state
-    list_with_minutes | while read -r name tier minutes _; do
+    list | while read -r name tier _; do
+        minutes=$(cell minutes "$name")
         read -r _ result code at _ seconds _ <<< "$(row_of "$name")"
         [ "$result" = passed ] || seconds=$((60 * ${minutes/-/$minutes_default}))
         age=$(git rev-list --count "${at:-HEAD}..HEAD" 2> /dev/null) || age=$(git rev-list --count HEAD)

@@ -13,20 +13,31 @@ export WORK=$work CARGO_TARGET_DIR=$work/target
 create_repository() {
     rm -rf "$repo"
     install -D "$here/../run.sh" "$repo/tests/run.sh"
-    install -D -t "$repo/tests/harness" "$here"/{stages,needs,prepare,results}.sh
+    install -D -t "$repo/tests/harness" "$here"/{stages,table,prepare,results,suites}.sh
     install -D -t "$repo/deploy/lib" "$here/../../deploy/lib/build.sh"
     install /bin/true "$repo/tests/harness/install.sh"
-    cat > "$repo/tests/harness/suites.sh" << 'END'
-run_suite() {
+    cat >> "$repo/tests/harness/suites.sh" << 'END'
+prepare() { :; }
+mock() {
     echo "$1" >> "$WORK/ran"
     [ -z "${EDIT:-}" ] || echo "$RANDOM" >> "$EDIT"
     [ "$1" != "${FAIL:-}" ] || return "${STATUS:-1}"
 }
 END
-    printf '| %s | %s | - | %s | |\n' lint ci 1 churn long 5 semver long 10 unmeasured long '' > "$repo/tests/README.md"
+    head -n 1 "$here/../suites.tsv" > "$repo/tests/suites.tsv"
+    tier=ci add lint
+    minutes=5 add churn
+    minutes=10 sources=tests/tidy add semver
+    minutes=- add unmeasured
     git init --quiet "$repo"
     change product.rs
 }
+
+# add SUITE [COMMAND]: a row whose other cells come from the variables that are named like their columns.
+add() {
+    printf '%s\t' "$1" "${tier:-long}" "${minutes:-1}" "${needs:--}" Nothing "${2:-mock $1}" "${options:--}"
+    echo "${sources:--}"
+} >> "$repo/tests/suites.tsv"
 
 # change FILE: commits a new version.
 change() {
@@ -120,25 +131,38 @@ runs_the_most_needed_suites_that_fit() {
 }
 
 runs_machine_suites_side_by_side() {
-    printf '| %s | long | machines, optimized | 1 | |\n' hosts images status >> "$repo/tests/README.md"
-    cat > "$repo/tests/harness/suites.sh" << 'END'
-prepare() { :; }
-run_suite() {
-    echo "$1" >> "$WORK/ran"
-    # The first suite ends only once the third has started, which the second job must do.
-    [ "$1" != hosts ] || timeout 60 sh -c 'until grep -q status "$WORK/ran"; do sleep 0.1; done'
-}
-END
-    shows 'all tests passed' run --jobs 2 churn hosts images status
-    equals 'churn hosts images status' xargs < <(sort "$work/ran")
-    equals 'never passed never never passed passed passed' states
+    # The first suite ends only once the third has started, which the second job must do. The one that runs alone comes after them.
+    needs=machines add hosts "mock hosts && timeout 60 sh -c 'until grep -q status $work/ran; do sleep 0.1; done'"
+    needs=machines options=alone add upgrade
+    needs=machines add images
+    needs=machines add status
+    shows 'all tests passed' run --jobs 2 churn hosts upgrade images status
+    equals 'churn hosts images status upgrade' xargs < <(sort "$work/ran")
+    equals upgrade tail -n 1 "$work/ran"
+    equals 'never passed never never passed passed passed passed' states
     fails_with 'needs a number' run --jobs all long
 }
 
 accepts_the_earlier_names_of_suites() {
-    printf '| %s | long | - | 1 | |\n' data deletions fuzz-store fuzz-apiserver >> "$repo/tests/README.md"
+    sed -E '1d; s/^([^\t]*)((\t[^\t]*){4})\t[^\t]*/\1\2\tmock \1/' "$here/../suites.tsv" | grep alias: >> "$repo/tests/suites.tsv"
     shows 'all tests passed' run hardened snapshot data fuzz
     equals 'data deletions fuzz-store fuzz-apiserver' ran
+}
+
+a_long_pass_depends_only_on_how_its_own_row_runs() {
+    shows 'all tests passed' run ci long
+    add new
+    sed -i 's/Nothing/Something/; s/mock semver/& --all/' "$repo/tests/suites.tsv"
+    equals 'stale passed stale passed never' states
+}
+
+refuses_a_damaged_row() {
+    local damage
+    for damage in 's/mock churn//' 's/\tNothing//' s/long/lung/ s/churn/lint/ 's/5\t-/5\tclutser/' 's/churn\t-/churn\tapts:wrk/'; do
+        sed -i "3$damage" "$repo/tests/suites.tsv"
+        fails_with 'line 3 of tests/suites.tsv is invalid' run lint
+        git -C "$repo" checkout --quiet .
+    done
 }
 
 keeps_logs_in_the_run_directory() {
@@ -150,17 +174,16 @@ keeps_logs_in_the_run_directory() {
 }
 
 lists_the_time_of_each_test() {
-    cat > "$repo/tests/harness/suites.sh" << 'END'
-run_suite() { printf '        PASS [%8ss] (  1/558) crate::program %s\n' 0.012 module::quick 29.402 module::slow; }
-END
-    shows 'all tests passed' run lint
-    equals '29.402 lint crate::program module::slow 0.012 lint crate::program module::quick' xargs < "$CARGO_TARGET_DIR/stages/times.tsv"
+    add timed "printf '        PASS [%8ss] (  1/558) crate::program %s\\n' 0.012 module::quick 29.402 module::slow"
+    shows 'all tests passed' run timed
+    equals '29.402 timed crate::program module::slow 0.012 timed crate::program module::quick' xargs < "$CARGO_TARGET_DIR/stages/times.tsv"
 }
 
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
     runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory \
-    lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed; do
+    lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed \
+    a_long_pass_depends_only_on_how_its_own_row_runs refuses_a_damaged_row; do
     create_repository
     $test
     say "$test"
