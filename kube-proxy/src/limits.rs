@@ -8,6 +8,8 @@ pub const EVENTS_MAX: usize = 512;
 pub(crate) const SERVICE_ENTRIES_MAX: usize = 100_000;
 /// The same for all Services of a namespace.
 pub(crate) const NAMESPACE_ENTRIES_MAX: usize = 500_000;
+/// The external addresses of one Service in a family. A load balancer may name one for each node.
+pub(crate) const ADDRESSES_MAX: usize = 8192;
 /// How long a failed transaction waits before the next.
 pub const RETRY: Duration = Duration::from_secs(1);
 /// Connections of each health, metrics or health check node port. One source may hold half of them.

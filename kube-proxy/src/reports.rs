@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder};
 use tokio::time::Instant;
 
-use crate::limits::{NAMESPACE_ENTRIES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX};
+use crate::limits::{ADDRESSES_MAX, NAMESPACE_ENTRIES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX};
 use crate::model::ServiceName;
 use crate::shares::Size;
 
@@ -69,8 +69,9 @@ impl Reports {
         const REASON: &str = "ServiceLimitExceeded";
         if self.is_due(REASON, Some(name)) {
             let message = format!(
-                "Only {} ports, {} external addresses and {} endpoints of each port are served, because a Service \
-                 may have {SERVICE_ENTRIES_MAX} entries in a node's rules, and a namespace {NAMESPACE_ENTRIES_MAX}",
+                "Only {} ports, {} external addresses and {} endpoints of each port are served: the limits are \
+                 {ADDRESSES_MAX} addresses and {SERVICE_ENTRIES_MAX} entries in a node's rules for a Service, and \
+                 {NAMESPACE_ENTRIES_MAX} entries for a namespace",
                 size.ports, size.addresses, size.endpoints
             );
             self.on_service(name, uid, REASON, message);

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use crate::limits::{NAMESPACE_ENTRIES_MAX, SERVICE_ENTRIES_MAX};
+use crate::limits::{ADDRESSES_MAX, NAMESPACE_ENTRIES_MAX, SERVICE_ENTRIES_MAX};
 use crate::model::{Entry, Family, ServiceInfo, ServiceName, Slice};
 
 /// An endpoint with session affinity needs a set, and the kernel's time grows with the square of the sets.
@@ -52,6 +52,7 @@ impl Size {
 
     /// Halves what traffic needs least, until the Service fits. One port, endpoint and address always remain.
     fn within(mut self, share: usize) -> Self {
+        self.addresses = self.addresses.min(ADDRESSES_MAX);
         while self.entries() > share {
             let (count, floor) = match self {
                 _ if self.addresses > ADDRESSES_PREFERRED => (&mut self.addresses, ADDRESSES_PREFERRED),
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn addresses_go_first_then_remote_endpoints_then_ports() {
-        assert_eq!(served(service(3, 60_000, 2, "None")), ([3, 30_000, 2], true));
+        assert_eq!(served(service(3, 60_000, 2, "None")), ([3, 8_192, 2], true));
         assert_eq!(served(service(10, 20, 1_000, "ClientIP")), ([10, 16, 125], true));
         assert_eq!(
             served(service(8_000, 8_000, 2, "ClientIP")),
