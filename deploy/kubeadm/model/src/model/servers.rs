@@ -45,7 +45,11 @@ impl Servers {
     pub fn record(settings: &Settings, listed: &ControlNodes) -> anyhow::Result<()> {
         let mut record = serde_json::json!(Self::new(settings, listed));
         record["names"] = serde_json::json!(listed);
-        files::write_public(&settings.layout.api_servers(), &format!("{record:#}"))
+        let (path, text) = (settings.layout.api_servers(), format!("{record:#}"));
+        match files::read(&path) {
+            Ok(found) if found == text => Ok(()),
+            _ => files::write_public(&path, &text),
+        }
     }
 
     /// The control nodes as last seen by this node. One without a recorded name goes by its address.
