@@ -49,16 +49,19 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     let settings = Arc::new(settings);
     let replaced = certificates::complete_renewals(&settings);
     let client = identity::agent_client(&settings).await?;
-    let agent = Rc::new(Agent::new(client, settings.clone(), replaced));
+    let agent = Rc::new(Agent::new(client, settings.clone(), replaced, shutdown));
     let duties = table::duties(&settings).into_iter().filter(|duty| duty.applies);
     let duties = FuturesUnordered::from_iter(duties.map(|duty| runner::run(agent.clone(), duty)));
-    // The duties share this thread and may block it for longer than the address's lease lasts.
-    let holder = tokio::spawn(async move { virtual_ip::run(&settings, shutdown).await });
-    keelson_base::notify::ready();
-    let ended = tokio::select! {
-        () = duties.collect() => Ok(()),
-        ended = holder => ended?,
+    let left = async {
+        agent.shutdown.wait().await;
+        agent.leaving.close();
+        agent.leaving.wait().await;
     };
+    keelson_base::notify::ready();
+    tokio::select! {
+        () = duties.collect() => {}
+        () = left => {}
+    }
     if let Err(error) = report::withdraw(&agent.client, &agent.settings).await {
         tracing::info!(
             error = format!("{error:#}"),
@@ -66,5 +69,5 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         );
     }
     // A check that is still running keeps its table from being dropped.
-    ended.and(guard::remove(Owner::Agent))
+    guard::remove(Owner::Agent)
 }

@@ -170,7 +170,7 @@ mod tests {
         settings.manager = ServiceManager::Supervisor;
         let (settings, writes) = (Arc::new(settings), Arc::new(AtomicUsize::new(0)));
         let client = client_with_queued_versions(writes.clone());
-        let agent = Agent::new(client, settings, Vec::new());
+        let agent = Agent::new(client, settings, Vec::new(), keelson_base::Shutdown::default());
         let mut order = agent.order.subscribe();
         tokio::select! {
             ended = keep_published(&agent) => panic!("{ended:?}"),

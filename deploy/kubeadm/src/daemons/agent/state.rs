@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+use keelson_base::Shutdown;
 use keelson_client::informer::informer_trimmed;
 use keelson_client::{Event, Informer, Object};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::{Notify, watch};
+use tokio_util::task::TaskTracker;
 
 use super::findings::Findings;
 use crate::model::addons::optional::Optional;
@@ -27,11 +29,19 @@ pub(super) struct Agent {
     pub(super) replaced_certificates: Vec<PathBuf>,
     /// There is a new backup or a new backup target.
     pub(super) upload_due: Notify,
+    pub(super) shutdown: Shutdown,
+    /// The tasks that give something up at shutdown. The agent waits for them.
+    pub(super) leaving: TaskTracker,
     nodes: OnceCell<Cache<Node>>,
 }
 
 impl Agent {
-    pub(super) fn new(client: Client, settings: Arc<Settings>, replaced_certificates: Vec<PathBuf>) -> Self {
+    pub(super) fn new(
+        client: Client,
+        settings: Arc<Settings>,
+        replaced_certificates: Vec<PathBuf>,
+        shutdown: Shutdown,
+    ) -> Self {
         Self {
             client,
             settings,
@@ -40,6 +50,8 @@ impl Agent {
             enabled_addons: watch::Sender::default(),
             replaced_certificates,
             upload_due: Notify::new(),
+            shutdown,
+            leaving: TaskTracker::new(),
             nodes: OnceCell::new(),
         }
     }

@@ -6,7 +6,7 @@ use super::duty::{Duty, Patience, Run, SLOW_PASS_INTERVAL};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
-    report, signer, watch_holds,
+    report, signer, virtual_ip, watch_holds,
 };
 use crate::host;
 use crate::model::service_manager::ServiceManager;
@@ -117,6 +117,10 @@ fn of_the_cluster(settings: &Settings) -> Vec<Duty> {
             .retried_after(seconds(3))
     };
     vec![
+        Duty::new("virtual IP", virtual_ip::run)
+            .only_if(settings.cluster.keelson.virtual_ip.is_some())
+            .held_by(holds::VIRTUAL_IP)
+            .retried_after(Duration::from_millis(400)),
         Duty::new("encryption keys", keys::run)
             .held_by(holds::ENCRYPTION_KEYS)
             .patience(Patience::Short),

@@ -11,26 +11,30 @@ use keelson_base::Shutdown;
 use keelson_client::election;
 use keelson_hostnet::interfaces;
 use keelson_hostnet::link::Link;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::holds::until;
+use super::duty::Run;
 use crate::io::process;
-use crate::model::holds::VIRTUAL_IP;
 use crate::model::settings::Settings;
 use crate::operations::api;
 
 const LEASE_SECONDS: u64 = 3;
 
-/// Competes for the address, if there is one, until shutdown.
-pub async fn run(settings: &Settings, shutdown: Shutdown) -> anyhow::Result<()> {
-    let Some(address) = settings
-        .cluster
-        .keelson
-        .virtual_ip
-        .filter(|_| settings.node.control_plane)
-    else {
-        shutdown.wait().await;
+/// Competes for the address until shutdown.
+pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
+    let Some(address) = run.settings.cluster.keelson.virtual_ip else {
         return Ok(());
     };
+    let (settings, shutdown) = (run.settings.clone(), run.shutdown.clone());
+    // The duties share a thread, and may block it for longer than the address's lease lasts.
+    let task = run
+        .leaving
+        .spawn(async move { compete(&settings, address, shutdown).await });
+    run.lasting(AbortOnDropHandle::new(task)).await?
+}
+
+/// Fails if this node wins the Lease but cannot hold the address.
+async fn compete(settings: &Settings, address: Ipv4Addr, shutdown: Shutdown) -> anyhow::Result<()> {
     let client = api::admin_at(settings, settings.api_address()).await?;
     let config = election::Config {
         lease_duration: Duration::from_secs(LEASE_SECONDS),
@@ -39,23 +43,14 @@ pub async fn run(settings: &Settings, shutdown: Shutdown) -> anyhow::Result<()> 
         ..election::Config::new("kube-system", "keelson-virtual-ip")
     };
     while !shutdown.is_set() {
-        tokio::select! {
-            () = until(settings, VIRTUAL_IP, false) => {}
-            () = shutdown.wait() => break,
+        let mut held = Ok(());
+        let lead = async { held = hold(settings, address, &shutdown).await };
+        if let Err(error) =
+            election::run(client.clone(), config.clone(), None, shutdown.clone(), || lead).await
+        {
+            tracing::warn!(%error, "released the virtual IP");
         }
-        let lead = || async {
-            if let Err(error) = hold(settings, address, &shutdown).await {
-                tracing::error!(error = format!("{error:#}"), "cannot hold the virtual IP");
-            }
-        };
-        tokio::select! {
-            outcome = election::run(client.clone(), config.clone(), None, shutdown.clone(), lead) => {
-                if let Err(error) = outcome {
-                    tracing::warn!(%error, "released the virtual IP");
-                }
-            }
-            () = until(settings, VIRTUAL_IP, true) => {}
-        }
+        held.context("hold the virtual IP")?;
         _ = tokio::time::timeout(config.retry_period, shutdown.wait()).await;
     }
     Ok(())

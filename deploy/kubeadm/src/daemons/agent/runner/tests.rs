@@ -42,6 +42,7 @@ impl Node {
             kube::Client::new(service, "default"),
             Arc::new(settings),
             Vec::new(),
+            keelson_base::Shutdown::default(),
         );
         Self {
             dir,
@@ -152,8 +153,8 @@ async fn held_duties_make_no_request_and_write_no_file() {
     let mut duties = table::duties(&node.agent.settings);
     duties.retain(|duty| duty.policy.hold.is_some());
     for (hold, _) in names::ALL {
-        // These are obeyed by keelson-network, by the duty of orders itself, and outside the table.
-        let is_elsewhere = [names::IP_FORWARDING, names::ROLLOUTS, names::VIRTUAL_IP].contains(&hold);
+        // These are obeyed by keelson-network, and by the duty of orders itself.
+        let is_elsewhere = [names::IP_FORWARDING, names::ROLLOUTS].contains(&hold);
         assert_eq!(
             duties.iter().any(|duty| duty.policy.hold == Some(hold)),
             !is_elsewhere,
