@@ -28,6 +28,7 @@ pub mod sealing;
 pub mod servers;
 pub mod service_manager;
 pub mod settings;
+mod shorthands;
 pub mod store;
 pub mod token;
 pub mod versions;

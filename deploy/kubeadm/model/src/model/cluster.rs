@@ -48,15 +48,7 @@ impl Cluster {
         }
         self.kubelet = file.kubelet.clone().or(self.kubelet.take());
         self.proxy = file.proxy.clone().or(self.proxy.take());
-        self.expand_shorthands(file);
-    }
-
-    fn expand_shorthands(&mut self, file: &Configuration) {
-        if let Some(open) = file.open_metrics_ports {
-            super::metrics_ports::set(self, open);
-        } else if file.opens_metrics_ports_by_default {
-            super::metrics_ports::open_unset(self);
-        }
+        file.keelson_file.expand(&file.keelson_defaults, self);
     }
 
     /// These settings after an operator's file has been applied to them.
@@ -68,7 +60,7 @@ impl Cluster {
         file.merge("KeelsonConfiguration", &self.keelson, &mut new.keelson)?;
         file.merge("KubeletConfiguration", &self.kubelet, &mut new.kubelet)?;
         file.merge("KubeProxyConfiguration", &self.proxy, &mut new.proxy)?;
-        new.expand_shorthands(file);
+        file.keelson_file.expand(&file.keelson_defaults, &mut new);
         if file.cluster.control_plane_endpoint.is_none() {
             new.follow_virtual_ip(self)?;
         }

@@ -15,6 +15,7 @@ use keelson_machinery::yaml;
 use serde_json::{Value, json};
 
 use super::merge;
+use super::shorthands::KeelsonFile;
 
 pub use args::{merge_flags, parse_flags, split_flags};
 pub use migrate::to_current;
@@ -65,10 +66,10 @@ pub struct Configuration {
     documents: BTreeMap<String, Value>,
     replaces: bool,
     without_effect: Vec<String>,
-    /// `openMetricsPorts` of the KeelsonConfiguration, which is not stored under that name.
-    pub(crate) open_metrics_ports: Option<bool>,
-    /// The machine's defaults have `openMetricsPorts: true`.
-    pub(crate) opens_metrics_ports_by_default: bool,
+    /// The source of `keelson`, with its shorthands.
+    pub(crate) keelson_file: KeelsonFile,
+    /// The same of the machine's defaults.
+    pub(crate) keelson_defaults: KeelsonFile,
 }
 
 impl Configuration {
@@ -91,8 +92,9 @@ impl Configuration {
     /// Takes the shorthands of a machine's defaults, which [`Self::merge`] does not see.
     #[doc(hidden)]
     pub fn inherit_shorthands(&mut self, defaults: &Self) {
-        let is_replaced = self.replaces && self.has("KeelsonConfiguration");
-        self.opens_metrics_ports_by_default = !is_replaced && defaults.open_metrics_ports == Some(true);
+        if !(self.replaces && self.has("KeelsonConfiguration")) {
+            self.keelson_defaults = defaults.keelson_file.clone();
+        }
     }
 
     /// Sets `target` to the stored document with the file's merged in, unless the file has none or replaces it.
@@ -119,11 +121,9 @@ impl Configuration {
             self.without_effect
                 .extend(ignored.map(|pointer| pointer[1..].replace('/', ".")));
         }
-        if kind == "KeelsonConfiguration"
-            && let Some(open) = take(&mut value, "/openMetricsPorts")
-        {
-            self.open_metrics_ports =
-                serde_json::from_value(open).context("openMetricsPorts must be true or false")?;
+        if kind == "KeelsonConfiguration" {
+            self.keelson_file = yaml::from_value(value)?;
+            value = self.keelson_file.stored.clone().into();
         }
         self.documents.insert(kind.to_owned(), value.clone());
         let mut value = merge::without_deletions(value);

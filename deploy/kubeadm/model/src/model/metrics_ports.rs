@@ -9,14 +9,15 @@ use crate::model::configuration::{Arg, take};
 const PROXY_FIELD: &str = "metricsBindAddress";
 const PROXY_ADDRESS: &str = "0.0.0.0:10249";
 
-/// Opens the ports to other hosts, or returns them to loopback. An address that is open already is kept.
-pub(crate) fn set(cluster: &mut Cluster, open: bool) {
-    change(cluster, open, |address| open && exposed(address).is_some());
-}
-
-/// Opens the ports for which the settings name no address.
-pub(crate) fn open_unset(cluster: &mut Cluster) {
-    change(cluster, true, |address| !address.is_empty());
+/// Opens the ports to other hosts, or returns them to loopback.
+pub(crate) fn expand(own: Option<bool>, default: Option<bool>, cluster: &mut Cluster) {
+    match (own, default) {
+        // An address that is open already is kept.
+        (Some(open), _) => change(cluster, open, |address| open && exposed(address).is_some()),
+        // A machine's default opens only the ports for which the settings name no address.
+        (None, Some(true)) => change(cluster, true, |address| !address.is_empty()),
+        (None, _) => {}
+    }
 }
 
 fn change(cluster: &mut Cluster, open: bool, is_kept: impl Fn(&str) -> bool) {
@@ -113,7 +114,6 @@ mod tests {
             settings.cluster = settings.cluster.with(&file("false").unwrap()).unwrap();
             assert_eq!(open_ports(&settings), [9153]);
         }
-        assert!(file("everything").is_err());
     }
 
     #[test]

@@ -204,7 +204,8 @@ sections! {
         pub skip_phases: Vec<String>,
     }
 
-    /// Cluster-wide settings that upstream does not have.
+    /// Cluster-wide settings that upstream does not have, in their stored form.
+    // Earlier releases must be able to read it, so neither it nor its sections gain fields. See `shorthands`.
     pub struct KeelsonConfiguration {
         pub network: PodNetwork,
         pub network_policy: Switch,
