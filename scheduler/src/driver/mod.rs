@@ -29,7 +29,7 @@ use tokio::sync::{Semaphore, mpsc};
 use self::metrics::{Attempt, Metrics};
 use self::prebind::waits::{Waiter, Waits};
 use self::recorder::{Occurrence, Recorder};
-use self::watches::{Input, Message};
+use self::watches::Input;
 use self::writes::BindError;
 use crate::cache::details::Detail;
 use crate::cache::reservation::Reservation;
@@ -138,42 +138,35 @@ impl Driver {
 
     fn take_in(&mut self, input: Input) {
         let now = self.now();
-        let message = match input {
-            Input::Message(message) => message,
-            Input::Detail(detail) => return self.scheduler.observe_detail(detail, now),
+        match input {
+            Input::Detail(detail) => self.scheduler.observe_detail(detail, now),
             Input::Object(name, inputs) => {
-                set_aside::on_panic(
-                    || name,
-                    || inputs.into_iter().for_each(|input| self.take_in(input)),
-                );
-                return;
+                set_aside::on_panic(|| name, || self.take_in(Input::Batch(inputs)));
             }
-            Input::Batch(inputs) => return inputs.into_iter().for_each(|input| self.take_in(input)),
+            Input::Batch(inputs) => inputs.into_iter().for_each(|input| self.take_in(input)),
             Input::RefusalFailed(uid, spared) => {
                 self.scheduler.refusal_failed(&uid, &spared, now);
-                Message::Written(uid)
+                self.take_in(Input::Written(uid));
             }
-        };
-        match message {
-            Message::Observed(observed) => {
+            Input::Observed(observed) => {
                 self.waits.observe(&observed);
                 self.scheduler.observe(observed, now);
             }
-            Message::Synced => {
+            Input::Synced => {
                 self.unsynced = self.unsynced.saturating_sub(1);
                 if self.unsynced == 0 {
                     self.context.synced.store(true, Ordering::Relaxed);
                     tracing::info!(nodes = self.scheduler.cluster.live_count(), "caches are synced");
                 }
             }
-            Message::Bound { uid, success } => {
+            Input::Bound(uid, success) => {
                 if !self.waits.remove(&uid) {
                     self.writes -= 1;
                 }
                 self.write_ended(&uid);
                 self.scheduler.bound(&uid, success, now);
             }
-            Message::Written(uid) => {
+            Input::Written(uid) => {
                 self.writes -= 1;
                 self.write_ended(&uid);
             }
@@ -203,7 +196,7 @@ impl Driver {
                 self.write(pod.uid.clone(), async move {
                     report_error(&context, &pod, keelson_base::error::chain(error.as_ref())).await;
                     count(&context, &pod, "error", began);
-                    Input::Message(Message::Written(pod.uid.clone()))
+                    Input::Written(pod.uid.clone())
                 });
                 return true;
             }
@@ -306,8 +299,7 @@ async fn carry_out(
                 let age_s = jiff::Timestamp::now().as_second() - pod.created_s;
                 context.metrics.observe_scheduled(attempts, age_s.max(0) as f64);
             }
-            let uid = pod.uid.clone();
-            Input::Message(Message::Bound { uid, success })
+            Input::Bound(pod.uid.clone(), success)
         }
         Decision::Refuse {
             pod,
@@ -325,7 +317,7 @@ async fn carry_out(
                 _ => Ok(()),
             };
             match made {
-                Ok(()) if is_reported => Input::Message(Message::Written(pod.uid.clone())),
+                Ok(()) if is_reported => Input::Written(pod.uid.clone()),
                 // Autoscalers add nodes only for pods whose status says that they are unschedulable.
                 Ok(()) => Input::RefusalFailed(pod.uid.clone(), Vec::new()),
                 Err(Spared(victims)) => Input::RefusalFailed(pod.uid.clone(), victims),

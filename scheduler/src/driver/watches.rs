@@ -22,72 +22,37 @@ use crate::cache::details::{Attachment, Detail};
 use crate::cache::devices::DeviceChange;
 use crate::cache::objects::{Budget, ObjectKey, SelectorKind};
 use crate::cache::observed::{ObjectChange, Observed};
-use crate::limits::EVENTS_MAX;
 use crate::model::labels::{Labels, Selector};
 use crate::model::node::Node;
 use crate::model::pod::{Pod, Uid};
 use crate::model::volume::{BoundVolume, Capacity, Claim, Class, installed_drivers};
 
-/// What the loop's channel carries.
-#[derive(Debug)]
-pub enum Message {
+pub use crate::compat::forwarded::{Message, start};
+
+/// What the loop receives.
+pub(crate) enum Input {
     Observed(Observed),
+    Detail(Detail),
     /// A kind's first list is complete.
     Synced,
-    /// A pod's binding ended.
-    Bound {
-        uid: Uid,
-        success: bool,
-    },
-    /// The status of an unschedulable pod has been written.
-    Written(Uid),
-}
-
-/// What the loop receives. `Message` is a released type and cannot gain a variant.
-pub(crate) enum Input {
-    Message(Message),
-    Detail(Detail),
     /// What follows from the change of one object, with its name.
     Object(String, Vec<Input>),
     /// Changes between which no decision may be made, such as the differences of a new list.
     Batch(Vec<Input>),
-    /// Like `Message::Written`, but a write failed. These victims were not deleted.
+    /// A pod's binding ended, with or without success.
+    Bound(Uid, bool),
+    /// The status of an unschedulable pod has been written.
+    Written(Uid),
+    /// Like `Written`, but a write failed. These victims were not deleted.
     RefusalFailed(Uid, Vec<Arc<Pod>>),
 }
 
-impl Input {
-    fn into_messages(self) -> Vec<Message> {
-        match self {
-            Self::Message(message) => vec![message],
-            Self::Object(_, inputs) | Self::Batch(inputs) => {
-                inputs.into_iter().flat_map(Self::into_messages).collect()
-            }
-            Self::Detail(_) | Self::RefusalFailed(..) => Vec::new(),
-        }
-    }
-}
-
 fn observed(event: Observed) -> [Input; 1] {
-    [Input::Message(Message::Observed(event))]
+    [Input::Observed(event)]
 }
 
 /// Kinds watched: the loop decides nothing before each of them is synced.
 pub const KINDS: usize = 15;
-
-/// Starts all watches, and forwards the events that a `Message` can hold.
-pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
-    let ((inputs, mut receiver), sender) = (mpsc::channel(EVENTS_MAX), sender.clone());
-    start_all(client, &inputs);
-    tokio::spawn(async move {
-        while let Some(input) = receiver.recv().await {
-            for message in input.into_messages() {
-                if sender.send(message).await.is_err() {
-                    return;
-                }
-            }
-        }
-    });
-}
 
 /// Starts all watches.
 pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
@@ -101,7 +66,7 @@ pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
         sender,
         |pod| observed(Observed::Pod(Box::new(pod.0))),
         gone,
-        Input::Message(Message::Synced),
+        Input::Synced,
     );
 
     let nodes = changes(
@@ -115,7 +80,7 @@ pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
         sender,
         |n| observed(Observed::Node(Box::new(Node::new(&n)))),
         gone,
-        Input::Message(Message::Synced),
+        Input::Synced,
     );
 
     objects::<api::Namespace>(client, sender, |key, object| {
@@ -195,13 +160,7 @@ fn attachments(client: &Client, sender: &mpsc::Sender<Input>) {
             });
         event(object.name_any(), attachment)
     };
-    follow(
-        all,
-        sender,
-        apply,
-        move |name| event(name, None),
-        Input::Message(Message::Synced),
-    );
+    follow(all, sender, apply, move |name| event(name, None), Input::Synced);
 }
 
 /// An API server of an earlier version has no rules, and may start to serve them at any time.
@@ -308,7 +267,7 @@ fn detailed<K: keelson_client::Object>(
     };
     let apply = move |object: K| inputs(change(split(&namespaced_key(&object)), Some(&object)));
     let gone = move |key: String| inputs(change(split(&key), None));
-    follow(all, sender, apply, gone, Input::Message(Message::Synced));
+    follow(all, sender, apply, gone, Input::Synced);
 }
 
 /// Watches one kind until the loop is gone.
