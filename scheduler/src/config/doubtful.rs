@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::unimplemented::takes_args;
 use super::{FOREIGN, File, PluginConfig, ProfileFile, is_known};
+use crate::model::resources::is_native;
 
 /// The numbers in the arguments of plugins. `*` stands for each item of a list.
 const RANGES: [(&str, RangeInclusive<i64>); 5] = [
@@ -52,7 +53,7 @@ pub(super) fn warnings(file: &File) -> Vec<String> {
         .iter()
         .flat_map(|extender| &extender.managed_resources);
     for name in managed.map(|resource| &resource.name) {
-        if !is_extended_resource(name) {
+        if is_native(name) || !is_qualified_name(name).is_empty() {
             warnings.push(format!(
                 "extenders: {name:?} is not the name of an extended resource"
             ));
@@ -65,10 +66,6 @@ pub(super) fn warnings(file: &File) -> Vec<String> {
         warnings.extend(problems.map(|problem| format!("profiles[{at}]: {problem}")));
     }
     warnings
-}
-
-fn is_extended_resource(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && is_qualified_name(name).is_empty()
 }
 
 fn of_profile(profile: &ProfileFile) -> Vec<String> {

@@ -7,7 +7,7 @@ use crate::limits::LACKING_RESOURCES_MAX;
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
 use crate::model::node::Node;
-use crate::model::resources::Resources;
+use crate::model::resources::{Resources, is_native};
 
 pub(super) const ROW: Row = Row {
     name: "NodeResourcesFit",
@@ -45,10 +45,12 @@ struct Fit {
 }
 
 impl Fit {
+    /// Only extended resources can be ignored.
     fn ignores(&self, resource: &str) -> bool {
         let group = resource.split_once('/').map(|(group, _)| group);
-        self.ignored.iter().any(|i| &**i == resource)
-            || group.is_some_and(|group| self.groups.iter().any(|g| &**g == group))
+        let is_listed = self.ignored.iter().any(|i| &**i == resource)
+            || group.is_some_and(|group| self.groups.iter().any(|g| &**g == group));
+        is_listed && !is_native(resource)
     }
 }
 
@@ -282,6 +284,16 @@ mod tests {
         for (request, used, expected) in cases {
             assert_eq!(verdict(request, used), expected, "{request} {used:?}");
         }
+    }
+
+    #[test]
+    fn native_resources_cannot_be_ignored() {
+        let fit = Fit {
+            ignored: vec!["hugepages-2Mi".into(), "example.com/gpu".into()],
+            groups: vec!["kubernetes.io".into(), "example.org".into()],
+        };
+        assert!(fit.ignores("example.com/gpu") && fit.ignores("example.org/gpu"));
+        assert!(!fit.ignores("hugepages-2Mi") && !fit.ignores("kubernetes.io/batch-cpu"));
     }
 
     #[test]
