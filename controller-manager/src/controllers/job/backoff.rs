@@ -3,7 +3,7 @@
 //! It is derived from the pods, so it survives a restart. Failures are also remembered, because a pod that was evicted or
 //! preempted soon disappears, and its Job must not use up its retries at once.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +26,9 @@ const REMEMBERED_MAX: usize = 7;
 pub(super) struct Backoff {
     job_uid: String,
     last_success_s: Option<i64>,
-    /// The times and UIDs of the latest failures since then.
-    failures: BTreeSet<(i64, String)>,
+    /// The times and UIDs of the latest failures since then, and whether each counts. A failure in the second of the
+    /// success counts only if it was seen later.
+    failures: BTreeMap<(i64, String), bool>,
 }
 
 impl Backoff {
@@ -42,6 +43,7 @@ impl Backoff {
     }
 
     pub(super) fn observe(&mut self, spec: &JobSpec, owned: &[Arc<CachedPod>]) {
+        let known_success_s = self.last_success_s;
         for pod in owned {
             let uid = pod.identity.uid.as_deref().unwrap_or_default();
             // Pods that the controller stopped itself are untracked and being deleted.
@@ -50,21 +52,25 @@ impl Backoff {
                 self.last_success_s = self.last_success_s.max(Some(finished_s(pod)));
             } else if policy::is_failed(spec, pod)
                 && !is_stopped
-                && self.failures.iter().all(|(_, known)| known != uid)
+                && self.failures.keys().all(|(_, known)| known != uid)
             {
-                self.failures.insert((finished_s(pod), uid.to_owned()));
+                self.failures.insert((finished_s(pod), uid.to_owned()), true);
                 if self.failures.len() > REMEMBERED_MAX {
                     self.failures.pop_first();
                 }
             }
         }
-        self.failures
-            .retain(|(at_s, _)| Some(*at_s) >= self.last_success_s);
+        self.failures.retain(|(at_s, _), counts| {
+            *counts &= Some(*at_s) > self.last_success_s || self.last_success_s == known_success_s;
+            Some(*at_s) >= self.last_success_s
+        });
     }
 
     /// The remaining delay of the whole Job.
     pub(super) fn delay(&self, now: Timestamp) -> Option<Duration> {
-        remaining(self.failures.last()?.0, self.failures.len() as i32, now)
+        let counted = self.failures.iter().filter(|(_, counts)| **counts);
+        let ((last_s, _), _) = counted.clone().next_back()?;
+        remaining(*last_s, counted.count() as i32, now)
     }
 }
 
@@ -82,7 +88,7 @@ fn remaining(failed_s: i64, failures: i32, now: Timestamp) -> Option<Duration> {
         .then(|| Duration::from_secs((delay_s - elapsed_s).unsigned_abs()))
 }
 
-fn finished_s(pod: &CachedPod) -> i64 {
+pub(super) fn finished_s(pod: &CachedPod) -> i64 {
     let meta = &pod.identity;
     let exits = pods::container_statuses(pod).filter_map(|c| c.finished_at.as_ref());
     let unready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False");

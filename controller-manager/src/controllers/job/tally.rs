@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 
+use super::backoff::finished_s;
 use super::indexes::Indexes;
 use super::pod::{Failures, index_of, is_indexed, is_tracked};
 use super::policy::{self, OnFailure};
@@ -118,7 +119,8 @@ impl<'a> Tally<'a> {
                 self.failed_indexes.insert(index);
             }
             let last = self.awaiting_retry.entry(index).or_insert(pod);
-            if Failures::including(spec, last).total() < failures.total() {
+            let rank = |pod| (Failures::including(spec, pod).total(), finished_s(pod));
+            if rank(last) < rank(pod) {
                 *last = pod;
             }
         }

@@ -97,6 +97,42 @@ fn backoff_outlasts_the_failed_pods() {
 }
 
 #[test]
+fn failure_in_the_second_of_a_success_counts_only_if_seen_later() {
+    let spec = job(2, 2, "NonIndexed").spec.unwrap();
+    let both = ["Succeeded", "Failed"].map(|phase| {
+        tracked(
+            phase,
+            json!({}),
+            json!({"phase": phase, "containerStatuses": exited(1000)}),
+        )
+    });
+    for (seen_first, delay_s) in [(&both[..1], Some(10)), (&both[1..], None), (&both[..], None)] {
+        let mut backoff = Backoff::default();
+        for pods in [seen_first, &both, &both] {
+            backoff.observe(&spec, pods);
+        }
+        assert_eq!(backoff.delay(at(1000)), delay_s.map(Duration::from_secs));
+    }
+}
+
+#[test]
+fn index_waits_for_the_later_of_two_failures_with_one_count() {
+    let mut job = job(1, 1, "Indexed");
+    job.spec.as_mut().unwrap().backoff_limit_per_index = Some(3);
+    job.spec.as_mut().unwrap().backoff_limit = Some(9);
+    for times in [[900, 998], [998, 900]] {
+        let pods = times.map(|at_s| {
+            let status = json!({"phase": "Failed", "containerStatuses": exited(at_s)});
+            tracked(&at_s.to_string(), json!({"annotations": {INDEX: "0"}}), status)
+        });
+        assert_eq!(
+            decide(&job, &pods, 1000).retry_after,
+            Some(Duration::from_secs(8))
+        );
+    }
+}
+
+#[test]
 fn enforces_the_deadline_although_finalizers_and_status_are_refused() {
     let mut job = job(3, 2, "NonIndexed");
     let pods = [pod("a", "Succeeded", true, None), pod("b", "Running", true, None)];
