@@ -265,6 +265,14 @@ fn job_name(cron: &CronJob, due: Timestamp) -> String {
 /// The time of the Job that is due. Requeues for the next one.
 fn due_time(cron: &CronJob, status: &CronJobStatus, plan: &mut Plan, now: Timestamp) -> Option<Timestamp> {
     let spec = &cron.spec;
+    // Only CronJobs from older clusters have such a prefix.
+    if spec.schedule.contains("TZ") {
+        let message = format!(
+            "the schedule {:?} names a time zone, which is not supported: use spec.timeZone",
+            spec.schedule
+        );
+        plan.note(Note::warning(cron, "UnsupportedSchedule", message));
+    }
     let schedule = match schedule::parse(&spec.schedule, spec.time_zone.as_deref()) {
         Ok(schedule) => schedule,
         Err(CronError::TimeZone(zone)) => {

@@ -293,3 +293,14 @@ fn slow_pass_skips_a_schedule_that_no_other_plan_has_seen() {
     assert!(!admits("@hourly", true) && !admits("@hourly", true));
     assert!(admits("@hourly", false) && admits("@hourly", true));
 }
+
+#[test]
+fn time_zone_in_the_schedule_works_with_a_warning() {
+    let mut cron = cron("Allow");
+    (cron.spec.schedule, cron.spec.time_zone) = ("CRON_TZ=UTC * * * * *".into(), None);
+    let plan = decide(&cron, &[], at("2026-01-01T00:01:01Z"));
+    assert_eq!(
+        (reasons(&plan), plan.actions.len()),
+        (vec!["UnsupportedSchedule"], 1)
+    );
+}
