@@ -1,6 +1,7 @@
 //! A small client for one API server on loopback.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -11,6 +12,10 @@ use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
+
+/// Upstream closes an idle connection after 90 s, and one that has had no request after 32 s. A write that crosses
+/// the close cannot be repeated, because nobody knows whether it was applied. So the client gives up much earlier.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct Api {
@@ -38,7 +43,9 @@ impl Api {
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(https.enable_http1().wrap_connector(tcp)),
+            client: Client::builder(TokioExecutor::new())
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .build(https.enable_http1().wrap_connector(tcp)),
             url: format!("https://127.0.0.1:{port}"),
             token: token.to_owned(),
         })
@@ -88,5 +95,25 @@ impl Api {
         let response = self.send(method, path, body).await?;
         ensure!(response.code < 300, "{method} {path}: {}", response.body);
         Ok(response.body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::{Server, json_response};
+
+    #[tokio::test]
+    async fn idle_connection_is_not_used_again() -> Result<()> {
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+        // Each connection has its own task.
+        let server = Server::start(&identity, |_| async {
+            json_response(200, tokio::task::id().to_string().into())
+        })?;
+        let api = Api::new(server.port, identity.cert.der(), "")?;
+        let first = api.require("GET", "/", &Value::Null).await?;
+        tokio::time::sleep(IDLE_TIMEOUT + Duration::from_secs(1)).await;
+        assert_ne!(api.require("GET", "/", &Value::Null).await?, first);
+        Ok(())
     }
 }
