@@ -13,7 +13,7 @@ use crate::rules::runtime::{container_config, sandbox_config};
 use crate::settings::limits;
 use crate::worker::handlers;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, Secret};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Secret};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::ContainerConfig;
 use std::collections::{HashMap, HashSet};
@@ -209,14 +209,23 @@ impl Worker {
         let pod_level = pod::spec(&self.pod).resources.clone().unwrap_or_default();
         self.pod_level_at_start.insert(start.name.clone(), pod_level);
         self.link_log(&start.name, start.restart_count, &id);
-        self.observe_container(&id).await;
+        let hook = container
+            .lifecycle
+            .as_ref()
+            .and_then(|hooks| hooks.post_start.as_ref());
+        if hook.is_none() {
+            self.observe_container(&id).await;
+        }
         host.metrics.step("container", began.elapsed());
         drop(permit);
         if let Some(cpus) = &host.cpus {
             // The shared pool may have changed since the container was configured.
             cpus.recheck();
         }
-        self.run_post_start(start, container, &id).await
+        match hook {
+            Some(hook) => self.run_post_start(start, container, hook, &id).await,
+            None => Ok(()),
+        }
     }
 
     async fn start_failed(&mut self, start: &Start, id: &str, message: String) -> Failure {
@@ -433,17 +442,21 @@ impl Worker {
         }
     }
 
+    /// The container is observed only after its hook, so that it is neither probed nor reported as running before.
     async fn run_post_start(
         &mut self,
         start: &Start,
         container: &Container,
+        hook: &LifecycleHandler,
         id: &str,
     ) -> Result<(), Failure> {
-        let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) else {
-            return Ok(());
-        };
         let ip = self.pod_ips().first().cloned().unwrap_or_default();
-        let why = match handlers::run_hook(&self.host.cri, id, container, hook, &ip).await {
+        let cri = self.host.cri.clone();
+        let result = self
+            .reporting(handlers::run_hook(&cri, id, container, hook, &ip))
+            .await;
+        self.observe_container(id).await;
+        let why = match result {
             Ok(fallback) => {
                 if let Some(message) = fallback {
                     self.host
@@ -461,7 +474,6 @@ impl Worker {
             "FailedPostStartHook",
             "PostStartHook failed".into(),
         );
-        self.observe_container(id).await;
         self.stop_containers(Target::Unstarted { id }, pod::grace_period_s(&self.pod))
             .await;
         Err(Failure::soon(
