@@ -67,16 +67,21 @@ impl Worker {
     }
 }
 
-/// The exited instances that a newer exited one follows, and when each may be removed.
+/// The exited instances that a newer exited one follows and the replaced ones that never started, with the time when
+/// each may be removed.
 fn surplus(runtime: &PodSeen) -> Vec<(String, Timestamp)> {
     let mut names = std::collections::HashSet::new();
     let exited = runtime
         .containers
         .iter()
         .filter(|c| c.state == ContainerState::Exited);
+    let unstarted = runtime.containers.iter().filter(|c| {
+        c.state == ContainerState::Created && runtime.latest(&c.name).is_some_and(|latest| latest.id != c.id)
+    });
     let due = |c: &ContainerSeen| c.finished_at.and_then(|at| at.checked_add(AGE_MIN).ok());
     exited
         .filter(|c| !names.insert(&c.name))
+        .chain(unstarted)
         .map(|c| (c.id.clone(), due(c).unwrap_or_default()))
         .collect()
 }
@@ -86,31 +91,50 @@ mod tests {
     use super::*;
     use crate::rules::runtime::state;
     use keelson_proto::cri::v1 as pb;
+    use pb::ContainerState::{
+        ContainerCreated as Created, ContainerExited as Exited, ContainerRunning as Running,
+    };
 
-    #[test]
-    fn keeps_the_newest_exited_instance_of_each_container() {
+    fn runtime(instances: &[(&str, u32, pb::ContainerState)]) -> PodSeen {
         let mut runtime = PodSeen::default();
-        for (name, attempt, has_exited) in [("a", 0, true), ("a", 1, true), ("a", 2, false), ("b", 0, true)] {
+        for &(name, attempt, state) in instances {
             let status = pb::ContainerStatus {
                 id: format!("{name}{attempt}"),
                 metadata: Some(pb::ContainerMetadata {
                     name: name.into(),
                     attempt,
                 }),
-                state: if has_exited {
-                    pb::ContainerState::ContainerExited
-                } else {
-                    pb::ContainerState::ContainerRunning
-                }
-                .into(),
-                finished_at: 1_000_000_000,
+                state: state.into(),
+                finished_at: if state == Exited { 1_000_000_000 } else { 0 },
                 ..Default::default()
             };
             runtime.put_container(state::container("sandbox", &status));
         }
+        runtime
+    }
+
+    #[test]
+    fn keeps_the_newest_exited_instance_of_each_container() {
+        let runtime = runtime(&[
+            ("a", 0, Exited),
+            ("a", 1, Exited),
+            ("a", 2, Running),
+            ("b", 0, Exited),
+        ]);
         assert_eq!(
             surplus(&runtime),
             [("a0".into(), Timestamp::from_second(3).unwrap())]
         );
+    }
+
+    #[test]
+    fn instance_that_never_started_goes_once_it_is_replaced() {
+        let runtime = runtime(&[
+            ("a", 0, Exited),
+            ("a", 1, Created),
+            ("a", 2, Created),
+            ("b", 0, Created),
+        ]);
+        assert_eq!(surplus(&runtime), [("a1".into(), Timestamp::default())]);
     }
 }
