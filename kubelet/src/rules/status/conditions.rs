@@ -61,7 +61,7 @@ pub(super) fn of(
         .unwrap_or_default();
     let mut out: Vec<PodCondition> = own
         .into_iter()
-        .chain(occasional(pod, known, seen))
+        .chain(occasional(pod, phase, known, seen))
         .map(|(type_, verdict)| {
             let text = if verdict.status { "True" } else { "False" };
             let before = old.iter().find(|c| c.type_ == type_);
@@ -89,14 +89,15 @@ pub(super) fn of(
 }
 
 /// The conditions that exist only during an eviction or a resize, or on pods with a restart-all rule.
-fn occasional(pod: &Pod, known: &Known, seen: &Seen) -> Vec<(&'static str, Verdict)> {
+fn occasional(pod: &Pod, phase: &str, known: &Known, seen: &Seen) -> Vec<(&'static str, Verdict)> {
     let because = |reason, message: &str| Verdict {
         status: true,
         reason: Some(reason),
         message: Some(message.into()),
     };
     let mut out = Vec::new();
-    if let Some(message) = &known.disrupted {
+    // As upstream, this condition appears together with the final phase.
+    if let Some(message) = known.disrupted.as_ref().filter(|_| pod::is_terminal_phase(phase)) {
         out.push(("DisruptionTarget", because(TERMINATION_BY_KUBELET, message)));
     }
     if let Some(pending) = &known.resize_pending {

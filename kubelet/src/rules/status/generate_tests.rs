@@ -527,3 +527,19 @@ fn clean_exit_succeeds_after_a_preemption_only() {
         );
     }
 }
+
+#[test]
+fn disruption_is_reported_once_the_pod_has_stopped() {
+    let pod = pod(json!({"containers": [{"name": "c"}]}));
+    for (stopped, state) in [(false, ContainerState::Running), (true, ContainerState::Exited)] {
+        let known = Known {
+            failed: Some(("Preempting".into(), "no room".into())),
+            disrupted: Some("no room".into()),
+            stopped,
+            ..Known::default()
+        };
+        let status = generate(&pod, &seen(vec![container("c", 0, state, 137)]), &known, at(9));
+        let mut conditions = status.conditions.iter().flatten();
+        assert_eq!(conditions.any(|one| one.type_ == "DisruptionTarget"), stopped);
+    }
+}
