@@ -97,7 +97,7 @@ impl Candidates {
     }
 }
 
-/// Adds what a plugin asks for. The container's own variables and the kubelet's annotations win.
+/// Adds what a plugin asks for. The container's own variables and mounts, and the kubelet's annotations win.
 pub fn apply(response: ContainerAllocateResponse, config: &mut ContainerConfig) {
     for (key, value) in response.envs {
         if config.envs.iter().all(|own| own.key != key) {
@@ -117,20 +117,23 @@ pub fn apply(response: ContainerAllocateResponse, config: &mut ContainerConfig) 
         readonly: mount.read_only,
         ..Mount::default()
     });
-    add_new(&mut config.mounts, mounts);
+    add_new(&mut config.mounts, mounts, |mount| &mount.container_path);
     let devices = response.devices.into_iter().map(|device| Device {
         container_path: device.container_path,
         host_path: device.host_path,
         permissions: device.permissions,
     });
-    add_new(&mut config.devices, devices);
-    let names = response.cdi_devices.into_iter().map(|device| device.name);
-    add_new(&mut config.cdi_devices, names.map(|name| CdiDevice { name }));
+    add_new(&mut config.devices, devices, |device| &device.container_path);
+    let named = response
+        .cdi_devices
+        .into_iter()
+        .map(|device| CdiDevice { name: device.name });
+    add_new(&mut config.cdi_devices, named, |device| &device.name);
 }
 
-fn add_new<T: PartialEq>(list: &mut Vec<T>, items: impl Iterator<Item = T>) {
+fn add_new<T>(list: &mut Vec<T>, items: impl Iterator<Item = T>, key: fn(&T) -> &String) {
     for item in items {
-        if !list.contains(&item) {
+        if list.iter().all(|earlier| key(earlier) != key(&item)) {
             list.push(item);
         }
     }
@@ -197,7 +200,7 @@ mod tests {
 
     #[test]
     fn what_two_plugins_ask_for_is_added_once() {
-        let response = ContainerAllocateResponse {
+        let mut response = ContainerAllocateResponse {
             mounts: vec![Default::default()],
             devices: vec![Default::default()],
             cdi_devices: vec![Default::default()],
@@ -205,6 +208,7 @@ mod tests {
         };
         let mut config = ContainerConfig::default();
         apply(response.clone(), &mut config);
+        (response.mounts[0].read_only, response.devices[0].permissions) = (true, "r".into());
         apply(response, &mut config);
         assert_eq!(
             [
