@@ -10,9 +10,10 @@ use keelson_base::listener::{self, OpenRequest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::error::Error;
 use super::rate::Permit;
 use super::reserve::Slot;
-use super::{Error, Shared};
+use super::shared::Shared;
 
 /// The activity of one client connection.
 pub struct Activity {

@@ -10,9 +10,9 @@ use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::activity::Exchange;
+use super::error::Error;
 use super::gzip::Gzip;
-use super::pool::Lease;
-use super::{Error, headers};
+use super::headers;
 use crate::routing::options::Options;
 use crate::routing::options::login::Login;
 
@@ -25,7 +25,8 @@ pub enum Body {
     Boxed(Pin<Box<dyn http_body::Body<Data = Bytes, Error = Error> + Send + Sync>>),
 }
 
-pub struct Relay {
+/// The type of `_held` is erased in the allocation that the relay has anyway.
+pub struct Relay<Held: ?Sized = dyn Send + Sync> {
     source: Incoming,
     exchange: Arc<Exchange>,
     bytes_left: u64,
@@ -36,10 +37,10 @@ pub struct Relay {
     is_timed_upload: bool,
     /// hyper discards its unsent output at an error, so it first gets a turn to flush.
     failure: Option<hyper::Error>,
-    _connection: Option<Lease>,
+    _held: Held,
 }
 
-impl Drop for Relay {
+impl<Held: ?Sized> Drop for Relay<Held> {
     fn drop(&mut self) {
         if self.is_timed_upload {
             self.exchange.set_upload_timeout(None);
@@ -51,7 +52,7 @@ impl Body {
     /// The send timeout replaces that of the exchange until the body has been sent.
     pub fn upload(source: Incoming, exchange: &Arc<Exchange>, options: &Options) -> Self {
         let (mut body, timeout) = (
-            Self::relay(source, exchange, options.body_bytes_max, None),
+            Self::relay(source, exchange, options.body_bytes_max, ()),
             options.send_timeout,
         );
         if let Self::Relay(relay) = &mut body {
@@ -64,11 +65,20 @@ impl Body {
     }
 
     /// `connection` returns to its pool when the body is dropped.
-    pub fn download(source: Incoming, exchange: &Arc<Exchange>, connection: Option<Lease>) -> Self {
+    pub fn download(
+        source: Incoming,
+        exchange: &Arc<Exchange>,
+        connection: impl Send + Sync + 'static,
+    ) -> Self {
         Self::relay(source, exchange, u64::MAX, connection)
     }
 
-    fn relay(source: Incoming, exchange: &Arc<Exchange>, bytes_max: u64, connection: Option<Lease>) -> Self {
+    fn relay(
+        source: Incoming,
+        exchange: &Arc<Exchange>,
+        bytes_max: u64,
+        held: impl Send + Sync + 'static,
+    ) -> Self {
         if source.is_end_stream() {
             return Self::Empty;
         }
@@ -80,7 +90,7 @@ impl Body {
             upload: None,
             is_timed_upload: false,
             failure: None,
-            _connection: connection,
+            _held: held,
         }))
     }
 }

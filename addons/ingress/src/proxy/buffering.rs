@@ -10,8 +10,8 @@ use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Error;
 use super::body::Body;
+use super::error::Error;
 use crate::limits::BUFFERED_BODY_BYTES_MAX;
 
 /// Its capacity counts against the budget until the backend has been sent all of it.

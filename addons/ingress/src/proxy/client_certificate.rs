@@ -13,8 +13,11 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use super::{Error, Shared, headers};
+use super::error::Error;
+use super::headers;
+use super::shared::Shared;
 use crate::credentials::{self, Authority};
+use crate::routing::frontend::ClientValidation;
 use crate::routing::options::tls::{ClientAuth, Verify};
 use crate::routing::template::{Facts, RESERVED};
 
@@ -26,6 +29,12 @@ pub struct ClientVerifier {
 }
 
 impl ClientVerifier {
+    /// `None` if no CA is usable.
+    pub(super) fn of_listener(shared: &Shared, validation: &ClientValidation) -> Option<Self> {
+        let authorities = shared.materials().authorities(&validation.authorities);
+        (!authorities.is_empty()).then(|| Self::new(validation.is_required.then_some(authorities)))
+    }
+
     pub fn new(authorities: Option<Vec<Authority>>) -> Self {
         Self { authorities }
     }

@@ -16,9 +16,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Shared;
-use super::pipeline::Verdict;
-use super::upstream::Upstream;
+use super::pipeline::{Upstream, Verdict};
+use super::shared::Shared;
 use crate::limits::gateway::{UDP_IDLE_TIMEOUT, UDP_REPLY_GRACE, UDP_SESSIONS_MAX};
 use crate::routing::Route;
 use crate::routing::backend::Backend;

@@ -6,23 +6,25 @@ use std::sync::Arc;
 use keelson_base::tls::{self, Offer, Verifier};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::client_certificate::{ClientCertificate, ClientVerifier};
-use super::connection::{Connection, Failure, Opened, relay};
-use super::pipeline::{Client, Verdict};
+use super::connection::{Connection, Failure, relay};
+use super::error::Error;
+use super::pipeline::{Entry, Upstream, Verdict};
 use super::preface::Buffered;
-use super::upstream::Upstream;
-use super::{Error, Shared};
+use super::shared::Shared;
 use crate::routing::Route;
-use crate::routing::frontend::{ClientValidation, Frontend, Listener, ListenerProtocol, Transport};
+use crate::routing::frontend::{Frontend, Listener, ListenerProtocol, Transport};
 
-/// The port of a Gateway that a connection came to.
-pub struct Entry {
-    pub frontend: watch::Receiver<Arc<Frontend>>,
-    /// Empty without TLS, or if the client sent none.
-    pub server_name: String,
+/// What a connection carries after its handshake.
+pub enum Opened {
+    Plain(Buffered),
+    Tls(Box<TlsStream<Buffered>>),
+    Passthrough(Buffered, Arc<Route>),
+    Stream(Stream, Buffered),
+    TerminatedStream(Stream, Box<TlsStream<Buffered>>),
 }
 
 /// The rule for a connection that carries no HTTP of ours.
@@ -86,7 +88,7 @@ fn server_config(shared: &Shared, listener: &Listener, base: &ServerConfig) -> O
     let mut config = match &listener.client_validation {
         None => base.clone(),
         Some(validation) => {
-            let verifier = Arc::new(Verifier::new(client_verifier(shared, validation)?));
+            let verifier = Arc::new(Verifier::new(ClientVerifier::of_listener(shared, validation)?));
             Arc::unwrap_or_clone(
                 tls::server_config(certificates.clone(), verifier, &[], &Offer::default()).ok()?,
             )
@@ -98,12 +100,6 @@ fn server_config(shared: &Shared, listener: &Listener, base: &ServerConfig) -> O
         _ => Vec::new(),
     };
     Some(config)
-}
-
-/// `None` if no CA is usable.
-fn client_verifier(shared: &Shared, validation: &ClientValidation) -> Option<ClientVerifier> {
-    let authorities = shared.materials().authorities(&validation.authorities);
-    (!authorities.is_empty()).then(|| ClientVerifier::new(validation.is_required.then_some(authorities)))
 }
 
 impl Stream {
@@ -138,37 +134,4 @@ impl Stream {
         )
         .await
     }
-}
-
-/// The listener of a request. It must be the one whose TLS settings the connection has passed.
-pub(super) fn listener<'a>(
-    client: &Client,
-    entry: &Entry,
-    frontend: &'a Frontend,
-    host: &str,
-) -> Result<&'a Listener, Error> {
-    let listener = frontend.listener(host).ok_or(Error::NoRoute)?;
-    match listener.protocol {
-        ListenerProtocol::Http => return Ok(listener),
-        ListenerProtocol::Https
-            if frontend
-                .listener(&entry.server_name)
-                .is_some_and(|own| own.id == listener.id) => {}
-        _ => return Err(Error::Misdirected),
-    }
-    // The CAs may have changed since the handshake.
-    if let Some(validation) = listener
-        .client_validation
-        .as_ref()
-        .filter(|validation| validation.is_required)
-    {
-        let verifier = client_verifier(client.shared, validation);
-        if !verifier
-            .zip(client.certificate)
-            .is_some_and(|(verifier, shown)| verifier.accepts(shown))
-        {
-            return Err(Error::ClientCertificate);
-        }
-    }
-    Ok(listener)
 }

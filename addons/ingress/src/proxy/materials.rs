@@ -1,6 +1,6 @@
-//! The TLS settings of Gateways, towards clients and towards backends.
+//! TLS settings towards backends, and those of Gateways towards clients.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use keelson_base::tls::{ServerTrust, Verifier};
 use keelson_client::Key;
@@ -10,14 +10,52 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
+use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
-use super::remote::SYSTEM_ROOTS;
-use super::upstream::Tls;
 use crate::credentials::{self, Authority};
 use crate::routing::backend::{SubjectName, Verification};
 use crate::routing::options::secrets::Purpose;
 use crate::state::State;
+
+pub static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
+
+pub struct Tls {
+    pub config: Arc<ClientConfig>,
+    pub name: ServerName<'static>,
+    pub sends_name: bool,
+    /// Connections are shared only between equal ids, so that none is used without the checks that a request needs.
+    pub id: u128,
+}
+
+impl Tls {
+    /// `config_id` must be different for each `config`.
+    pub fn new(
+        config: Arc<ClientConfig>,
+        config_id: (u128, bool),
+        name: ServerName<'static>,
+        sends_name: bool,
+    ) -> Box<Self> {
+        let digest = Sha256::new()
+            .chain_update(config_id.0.to_le_bytes())
+            .chain_update([config_id.1.into(), sends_name.into()])
+            .chain_update(name.to_str().as_bytes());
+        let id = digest
+            .finalize()
+            .iter()
+            .fold(0, |id: u128, byte| id << 8 | u128::from(*byte));
+        Box::new(Self {
+            config,
+            name,
+            sends_name,
+            id,
+        })
+    }
+}
 
 pub struct Materials<'a>(pub &'a State);
 

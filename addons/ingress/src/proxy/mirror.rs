@@ -6,30 +6,18 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::Request;
-use http::request::Parts;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::Error;
 use super::body::Body;
-use super::budget::Budgets;
+use super::error::Error;
+use super::pipeline::MirroredRequest;
 use super::pool::Pool;
-use super::upstream::Upstream;
 use crate::limits::READ_TIMEOUT_DEFAULT;
 use crate::limits::gateway::{MIRROR_FRAME_BYTES, MIRROR_REQUEST_BYTES};
-use crate::limits::namespace::MIRROR_BYTES;
 
-pub struct MirroredRequest {
-    pub head: Parts,
-    pub upstream: Upstream,
-}
-
-/// The memory that each namespace's copies may take.
-#[derive(Default)]
-pub struct Mirrors(Budgets<MIRROR_BYTES>);
-
-/// A frame with its part of that memory, which bounds the channel. `None` marks the end of a complete body.
+/// A frame with its part of the namespace's budget, which bounds the channel. `None` marks the end of a complete body.
 type Message = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
 
 struct Tee {
@@ -38,44 +26,36 @@ struct Tee {
     copies: Vec<mpsc::UnboundedSender<Message>>,
 }
 
-impl Mirrors {
-    /// Returns the body for the request itself.
-    pub fn send(
-        &self,
-        pool: &Arc<Pool>,
-        namespace: &str,
-        requests: Vec<MirroredRequest>,
-        source: Body,
-    ) -> Body {
-        let (budget, mut copies) = (self.0.of(namespace), Vec::new());
-        for MirroredRequest { head, upstream } in requests {
-            let Ok(permit) = budget.clone().try_acquire_many_owned(MIRROR_REQUEST_BYTES) else {
-                break;
-            };
-            let (pool, mut body) = (pool.clone(), Body::Empty);
-            if let Body::Text(text) = &source {
-                body = Body::Text(text.clone());
-            } else if !source.is_end_stream() {
-                let (sender, receiver) = mpsc::unbounded_channel();
-                copies.push(sender);
-                body = receive(receiver);
+/// Returns the body for the request itself.
+pub fn send(pool: &Arc<Pool>, budget: Arc<Semaphore>, requests: Vec<MirroredRequest>, source: Body) -> Body {
+    let mut copies = Vec::new();
+    for MirroredRequest { head, upstream } in requests {
+        let Ok(permit) = budget.clone().try_acquire_many_owned(MIRROR_REQUEST_BYTES) else {
+            break;
+        };
+        let (pool, mut body) = (pool.clone(), Body::Empty);
+        if let Body::Text(text) = &source {
+            body = Body::Text(text.clone());
+        } else if !source.is_end_stream() {
+            let (sender, receiver) = mpsc::unbounded_channel();
+            copies.push(sender);
+            body = receive(receiver);
+        }
+        tokio::spawn(tokio::time::timeout(READ_TIMEOUT_DEFAULT, async move {
+            let _permit = permit;
+            if let Ok((response, _lease)) = pool.send(Request::from_parts(head, body), &upstream).await {
+                let mut body = response.into_body();
+                while let Some(Ok(_)) = body.frame().await {}
             }
-            tokio::spawn(tokio::time::timeout(READ_TIMEOUT_DEFAULT, async move {
-                let _permit = permit;
-                if let Ok((response, _lease)) = pool.send(Request::from_parts(head, body), &upstream).await {
-                    let mut body = response.into_body();
-                    while let Some(Ok(_)) = body.frame().await {}
-                }
-            }));
-        }
-        match copies.is_empty() {
-            true => source,
-            false => Body::Boxed(Box::pin(Tee {
-                source,
-                budget,
-                copies,
-            })),
-        }
+        }));
+    }
+    match copies.is_empty() {
+        true => source,
+        false => Body::Boxed(Box::pin(Tee {
+            source,
+            budget,
+            copies,
+        })),
     }
 }
 

@@ -21,9 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::Error;
 use super::body::Body;
-use super::upstream::Upstream;
+use super::error::Error;
+use super::pipeline::Upstream;
 use crate::limits::{
     ATTEMPTS_MAX, BACKEND_WINDOW_BYTES, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX,
     IDLE_CONNECTIONS_MAX, POOL_IDLE_TIMEOUT,

@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 use std::net::ToSocketAddrs;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 
+use super::materials::{SYSTEM_ROOTS, Tls};
 use super::offload::Offload;
-use super::upstream::{Tls, Upstream};
 use crate::limits::{RESOLVED_HOST_TTL, RESOLVED_HOSTS_MAX};
 use crate::routing::backend::{Endpoints, Protocol};
 
@@ -17,12 +17,6 @@ const HTTPS: Protocol = Protocol {
     http2: false,
     tls: true,
 };
-
-pub static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-});
 
 #[derive(Default)]
 pub struct Remotes {
@@ -34,12 +28,12 @@ pub struct Remotes {
 type Resolved = (Instant, Arc<Endpoints>);
 
 impl Remotes {
-    pub async fn upstream(
+    pub async fn find(
         self: &Arc<Self>,
         offload: &Offload,
         namespace: &str,
         server: (String, u16),
-    ) -> Option<Upstream> {
+    ) -> Option<(Arc<Endpoints>, Box<Tls>)> {
         let name = server.0.clone().try_into().ok()?;
         let endpoints = match self.recall(&server) {
             Some(endpoints) => endpoints,
@@ -52,9 +46,10 @@ impl Remotes {
                     .await??
             }
         };
-        let mut upstream = Upstream::of_authenticator(endpoints, 0, true);
-        upstream.tls = Some(Tls::new(self.config.get()?.clone()?, (0, true), name, true));
-        Some(upstream)
+        Some((
+            endpoints,
+            Tls::new(self.config.get()?.clone()?, (0, true), name, true),
+        ))
     }
 
     fn recall(&self, server: &(String, u16)) -> Option<Arc<Endpoints>> {

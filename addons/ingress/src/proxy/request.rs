@@ -18,10 +18,11 @@ use tokio::time::Instant;
 use super::activity::Exchange;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
+use super::error::Error;
 use super::gzip::Gzip;
-use super::login::Subrequest;
-use super::pipeline::{self, Additions, Outgoing, Step};
-use super::{Error, Shared, buffering, headers, retry, syntax};
+use super::pipeline::{self, Additions, Outgoing, Step, Subrequest};
+use super::shared::Shared;
+use super::{buffering, headers, mirror, retry, syntax};
 use crate::ingress::Table;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::limits::gateway::RETRY_BODY_BYTES_MAX;
@@ -213,9 +214,12 @@ async fn forward(
             .map_err(|error| exchange.cause_of(error))?;
     }
     if !to.mirrors.is_empty() {
-        body = shared
-            .mirrors
-            .send(&connection.pool, route.namespace(), to.mirrors, body);
+        body = mirror::send(
+            &connection.pool,
+            shared.mirrors.of(route.namespace()),
+            to.mirrors,
+            body,
+        );
     }
     let sent = match retry {
         Some(retry) => {

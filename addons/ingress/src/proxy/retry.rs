@@ -7,12 +7,12 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Error;
 use super::activity::Exchange;
 use super::body::Body;
 use super::connection::Connection;
+use super::error::Error;
+use super::pipeline::Upstream;
 use super::pool::Lease;
-use super::upstream::Upstream;
 use crate::limits::gateway::TIMEOUT_MAX;
 use crate::routing::action::Retry;
 

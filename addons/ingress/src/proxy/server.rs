@@ -14,12 +14,14 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::activity::Activity;
 use super::client_certificate::ClientVerifier;
-use super::connection::{Acceptors, Connection};
-use super::frontend::Entry;
+use super::connection::Connection;
+use super::datagrams;
 use super::headers::Origin;
+use super::pipeline::Entry;
 use super::pool::Pool;
+use super::serving::Acceptors;
+use super::shared::Shared;
 use super::sockets::Sockets;
-use super::{Shared, datagrams};
 use crate::limits::{CLOSING_NOTICE, DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT, HANDOVER_PAUSE_MAX};
 use crate::routing::frontend::{Frontend, Transport};
 

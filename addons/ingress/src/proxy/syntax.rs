@@ -4,7 +4,7 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderMap, Version};
 
-use super::Error;
+use super::error::Error;
 
 pub fn check_request(head: &mut Parts) -> Result<(), Error> {
     let (mut hosts, mut codings, mut logins, mut has_length) = (0, 0, 0, false);

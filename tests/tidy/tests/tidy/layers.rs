@@ -72,15 +72,15 @@ fn ingress_parts_are_separate() {
 }
 
 #[test]
-fn ingress_model_has_no_cycle() {
-    for part in ["routing", "ingress", "gateway"] {
+fn ingress_parts_have_no_cycle() {
+    for part in ["routing", "ingress", "gateway", "proxy", "proxy/pipeline"] {
         let mut uses = BTreeMap::<String, BTreeSet<String>>::new();
         for file in source::read(&root().join("addons/ingress/src").join(part)).unwrap() {
             // With the part as the root, `imports` lists a file's siblings.
             let text = proc_macro2::TokenStream::from_iter(file.tokens.clone()).to_string();
             let text = text
                 .replace("crate ::", "outer ::")
-                .replace(&format!("outer :: {part} ::"), "crate ::");
+                .replace(&format!("outer :: {} ::", part.replace('/', " :: ")), "crate ::");
             let mut used = imports::used(&File::parse(&file.path, &text).unwrap());
             used.remove(file.modules()[0]);
             uses.entry(file.modules()[0].to_owned())

@@ -83,7 +83,7 @@ const RULES: &[Rule] = &[
         readers: &[
             "addons/ingress/src/proxy/headers.rs",
             "addons/ingress/src/proxy/pipeline/normalize.rs",
-            "addons/ingress/src/proxy/login.rs",
+            "addons/ingress/src/proxy/pipeline/login.rs",
         ],
     },
     Rule {

@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
+use http::request::Parts;
 use http::{HeaderValue, Uri};
 use hyper::upgrade::OnUpgrade;
 
-use super::protect::Cleared;
-use super::{Additions, Step, Verdict};
-use crate::proxy::mirror::MirroredRequest;
-use crate::proxy::upstream::Upstream;
-use crate::proxy::{Error, Shared, headers};
+use super::context::{Additions, Step};
+use super::login::Cleared;
+use super::protect::Verdict;
+use super::upstream::Upstream;
+use crate::proxy::error::Error;
+use crate::proxy::headers;
+use crate::proxy::shared::Shared;
 use crate::routing::action::Filters;
 use crate::routing::frontend::Frontend;
 use crate::routing::template::Facts;
@@ -23,6 +26,11 @@ pub(in crate::proxy) struct Outgoing {
     pub affinity_cookie: Option<HeaderValue>,
     pub accepts_gzip: bool,
     pub mirrors: Vec<MirroredRequest>,
+}
+
+pub struct MirroredRequest {
+    pub head: Parts,
+    pub upstream: Upstream,
 }
 
 /// What a rule makes of a request, besides choosing its backend.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 
-use super::{Client, Vouched};
+use super::context::{Client, Entry};
+use super::vouch::Vouched;
 use crate::ingress::Table;
-use crate::proxy::{Error, frontend};
-use crate::routing::frontend::Frontend;
+use crate::proxy::client_certificate::ClientVerifier;
+use crate::proxy::error::Error;
+use crate::routing::frontend::{Frontend, Listener, ListenerProtocol};
 use crate::routing::template::Facts;
 use crate::routing::{ACME_CHALLENGES, Route};
 
@@ -58,7 +60,7 @@ impl<'a> Vouched<'a> {
             None => (ingress_rule(table, &facts)?.clone(), None),
             Some(entry) => {
                 let frontend = entry.frontend.borrow().clone();
-                let listener = frontend::listener(client, entry, &frontend, facts.host)?;
+                let listener = listener(client, entry, &frontend, facts.host)?;
                 (
                     frontend.route(listener, facts.host, Some(&facts), &table.settings)?,
                     Some(frontend),
@@ -97,4 +99,37 @@ fn ingress_rule<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, E
         ));
     }
     Ok(table.route(facts.host, facts.path)?)
+}
+
+/// The listener of a request. It must be the one whose TLS settings the connection has passed.
+fn listener<'a>(
+    client: &Client,
+    entry: &Entry,
+    frontend: &'a Frontend,
+    host: &str,
+) -> Result<&'a Listener, Error> {
+    let listener = frontend.listener(host).ok_or(Error::NoRoute)?;
+    match listener.protocol {
+        ListenerProtocol::Http => return Ok(listener),
+        ListenerProtocol::Https
+            if frontend
+                .listener(&entry.server_name)
+                .is_some_and(|own| own.id == listener.id) => {}
+        _ => return Err(Error::Misdirected),
+    }
+    // The CAs may have changed since the handshake.
+    if let Some(validation) = listener
+        .client_validation
+        .as_ref()
+        .filter(|validation| validation.is_required)
+    {
+        let verifier = ClientVerifier::of_listener(client.shared, validation);
+        if !verifier
+            .zip(client.certificate)
+            .is_some_and(|(verifier, shown)| verifier.accepts(shown))
+        {
+            return Err(Error::ClientCertificate);
+        }
+    }
+    Ok(listener)
 }

@@ -5,75 +5,32 @@
 //! | `normalize` | `Normalized`: one spelling of the host and path |
 //! | `vouch` | `Vouched`: the proxy's statements about the client replace the client's own |
 //! | `matching` | `Matched`: the rule |
-//! | `protect` | `Pending`, and after the login `Cleared`, with the `Verdict` |
+//! | `protect` | `Protected`, with the `Verdict` |
+//! | `login` | `Pending`, and after the login `Cleared` |
 //! | `forward` | `Outgoing`: the backend or canary, the mirrors, and the heads that they get |
 //!
 //! Each stage consumes the result of the previous one, and the `Upstream` of a rule cannot be made without a `Verdict`.
 
+mod context;
 mod forward;
+mod login;
 mod matching;
 mod normalize;
 mod protect;
+mod upstream;
 mod vouch;
 
-use std::sync::Arc;
-
-use bytes::Bytes;
+use http::StatusCode;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::client_certificate::ClientCertificate;
-use super::frontend::Entry;
-use super::headers::Origin;
-use super::{Error, Shared};
+use super::error::Error;
 use crate::ingress::Table;
-use crate::routing::Route;
-use crate::routing::action::Filters;
-use crate::routing::template::Facts;
-pub(super) use forward::Outgoing;
+pub(super) use context::{Additions, Client, Entry, Step};
+pub(super) use forward::{MirroredRequest, Outgoing};
+pub(super) use login::{Pending, Server, Subrequest};
 use normalize::Normalized;
-pub(super) use protect::{Pending, Verdict};
-pub(super) use vouch::Vouched;
-
-/// What the connection has established about the sender of a request.
-pub(super) struct Client<'a> {
-    pub shared: &'a Shared,
-    pub peer: &'a Origin,
-    /// `None` at the ports for Ingresses.
-    pub entry: Option<&'a Entry>,
-    pub asked_for_certificate: bool,
-    pub certificate: Option<&'a ClientCertificate>,
-}
-
-pub(super) enum Step<T> {
-    /// The proxy answers the request itself.
-    Answer(StatusCode, Bytes),
-    Continue(T),
-}
-
-/// What any response to the request gets, also an error.
-#[derive(Default)]
-pub(super) struct Additions {
-    /// The rule that matched, for its metrics.
-    pub route: Option<Arc<Route>>,
-    pub cors: Option<Box<HeaderMap>>,
-    pub varies_by_origin: bool,
-    pub hsts: Option<HeaderValue>,
-    /// Those of the rule, and then of its backend.
-    pub filters: Vec<Arc<Filters>>,
-    pub login_cookies: Vec<HeaderValue>,
-    pub login_cookies_on_errors: bool,
-}
-
-impl Additions {
-    /// Returns the status of the answer, if the filters make this a CORS preflight request.
-    fn add(&mut self, filters: Option<&Arc<Filters>>, facts: &Facts) -> Option<StatusCode> {
-        self.filters.push(filters?.clone());
-        let cors = filters?.cors.as_ref()?;
-        (self.cors, self.varies_by_origin) = (cors.grant(&facts.head.headers).map(Box::new), cors.varies());
-        cors.preflight_status(facts.head, self.cors.is_some())
-    }
-}
+pub(super) use protect::Verdict;
+pub(super) use upstream::Upstream;
 
 /// Runs the stages up to the login. `body_bytes` is the length that the client has announced.
 pub(super) fn admit<'a>(
@@ -89,5 +46,8 @@ pub(super) fn admit<'a>(
     }
     let matched = request.find_rule(client, table)?;
     additions.route = Some(matched.route.clone());
-    matched.protect(client, table, body_bytes, additions)
+    Ok(match matched.protect(client, table, body_bytes, additions)? {
+        Step::Answer(status, text) => Step::Answer(status, text),
+        Step::Continue(protected) => Step::Continue(Pending::new(client.shared, table, protected)?),
+    })
 }

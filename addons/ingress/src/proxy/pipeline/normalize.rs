@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use http::request::Parts;
 use http::{HeaderValue, Method};
 
-use crate::proxy::{Error, headers, syntax};
+use crate::proxy::error::Error;
+use crate::proxy::{headers, syntax};
 use crate::routing::path;
 
 pub(super) struct Normalized<'a> {

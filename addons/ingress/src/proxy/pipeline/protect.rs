@@ -4,15 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode, response};
+use http::{HeaderMap, StatusCode};
 
+use super::context::{Additions, Client, Step};
 use super::matching::Matched;
-use super::{Additions, Client, Step, Vouched};
+use super::vouch::Vouched;
 use crate::ingress::Table;
 use crate::proxy::activity::Requester;
-use crate::proxy::login::{Checks, Subrequest};
+use crate::proxy::client_certificate;
+use crate::proxy::error::Error;
 use crate::proxy::rate::Permit;
-use crate::proxy::{Error, Shared, client_certificate};
+use crate::proxy::shared::Shared;
 use crate::routing::frontend::Frontend;
 use crate::routing::template::Facts;
 use crate::routing::{ACME_CHALLENGES, Route};
@@ -24,18 +26,12 @@ pub(in crate::proxy) struct Verdict {
     permit: Option<Permit>,
 }
 
-/// A request that has passed all but the login. It holds no reference to the table.
-pub(in crate::proxy) struct Pending<'a> {
-    withheld: Cleared<'a>,
-    login: Option<Box<Checks>>,
-}
-
-pub(in crate::proxy) struct Cleared<'a> {
-    pub(super) request: Vouched<'a>,
-    pub(super) frontend: Option<Arc<Frontend>>,
-    pub(super) verdict: Verdict,
-    /// The headers of the authenticator's answer.
-    pub(super) identity: Option<Box<HeaderMap>>,
+/// A request that has passed all but the login. Only the `login` stage may use it.
+pub(super) struct Protected<'a> {
+    pub request: Vouched<'a>,
+    pub frontend: Option<Arc<Frontend>>,
+    pub verdict: Verdict,
+    pub needs_login: bool,
 }
 
 impl Verdict {
@@ -83,7 +79,7 @@ impl<'a> Matched<'a> {
         table: &Table,
         body_bytes: u64,
         additions: &mut Additions,
-    ) -> Result<Step<Pending<'a>>, Error> {
+    ) -> Result<Step<Protected<'a>>, Error> {
         let Self {
             mut request,
             route,
@@ -116,56 +112,18 @@ impl<'a> Matched<'a> {
         if body_bytes > options.body_bytes_max {
             return Err(Error::TooLarge);
         }
-        let login = match options.needs_login(facts.client) && !is_solver {
-            true => Some(Box::new(Checks::prepare(
-                client.shared,
-                table,
-                frontend.as_deref(),
-                &route,
-                &request,
-            )?)),
-            false => None,
-        };
+        let needs_login = options.needs_login(facts.client) && !is_solver;
         let verdict = Verdict {
             route,
             client: facts.client,
             permit,
         };
-        let withheld = Cleared {
+        Ok(Step::Continue(Protected {
             request,
             frontend,
             verdict,
-            identity: None,
-        };
-        Ok(Step::Continue(Pending { withheld, login }))
-    }
-}
-
-impl<'a> Pending<'a> {
-    pub(in crate::proxy) fn route(&self) -> &Arc<Route> {
-        self.withheld.verdict.route()
-    }
-
-    pub(in crate::proxy) fn requester(&self) -> Requester<'_> {
-        self.withheld.verdict.requester()
-    }
-
-    /// `ask` sends a request to the authenticator.
-    pub(in crate::proxy) async fn log_in<F>(
-        mut self,
-        shared: &Shared,
-        ask: impl FnOnce(Subrequest) -> F,
-        additions: &mut Additions,
-    ) -> Result<Cleared<'a>, Error>
-    where
-        F: Future<Output = Result<response::Parts, Error>>,
-    {
-        if let Some(login) = self.login.take() {
-            // Boxed to keep the future small in the common case.
-            let passed = Box::pin(login.pass(shared, self.route(), ask, &mut additions.login_cookies));
-            self.withheld.identity = passed.await?.map(Box::new);
-        }
-        Ok(self.withheld)
+            needs_login,
+        }))
     }
 }
 

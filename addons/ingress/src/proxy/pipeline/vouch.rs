@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
 use super::normalize::Normalized;
-use crate::proxy::Error;
+use crate::proxy::error::Error;
 use crate::proxy::headers::{self, CERTIFICATE_HEADERS, Origin};
 use crate::routing::options::Options;
 use crate::routing::settings::Settings;

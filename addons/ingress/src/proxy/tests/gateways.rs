@@ -1,6 +1,8 @@
 //! Logins, limits and retries on HTTPRoutes.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use keelson_base::Shutdown;
 
 use super::*;
 use crate::gateway::objects::Kind;

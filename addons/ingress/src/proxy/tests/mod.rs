@@ -14,6 +14,7 @@ mod tls;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,12 +26,18 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::ByteString;
+use keelson_base::metrics::Registry;
+use keelson_client::Key;
 use serde_json::{Value, from_value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
+use crate::credentials::Credentials;
+use crate::flags::Flags;
+use crate::ingress::Table;
 use crate::ingress::tests::{annotated, ingress, table, tls_secret, with_annotations, with_tls};
+use crate::routing::options::secrets::Purpose;
 
 struct Proxy {
     registry: Registry,

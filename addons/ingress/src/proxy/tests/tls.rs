@@ -3,10 +3,11 @@
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
+use crate::certificate;
 
 pub(super) struct Ca(pub CertifiedIssuer<'static, KeyPair>);
 

@@ -9,12 +9,10 @@ use tokio::sync::watch;
 
 use super::world::{HOST, OWNER, World, pick, service_at, some};
 use crate::proxy::client_certificate::ClientCertificate;
-use crate::proxy::frontend::Entry;
+use crate::proxy::error::Error;
 use crate::proxy::headers::Origin;
-use crate::proxy::login::{Server, Subrequest};
-use crate::proxy::pipeline::{self, Additions, Client, Step};
-use crate::proxy::upstream::Upstream;
-use crate::proxy::{Error, Shared};
+use crate::proxy::pipeline::{self, Additions, Client, Entry, Server, Step, Subrequest, Upstream};
+use crate::proxy::shared::Shared;
 use crate::routing::frontend::Frontend;
 
 /// What a client may add to pass as another, or to take another way.

@@ -8,19 +8,19 @@ use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, SET_COOKIE, UPGRAD
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, response};
-use http_body_util::{BodyExt, Limited};
-use keelson_base::error::chain;
 
-use super::body::Body;
-use super::headers;
-use super::pipeline::{Verdict, Vouched};
-use super::pool::Pool;
+use super::context::Additions;
+use super::protect::{Protected, Verdict};
 use super::upstream::Upstream;
-use super::{Error, Shared};
+use super::vouch::Vouched;
 use crate::credentials::{Credentials, Passwords};
 use crate::ingress::Table;
 use crate::ingress::authenticators::Destination;
-use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, AUTH_DEPTH_MAX, HEAD_BYTES_MAX};
+use crate::limits::{AUTH_DEPTH_MAX, HEAD_BYTES_MAX};
+use crate::proxy::activity::Requester;
+use crate::proxy::error::Error;
+use crate::proxy::headers;
+use crate::proxy::shared::Shared;
 use crate::routing::frontend::Frontend;
 use crate::routing::options::login::{AuthUrl, Authenticator, Login};
 use crate::routing::template::{Facts, Template};
@@ -29,26 +29,86 @@ use crate::routing::{Route, path};
 /// Counts the authentication requests that led to this one. An authenticator's name may lead back to the proxy.
 const DEPTH: &str = "x-keelson-auth-depth";
 
-/// What a request must still pass. It holds no reference to the table.
-pub(super) struct Checks {
+/// A request that waits for its login. It holds no reference to the table.
+pub(in crate::proxy) struct Pending<'a> {
+    withheld: Cleared<'a>,
+    login: Option<Box<Checks>>,
+}
+
+pub(in crate::proxy) struct Cleared<'a> {
+    pub(super) request: Vouched<'a>,
+    pub(super) frontend: Option<Arc<Frontend>>,
+    pub(super) verdict: Verdict,
+    /// The headers of the authenticator's answer.
+    pub(super) identity: Option<Box<HeaderMap>>,
+}
+
+/// What a request must still pass.
+struct Checks {
     password: Option<(Arc<Passwords>, Vec<u8>, Vec<u8>)>,
     subrequest: Option<Subrequest>,
 }
 
-pub(super) struct Subrequest {
+pub(in crate::proxy) struct Subrequest {
     pub head: Parts,
-    authority: HeaderValue,
+    pub authority: HeaderValue,
     pub server: Server,
     sign_in: Option<HeaderValue>,
 }
 
-pub(super) enum Server {
+pub(in crate::proxy) enum Server {
     Known(Upstream),
     Remote(String, u16),
 }
 
+impl<'a> Pending<'a> {
+    pub(super) fn new(shared: &Shared, table: &Table, protected: Protected<'a>) -> Result<Self, Error> {
+        let Protected {
+            request,
+            frontend,
+            verdict,
+            needs_login,
+        } = protected;
+        let prepare = || Checks::prepare(shared, table, frontend.as_deref(), verdict.route(), &request);
+        let login = needs_login.then(prepare).transpose()?.map(Box::new);
+        let withheld = Cleared {
+            request,
+            frontend,
+            verdict,
+            identity: None,
+        };
+        Ok(Self { withheld, login })
+    }
+
+    pub(in crate::proxy) fn route(&self) -> &Arc<Route> {
+        self.withheld.verdict.route()
+    }
+
+    pub(in crate::proxy) fn requester(&self) -> Requester<'_> {
+        self.withheld.verdict.requester()
+    }
+
+    /// `ask` sends a request to the authenticator.
+    pub(in crate::proxy) async fn log_in<F>(
+        mut self,
+        shared: &Shared,
+        ask: impl FnOnce(Subrequest) -> F,
+        additions: &mut Additions,
+    ) -> Result<Cleared<'a>, Error>
+    where
+        F: Future<Output = Result<response::Parts, Error>>,
+    {
+        if let Some(login) = self.login.take() {
+            // Boxed to keep the future small in the common case.
+            let passed = Box::pin(login.pass(shared, self.route(), ask, &mut additions.login_cookies));
+            self.withheld.identity = passed.await?.map(Box::new);
+        }
+        Ok(self.withheld)
+    }
+}
+
 impl Checks {
-    pub fn prepare(
+    fn prepare(
         shared: &Shared,
         table: &Table,
         frontend: Option<&Frontend>,
@@ -77,7 +137,7 @@ impl Checks {
     }
 
     /// Returns the headers of the authenticator's answer, and adds its cookies to `cookies`.
-    pub async fn pass<F>(
+    async fn pass<F>(
         self,
         shared: &Shared,
         route: &Route,
@@ -126,13 +186,9 @@ impl Checks {
                 ))
             }
             (StatusCode::FORBIDDEN, _) => Err(Error::Forbidden),
-            (status, _) => Err(failure(format!("status {status}"))),
+            (status, _) => Err(Error::authenticator(format!("status {status}"))),
         }
     }
-}
-
-fn failure(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Authenticator(cause.into())
 }
 
 /// The user and the password.
@@ -159,7 +215,7 @@ fn next_depth(headers: &HeaderMap) -> Result<u16, Error> {
         .unwrap_or(0)
     {
         depth @ ..AUTH_DEPTH_MAX => Ok(depth + 1),
-        _ => Err(failure("authentication requests form a loop")),
+        _ => Err(Error::authenticator("authentication requests form a loop")),
     }
 }
 
@@ -194,7 +250,7 @@ impl Subrequest {
         let destination = match (frontend, &url.server) {
             (None, _) => table
                 .authenticator(url, own, facts.host, &normalized)
-                .map_err(failure)?,
+                .map_err(Error::authenticator)?,
             (Some(_), Authenticator::Host(host)) => Destination::Remote(host),
             (Some(_), _) => {
                 Destination::Service(route.action.authenticator.as_ref().ok_or(Error::InvalidBackend)?)
@@ -205,7 +261,7 @@ impl Subrequest {
         let server = match destination {
             Destination::Remote(host) => Server::Remote(host.to_owned(), url.port),
             Destination::Service(backend) | Destination::Public(backend) => {
-                let endpoints = backend.endpoints().map_err(failure)?;
+                let endpoints = backend.endpoints().map_err(Error::authenticator)?;
                 let upstream = Upstream::of_authenticator(endpoints, backend.next_turn(), url.https);
                 let upstream = upstream.with_policy(shared, frontend, backend);
                 Server::Known(upstream.ok_or(Error::InvalidBackend)?)
@@ -213,7 +269,7 @@ impl Subrequest {
             Destination::Routed(host) => {
                 let other = table
                     .authenticating_route(own, host, &normalized)
-                    .map_err(failure)?;
+                    .map_err(Error::authenticator)?;
                 is_stranger = other.namespace() != own && route.options.client_auth.is_set();
                 Server::Known(through_rule(shared, other, facts, &mut head, &normalized)?)
             }
@@ -229,38 +285,6 @@ impl Subrequest {
             server,
             sign_in: login.sign_in.as_ref().and_then(|url| url.header(facts)),
         })
-    }
-
-    pub async fn send(
-        mut self,
-        shared: &Shared,
-        pool: &Arc<Pool>,
-        namespace: &str,
-    ) -> Result<response::Parts, Error> {
-        let upstream = match self.server {
-            Server::Known(upstream) => upstream,
-            Server::Remote(host, port) => {
-                let upstream = shared
-                    .remotes
-                    .upstream(&shared.offload, namespace, (host, port))
-                    .await;
-                upstream.ok_or_else(|| failure("its name cannot be resolved"))?
-            }
-        };
-        headers::convert(&mut self.head, &self.authority, upstream.protocol, false)
-            .ok_or(Error::BadRequest)?;
-        let sent = pool
-            .send(Request::from_parts(self.head, Body::Empty), &upstream)
-            .await;
-        let (response, _lease) = sent.map_err(|error| failure(chain(&error)))?;
-        let (answer, body) = response.into_parts();
-        // The connection can be used again only after the body.
-        _ = tokio::time::timeout(
-            AUTH_BODY_TIMEOUT,
-            Limited::new(body, AUTH_BODY_BYTES_MAX).collect(),
-        )
-        .await;
-        Ok(answer)
     }
 }
 
@@ -333,5 +357,6 @@ fn through_rule(
             .and_then(|target| target.parse().ok())
             .ok_or(Error::BadRequest)?;
     }
-    Upstream::of_rule(shared, &verdict, rule.action.backend().ok_or(Error::Forbidden)?).map_err(failure)
+    Upstream::of_rule(shared, &verdict, rule.action.backend().ok_or(Error::Forbidden)?)
+        .map_err(Error::authenticator)
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use jiff::Timestamp;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use sha2::{Digest, Sha256};
 
-use super::pipeline::Verdict;
-use super::{Error, Shared};
+use super::protect::Verdict;
 use crate::credentials::Credentials;
 use crate::limits::CONNECT_TIMEOUT;
+use crate::proxy::error::Error;
+use crate::proxy::materials::Tls;
+use crate::proxy::shared::Shared;
 use crate::routing::Route;
 use crate::routing::backend::{Backend, BackendError, Endpoints, Protocol};
 use crate::routing::frontend::Frontend;
@@ -38,46 +37,17 @@ pub struct Upstream {
 /// Keeps other modules from making an `Upstream`.
 struct Seal;
 
-pub struct Tls {
-    pub config: Arc<ClientConfig>,
-    pub name: ServerName<'static>,
-    pub sends_name: bool,
-    /// Connections are shared only between equal ids, so that none is used without the checks that a request needs.
-    pub id: u128,
-}
-
-impl Tls {
-    /// `config_id` must be different for each `config`.
-    pub fn new(
-        config: Arc<ClientConfig>,
-        config_id: (u128, bool),
-        name: ServerName<'static>,
-        sends_name: bool,
-    ) -> Box<Self> {
-        let digest = Sha256::new()
-            .chain_update(config_id.0.to_le_bytes())
-            .chain_update([config_id.1.into(), sends_name.into()])
-            .chain_update(name.to_str().as_bytes());
-        let id = digest
-            .finalize()
-            .iter()
-            .fold(0, |id: u128, byte| id << 8 | u128::from(*byte));
-        Box::new(Self {
-            config,
-            name,
-            sends_name,
-            id,
-        })
-    }
-}
-
 impl Upstream {
-    pub(super) fn of_rule(shared: &Shared, verdict: &Verdict, backend: &Backend) -> Result<Self, Error> {
+    pub(in crate::proxy) fn of_rule(
+        shared: &Shared,
+        verdict: &Verdict,
+        backend: &Backend,
+    ) -> Result<Self, Error> {
         Self::next(shared, backend, &verdict.route().options)
     }
 
     /// An authenticator that is named directly.
-    pub(super) fn of_authenticator(endpoints: Arc<Endpoints>, turn: usize, https: bool) -> Self {
+    pub(in crate::proxy) fn of_authenticator(endpoints: Arc<Endpoints>, turn: usize, https: bool) -> Self {
         Self {
             endpoints,
             turn,
@@ -115,7 +85,7 @@ impl Upstream {
     }
 
     /// Like `of_rule`, with the backend's TLS policy and the error that the kind of the rule calls for.
-    pub(super) fn of_target(
+    pub(in crate::proxy) fn of_target(
         shared: &Shared,
         frontend: Option<&Frontend>,
         verdict: &Verdict,
