@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use keelson_store_disk::{Disk, DiskError, RealDisk};
+use keelson_store_disk::{DiskError, RealDisk};
 
 use crate::member::progress::Progress;
 
@@ -145,9 +145,7 @@ fn replace(path: &Path, text: &str) -> Result<(), DiskError> {
         staged
             .as_file()
             .set_permissions(std::fs::Permissions::from_mode(0o644))?;
-        staged.as_file().sync_all()?;
-        staged.persist(path)?;
-        RealDisk.sync_dir(dir)
+        keelson_base::durable::persist([(staged, path)])
     };
     write().map_err(DiskError::io("write", path))
 }

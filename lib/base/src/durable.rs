@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use tempfile::NamedTempFile;
+
 /// Replaces a file in one step, and creates the directories that it lacks. The umask applies to `mode`.
 ///
 /// Two calls for one path must not overlap, because they share its [`staging_path`].
@@ -30,6 +32,29 @@ pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<
     file.write_all(content.as_ref())?;
     file.sync_all()?;
     rename(staged, &path)
+}
+
+/// Replaces files with temporary ones, for content that is streamed or needs an owner. Calls for one path may overlap.
+///
+/// All are on disk before the first is renamed, so a full disk cannot split them.
+///
+/// # Errors
+/// One of them cannot be written. Each path then has its old or its new content.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "all other renames go through this module"
+)]
+pub fn persist<const N: usize>(files: [(NamedTempFile, &Path); N]) -> io::Result<()> {
+    files.iter().try_for_each(|(file, _)| file.as_file().sync_all())?;
+    let mut paths = Vec::new();
+    for (file, path) in files {
+        paths.push(std::path::absolute(path)?);
+        file.persist(path)?;
+    }
+    paths
+        .iter()
+        .filter_map(|path| path.parent())
+        .try_for_each(sync_directory)
 }
 
 /// Renames a file, link or directory. The caller must have synced its content.

@@ -1,6 +1,5 @@
 //! `kube-store snapshot`. The target file is replaced only by a complete, verified and synced snapshot.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,10 +60,8 @@ async fn save(channel: Channel, path: &Path, timeout: Duration) -> Result<(), Er
     while let Some(chunk) = within(timeout, chunks.message()).await? {
         partial.write_all(&chunk.blob).map_err(&failed)?;
     }
-    partial.as_file().sync_all().map_err(&failed)?;
     verify(partial.path())?;
-    partial.persist(path).map_err(|error| failed(error.error))?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)
+    keelson_base::durable::persist([(partial, path)]).map_err(failed)
 }
 
 fn verify(path: &Path) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use keelson_base::durable::create_directories;
+use keelson_base::durable::{self, create_directories};
 use tempfile::NamedTempFile;
 
 /// Reads a text file; the error names it.
@@ -63,7 +63,7 @@ pub fn replace(
     mode: u32,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    commit([stage(None, path, mode, service_owner(path), fill)?])
+    commit(stage(None, path, mode, service_owner(path), fill)?, path)
 }
 
 /// As [`write_private`]. The incomplete file is in `staging`, which must be on the same file system.
@@ -72,7 +72,7 @@ pub fn replace_private(
     path: &Path,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    commit([stage(staging, path, 0o600, None, fill)?])
+    commit(stage(staging, path, 0o600, None, fill)?, path)
 }
 
 /// Replaces a key and its certificate. Both are on disk before either is renamed, so a full disk cannot split them.
@@ -83,11 +83,9 @@ pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> anyhow::Res
             Ok(file.write_all(text.as_bytes())?)
         })
     };
-    commit([staged(key, 0o600)?, staged(cert, 0o644)?])
+    durable::persist([(staged(key, 0o600)?, key.0), (staged(cert, 0o644)?, cert.0)])
+        .with_context(|| format!("write {} and {}", key.0.display(), cert.0.display()))
 }
-
-/// A complete temporary file and its destination.
-type Staged = (NamedTempFile, PathBuf);
 
 fn stage(
     staging: Option<&Path>,
@@ -95,8 +93,8 @@ fn stage(
     mode: u32,
     owner: Option<(u32, u32)>,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
-) -> anyhow::Result<Staged> {
-    let write = || -> anyhow::Result<Staged> {
+) -> anyhow::Result<NamedTempFile> {
+    let write = || -> anyhow::Result<NamedTempFile> {
         let path = std::path::absolute(path)?;
         let parent = path.parent().context("not a file name")?;
         create_dirs(parent)?;
@@ -106,20 +104,13 @@ fn stage(
         if let Some((user, group)) = owner {
             std::os::unix::fs::fchown(staged.as_file(), Some(user), Some(group))?;
         }
-        staged.as_file().sync_all()?;
-        Ok((staged, path))
+        Ok(staged)
     };
     write().with_context(|| format!("write {}", path.display()))
 }
 
-fn commit<const N: usize>(staged: [Staged; N]) -> anyhow::Result<()> {
-    let mut paths = Vec::new();
-    for (file, path) in staged {
-        file.persist(&path)
-            .with_context(|| format!("write {}", path.display()))?;
-        paths.push(path);
-    }
-    paths.iter().try_for_each(|path| sync_entry(path))
+fn commit(staged: NamedTempFile, path: &Path) -> anyhow::Result<()> {
+    durable::persist([(staged, path)]).with_context(|| format!("write {}", path.display()))
 }
 
 /// Makes a file's content, or a directory's entries, survive a power cut.
@@ -147,8 +138,7 @@ pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
 
 /// Renames a file or directory durably.
 pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
-    keelson_base::durable::rename(from, to)
-        .with_context(|| format!("move {} to {}", from.display(), to.display()))
+    durable::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))
 }
 
 /// The user and group of an existing file, if only root or the caller can have put it there.
