@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use keelson_machinery::names::{is_qualified_name, is_valid_label_value};
+use keelson_rules::resources::is_native;
 use keelson_rules::time::parse_std_duration;
 use serde_json::Value;
 

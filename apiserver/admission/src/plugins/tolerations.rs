@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
-use keelson_rules::resources::{PodResources, Qos};
+use keelson_rules::resources::{PodResources, Qos, is_native};
 use keelson_rules::taints::{self, TolerationRef};
 use keelson_schema::{decode, types};
 use serde::Deserialize;
@@ -259,7 +259,7 @@ impl Admission for ExtendedResourceToleration {
         });
         let mut names: Vec<String> = requests
             .map(|(name, _)| name.clone())
-            .filter(|name| is_extended(name))
+            .filter(|name| !is_native(name))
             .collect();
         names.sort_unstable();
         names.dedup();
@@ -275,11 +275,6 @@ impl Admission for ExtendedResourceToleration {
         }
         Ok(())
     }
-}
-
-fn is_extended(name: &str) -> bool {
-    name.split_once('/')
-        .is_some_and(|(domain, _)| !domain.ends_with("kubernetes.io"))
 }
 
 #[cfg(test)]

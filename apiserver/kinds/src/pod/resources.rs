@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use keelson_machinery::field::ErrorType;
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
+pub(crate) use keelson_rules::resources::is_native;
 
 use crate::check;
 
@@ -49,11 +50,6 @@ const INTEGER: &[&str] = &[
 
 pub fn is_huge_page(name: &str) -> bool {
     name.starts_with(HUGE_PAGES)
-}
-
-/// Without a domain, or of kubernetes.io.
-pub fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
 }
 
 /// A device or other resource a node advertises under a domain of its own.

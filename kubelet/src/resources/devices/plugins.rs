@@ -203,7 +203,7 @@ impl DevicePlugins {
 
     fn check_registration(&self, name: &str, versions: &[String]) -> Result<(), Error> {
         let known = self.resources.borrow();
-        let is_extended = name.contains('/') && !name.contains("kubernetes.io/");
+        let is_extended = !keelson_rules::resources::is_native(name);
         if !versions.iter().any(|version| version == VERSION) {
             Err(Error::Version(VERSION))
         } else if !is_extended || !keelson_machinery::names::is_qualified_name(name).is_empty() {

@@ -17,6 +17,11 @@ use keelson_machinery::quantity::Quantity;
 /// Quantities by resource name.
 pub type ResourceList = BTreeMap<String, Quantity>;
 
+/// Whether a resource's name has no domain, or one of kubernetes.io.
+pub fn is_native(name: &str) -> bool {
+    !name.contains('/') || name.contains("kubernetes.io/")
+}
+
 /// Adds `more` to `total`.
 pub fn add(total: &mut ResourceList, more: &ResourceList) {
     merge(total, more, |own, other| own.add(&other));
