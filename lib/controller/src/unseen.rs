@@ -8,6 +8,7 @@
 //! it has then is to be seen like a write that was answered (`learn`).
 
 use keelson_client::Progress;
+use keelson_client::watcher::name_selector;
 use kube::api::ListParams;
 use tokio::time::Instant;
 
@@ -119,13 +120,7 @@ impl Written {
                 Some(ListParams::default().labels(labels))
             }
             Sign::MaybeCreated { .. } | Sign::MaybeDeleted => {
-                let name = self
-                    .target
-                    .name
-                    .replace('\\', r"\\")
-                    .replace(',', r"\,")
-                    .replace('=', r"\=");
-                Some(ListParams::default().fields(&format!("metadata.name={name}")))
+                Some(ListParams::default().fields(&name_selector(&self.target.name)))
             }
         }
     }
