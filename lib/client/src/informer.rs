@@ -445,11 +445,7 @@ impl Informers {
         trim: fn(&mut K),
     ) -> Informer<K> {
         let start = |client| {
-            let events = events(
-                Api::<W>::all(client),
-                paged(watcher::Config::default()),
-                |client| client,
-            );
+            let events = events(Api::<W>::all(client), watcher::Config::default(), |client| client);
             Entry {
                 cache: Inner::start(&K::kind(&()), wrap(events), prepare(convert, trim)),
                 group: K::group(&()).into_owned(),
