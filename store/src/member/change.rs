@@ -37,13 +37,13 @@ impl Member {
         if !removed || is_last {
             return false;
         }
-        let to = self.best_follower();
-        if to != 0 && self.node.transferring().is_none() {
+        if self.node.transferring().is_none()
+            && let to @ 1.. = self.start_transfer(0)
+        {
             tracing::info!(
                 to = format!("{to:x}"),
                 "transferring leadership before this member is removed"
             );
-            self.node.transfer_leader(to);
         }
         true
     }

@@ -483,13 +483,11 @@ impl Member {
         self.led_term = led_term;
         if leading && self.slow_append && self.node.transferring().is_none() {
             self.slow_append = false;
-            let to = self.best_follower();
-            if to != 0 {
+            if let to @ 1.. = self.start_transfer(0) {
                 tracing::warn!(
                     to = format!("{to:x}"),
                     "the disk is slow; transferring leadership"
                 );
-                self.node.transfer_leader(to);
             }
         }
     }
