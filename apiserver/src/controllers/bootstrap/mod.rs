@@ -40,19 +40,19 @@ impl Done {
 
     /// Returns once all system objects are there, or after `timeout`.
     pub(crate) async fn wait_done(&self, timeout: Duration) {
-        let mut all = self.all.subscribe();
-        // The caller asks `is_done` for the outcome.
-        let _ = tokio::time::timeout(timeout, all.wait_for(|there| *there)).await;
+        wait(&self.all, timeout).await;
     }
 
     /// Returns once the policy is there, or after `timeout`.
     pub async fn wait_policy(&self, timeout: Duration) {
-        if *self.policy.borrow() {
-            return;
-        }
-        let mut policy = self.policy.subscribe();
-        // A timeout is not an error: the policy already in the store applies.
-        let _ = tokio::time::timeout(timeout, policy.wait_for(|there| *there)).await;
+        wait(&self.policy, timeout).await;
+    }
+}
+
+/// A timeout is not an error: callers ask `is_done`, or go on with the policy that is already in the store.
+async fn wait(step: &watch::Sender<bool>, timeout: Duration) {
+    if !*step.borrow() {
+        let _ = tokio::time::timeout(timeout, step.subscribe().wait_for(|there| *there)).await;
     }
 }
 
