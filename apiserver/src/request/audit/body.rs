@@ -9,7 +9,7 @@ use http::header::CONTENT_ENCODING;
 use crate::limits::AUDIT_OBJECT_BYTES_MAX;
 use crate::wire::{Body, Response, Rope};
 
-pub(super) enum Copy {
+pub(super) enum Copied {
     /// The body is empty or a stream.
     None,
     /// Without compression.
@@ -17,7 +17,7 @@ pub(super) enum Copy {
     TooLarge,
 }
 
-pub(super) fn copy(response: &mut Response) -> Copy {
+pub(super) fn copy(response: &mut Response) -> Copied {
     let bytes = match std::mem::replace(response.body_mut(), Body::Empty) {
         Body::Whole(rope) => rope.join(),
         Body::Pieces(mut pieces) => {
@@ -32,26 +32,26 @@ pub(super) fn copy(response: &mut Response) -> Copy {
                         }
                         None => pieces(out),
                     });
-                    return Copy::TooLarge;
+                    return Copied::TooLarge;
                 }
             }
             made.join()
         }
         other => {
             *response.body_mut() = other;
-            return Copy::None;
+            return Copied::None;
         }
     };
     *response.body_mut() = Body::whole(bytes.clone());
     if !response.headers().contains_key(CONTENT_ENCODING) {
-        return Copy::Whole(bytes);
+        return Copied::Whole(bytes);
     }
     let mut plain = Vec::new();
     match GzDecoder::new(&bytes[..])
         .take(AUDIT_OBJECT_BYTES_MAX as u64 + 1)
         .read_to_end(&mut plain)
     {
-        Ok(length) if length <= AUDIT_OBJECT_BYTES_MAX => Copy::Whole(plain.into()),
-        _ => Copy::TooLarge,
+        Ok(length) if length <= AUDIT_OBJECT_BYTES_MAX => Copied::Whole(plain.into()),
+        _ => Copied::TooLarge,
     }
 }

@@ -28,7 +28,7 @@ use crate::request::audit::metrics::Audits;
 use crate::request::context::Context;
 use crate::wire::{Body, Response};
 use backends::Backends;
-use body::Copy;
+use body::Copied;
 use event::{About, Answer, ObjectRef};
 use log::{Log, Rotation};
 use policy::{Decision, Level, Policy, Stage};
@@ -360,12 +360,12 @@ impl Record {
         let mut shown = refusal.map(Status::to_value);
         if shown.is_none() && self.decision.level == Level::RequestResponse {
             match body::copy(response) {
-                Copy::Whole(bytes) => {
+                Copied::Whole(bytes) => {
                     self.logged_bytes += bytes.len();
                     shown = aside_for_bytes(bytes.len(), || self.object(&bytes));
                 }
-                Copy::TooLarge => _ = self.about.annotations.insert(TRUNCATED.into(), "true".to_owned()),
-                Copy::None => {}
+                Copied::TooLarge => _ = self.about.annotations.insert(TRUNCATED.into(), "true".to_owned()),
+                Copied::None => {}
             }
         }
         let mut status = json!({"metadata": {}, "code": code});
