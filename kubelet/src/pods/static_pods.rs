@@ -123,25 +123,23 @@ pub(crate) async fn delete_mirror(client: kube::Client, pod: &Pod) {
 
 async fn try_delete_mirror(api: &Api<Pod>, pod: &Pod) -> kube::Result<()> {
     // Unlike a read, a deletion does not need the Node authorizer to know the pod.
-    let mirror = if pod::is_mirror(pod) {
-        pod.clone()
+    let uid = if pod::is_mirror(pod) {
+        pod.metadata.uid.clone()
     } else {
-        api.get(pod::name(pod)).await?
+        let found = api.get(pod::name(pod)).await?;
+        if !pod::is_mirror(&found)
+            || pod::annotation(&found, pod::CONFIG_HASH) != pod::annotation(pod, pod::CONFIG_HASH)
+        {
+            return Ok(());
+        }
+        found.metadata.uid
     };
-    if pod::is_mirror(&mirror)
-        && pod::annotation(&mirror, pod::CONFIG_HASH) == pod::annotation(pod, pod::CONFIG_HASH)
-    {
-        let same_object = Preconditions {
-            uid: mirror.metadata.uid,
-            resource_version: None,
-        };
-        api.delete(
-            pod::name(pod),
-            &DeleteParams::default().grace_period(0).preconditions(same_object),
-        )
-        .await?;
-    }
-    Ok(())
+    let same_object = Preconditions {
+        uid,
+        resource_version: None,
+    };
+    let at_once = DeleteParams::default().grace_period(0).preconditions(same_object);
+    api.delete(pod::name(pod), &at_once).await.map(drop)
 }
 
 /// The API object that stands for a static pod.
