@@ -219,10 +219,7 @@ async fn cancelled_private_pull_protects_only_its_own_image() {
     ));
     drop(Intent::begin(&cri, &access, "registry.test/app:pulled").unwrap());
     assert!(!access.allows(&image("preloaded"), &[]));
-    // The cleanup holds the other reference until it is done.
-    while Arc::strong_count(&access) > 1 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_cleanup(&access).await;
     assert!(access.allows(&image("preloaded"), &[]));
     assert!(!access.allows(&image("pulled"), &[]));
 }
@@ -237,9 +234,19 @@ async fn pull_that_a_restart_interrupted_protects_only_its_own_image() {
     let access = Arc::new(load());
     Intent::cancel_interrupted(&cri, &access);
     assert!(!access.allows(&image("pulled"), &[]));
-    while Arc::strong_count(&access) > 1 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_cleanup(&access).await;
     assert!(load().allows(&image("preloaded"), &[]));
     assert!(!load().allows(&image("pulled"), &[]));
+}
+
+/// The cleanup holds the other reference until it is done.
+async fn wait_for_cleanup(access: &Arc<Access>) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(600);
+    while Arc::strong_count(access) > 1 {
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the cleanup has not ended"
+        );
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
