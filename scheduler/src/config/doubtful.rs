@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use super::unimplemented::takes_args;
 use super::{FOREIGN, File, PluginConfig, ProfileFile, is_known};
-use crate::model::resources::is_native;
 
 /// The numbers in the arguments of plugins. `*` stands for each item of a list.
 const RANGES: [(&str, RangeInclusive<i64>); 5] = [

@@ -83,11 +83,6 @@ impl Resources {
     }
 }
 
-/// Whether Kubernetes itself defines the resource, as it does huge pages. All others are extended resources.
-pub(crate) fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
-
 /// How many pods a node takes.
 pub fn pods_allowed(list: Option<&ResourceList>) -> i64 {
     let pods = list

@@ -1,13 +1,15 @@
 //! NodeResourcesFit: what the pod requests is free on the node; prefers nodes by the configured strategy
 //! (LeastAllocated unless said otherwise).
 
+use keelson_rules::resources::is_native;
+
 use super::{Cycle, Filter, MAX_NODE_SCORE, Made, NodeView, Reason, Row, Scope, Score, Verdict};
 use crate::framework::args::{ScoringStrategy, WeightedResource};
 use crate::limits::LACKING_RESOURCES_MAX;
 use crate::model::class::Requirements;
 use crate::model::hint::Change;
 use crate::model::node::Node;
-use crate::model::resources::{Resources, is_native};
+use crate::model::resources::Resources;
 
 pub(super) const ROW: Row = Row {
     name: "NodeResourcesFit",
