@@ -16,8 +16,6 @@ wording:
      at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
   - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',
      at: '', upstream: 'Code: 4, Key: /', ignore: 'Code: 4, Key: (/registry)?'}
-  - {reason: wording, why: 'The random suffix after an invalid generateName.',
-     at: '', upstream: 'Not Valid%[a-z0-9]{5}', ignore: 'Not Valid%[a-z0-9]{5}'}
   - {reason: upstream-bug, shownBy: listed/upstream-bugs,
      why: 'The error names 262144 bytes, although the limit is 1024.',
      at: '', upstream: 'tachError.message: Too long: may not be more than 262144', ignore: '262144|1024'}

@@ -9,6 +9,7 @@ use regex::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::case::Request;
 use crate::servers::Response;
 
 /// Generated input avoids these forms: its times are before 2020, and its addresses and node ports are the lowest.
@@ -17,9 +18,12 @@ static CHOSEN_BY_SERVER: LazyLock<Regex> = LazyLock::new(|| {
     let time = "20[2-9][0-9]-[0-9-]{5}T[0-9:.]+Z";
     let cluster_ip = r"10\.96\.([1-9][0-9]*\.[0-9]+|0\.0)";
     let node_port = r"(?-u:\b)3(0000|00[89][0-9]|0[1-9][0-9]{2}|[12][0-9]{3})(?-u:\b)";
-    let generated_name = "(generated-|x{58})[a-z0-9]{5}(?-u:\\b)";
-    Regex::new(&[uid, time, cluster_ip, node_port, generated_name].join("|")).expect("a valid expression")
+    Regex::new(&[uid, time, cluster_ip, node_port].join("|")).expect("a valid expression")
 });
+
+/// The end of a generated name, in the alphabet that both servers draw from.
+static NAME_SUFFIX: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new("[bcdfghjklmnpqrstvwxz2456789]{5}$").expect("a valid expression"));
 
 /// One side is empty if only the other has the field, error or warning.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
@@ -40,7 +44,11 @@ impl Difference {
     }
 }
 
-pub fn responses(mut upstream: Response, mut keelson: Response) -> Vec<Difference> {
+pub fn responses(request: &Request, mut upstream: Response, mut keelson: Response) -> Vec<Difference> {
+    if generates_name(request) {
+        mask_name_suffix(&mut upstream);
+        mask_name_suffix(&mut keelson);
+    }
     let mut found = Vec::new();
     let summary = |response: &Response| {
         format!(
@@ -68,6 +76,38 @@ pub fn responses(mut upstream: Response, mut keelson: Response) -> Vec<Differenc
     normalize(&mut keelson.body);
     values("", Some(&upstream.body), Some(&keelson.body), &mut found);
     found
+}
+
+fn generates_name(request: &Request) -> bool {
+    let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
+    let has = |key: &str| {
+        body["metadata"][key]
+            .as_str()
+            .is_some_and(|text| !text.is_empty())
+    };
+    request.method == "POST" && has("generateName") && !has("name")
+}
+
+/// Masks only the five characters that this server drew, so prefixes and their truncation are still compared.
+fn mask_name_suffix(response: &mut Response) {
+    let name = ["/metadata/name", "/details/name"]
+        .iter()
+        .find_map(|pointer| response.body.pointer(pointer)?.as_str());
+    let Some(suffix) = name.and_then(|name| NAME_SUFFIX.find(name)) else {
+        return;
+    };
+    let suffix = suffix.as_str().to_owned();
+    let mask = |text: &mut String| *text = text.replace(&suffix, "*****");
+    response.warnings.iter_mut().for_each(mask);
+    let mut pending = vec![&mut response.body];
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::String(text) => mask(text),
+            Value::Array(items) => pending.extend(items),
+            Value::Object(fields) => pending.extend(fields.values_mut()),
+            _ => {}
+        }
+    }
 }
 
 fn field_errors(response: &Response) -> Vec<String> {
@@ -220,7 +260,7 @@ mod tests {
         };
         let keelson = |code| response(code, "b", json!({"time": "2026-01-01T00:00:01Z", "port": 30011}));
         assert_eq!(
-            responses(upstream(), keelson(200)),
+            responses(&Request::get("/"), upstream(), keelson(200)),
             [
                 Difference::new("warning", "a", ""),
                 Difference::new("warning", "", "b"),
@@ -229,8 +269,28 @@ mod tests {
             ]
         );
         assert_eq!(
-            responses(upstream(), keelson(201)),
+            responses(&Request::get("/"), upstream(), keelson(201)),
             [Difference::new("code", "200 ", "201 ")]
         );
+    }
+
+    #[test]
+    fn masks_only_the_suffix_of_a_generated_name() {
+        let differ = |metadata: &Value, upstream: &str, keelson: &str| {
+            let request = Request::new("POST", "/", crate::case::JSON, json!({"metadata": metadata}));
+            let response = |name: &str| Response {
+                code: 201,
+                warnings: vec![format!("{name} is odd")],
+                body: json!({"metadata": {"name": name, "labels": {"job": name}}}),
+            };
+            !responses(&request, response(upstream), response(keelson)).is_empty()
+        };
+        let generated = json!({"generateName": "1.b"});
+        assert!(!differ(&generated, "1.bf5jt5", "1.bxpwbj"));
+        for wrong in ["1.b", "1.xpwbj", "1.bxpwbjj", "1.baeiou"] {
+            assert!(differ(&generated, "1.bf5jt5", wrong), "{wrong}");
+        }
+        let named = json!({"generateName": "1.b", "name": "1.bf5jt5"});
+        assert!(differ(&named, "1.bf5jt5", "1.bxpwbj"));
     }
 }

@@ -126,7 +126,8 @@ impl<'a> Runner<'a> {
         let mut totals = self.totals.borrow_mut();
         totals.requests += 1;
         totals.accepted += usize::from(upstream.code < 300);
-        let mut differences = compare::responses(upstream, keelson);
+        let request = requests.last().expect("responses follow a request");
+        let mut differences = compare::responses(request, upstream, keelson);
         if !differences.is_empty() {
             match self.known.remove_from(&mut differences, case, requests) {
                 Some(reason) if differences.is_empty() => *totals.explained.entry(reason).or_default() += 1,
