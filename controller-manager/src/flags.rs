@@ -1,5 +1,6 @@
 //! Command-line flags, and their validation into a `Config`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,12 +192,14 @@ impl TryFrom<Flags> for Config {
     type Error = anyhow::Error;
 
     fn try_from(flags: Flags) -> anyhow::Result<Self> {
-        table::check_names(&flags.controllers)?;
+        let mut controllers = flags.controllers;
+        // `--controllers=` is the empty list.
+        controllers.retain(|name| !name.is_empty());
+        table::check_names(&controllers)?;
         flags.unused.warn();
         if flags.cluster_name != "kubernetes" {
             tracing::warn!("--cluster-name has no effect here: only cloud controllers use it");
         }
-        let mut controllers = flags.controllers;
         if !flags.enable_garbage_collector {
             controllers.insert(0, "-garbage-collector-controller".to_owned());
         }
@@ -236,6 +239,25 @@ impl TryFrom<Flags> for Config {
             resource_quota_sync_period: flags.resource_quota_sync_period,
             autoscaling: flags.autoscaling,
         })
+    }
+}
+
+impl Flags {
+    /// Warnings about values that upstream refuses and earlier releases accepted. `given` has each flag's text by name.
+    pub(crate) fn warnings(&self, given: &BTreeMap<String, String>) -> Vec<String> {
+        let mut warnings: Vec<_> = given
+            .iter()
+            .filter(|(name, value)| name.ends_with("-syncs") && value.parse() == Ok(0_usize))
+            .map(|(name, _)| format!("--{name}=0 does not stop its controller; use --controllers for that"))
+            .collect();
+        if self.network.service_cluster_ip_range.len() > 2 {
+            warnings
+                .push("--service-cluster-ip-range should be one range, or one of each IP family".to_owned());
+        }
+        if !self.network.allocate_node_cidrs && self.network.cidr_allocator_type != "RangeAllocator" {
+            warnings.push("--cidr-allocator-type has no effect here: only RangeAllocator exists".to_owned());
+        }
+        warnings
     }
 }
 

@@ -22,6 +22,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let (downscale_stabilization, slow_pass_period) =
         (flags.downscale_stabilization, flags.min_resync_period);
     let given = flag_values::<Flags>(std::env::args_os());
+    for warning in flags.warnings(&given) {
+        tracing::warn!("{warning}");
+    }
     let pages = Arc::new(Pages::new(COMPONENT, given, keelson_serving::PATHS).gated(flags.unused.gates()));
     let mut config = Config::try_from(flags)?;
     if keelson_base::settings::is_check_only() {

@@ -43,3 +43,30 @@ fn bad_flags_are_refused() {
         assert!(error.contains(expected), "{args:?}: {error}");
     }
 }
+
+#[test]
+fn controllers_may_be_empty() {
+    assert!(parse(&["--controllers="]).unwrap().controllers.is_empty());
+}
+
+#[test]
+fn warns_about_values_that_upstream_refuses() {
+    let warnings = |flag: &str| {
+        let all = ["kube-controller-manager", flag];
+        let given = keelson_base::zpages::flag_values::<Flags>(all.map(Into::into));
+        Flags::try_parse_from(all).unwrap().warnings(&given)
+    };
+    assert!(warnings("--concurrent-job-syncs=1").is_empty());
+    for flag in [
+        "--concurrent-job-syncs=0",
+        "--mirroring-concurrent-service-endpoint-syncs=0",
+        "--service-cluster-ip-range=10.1.0.0/24,10.2.0.0/24,fd00::/112",
+        "--cidr-allocator-type=Other",
+    ] {
+        let (name, _) = flag.split_once('=').unwrap();
+        assert!(
+            matches!(&warnings(flag)[..], [only] if only.starts_with(name)),
+            "{flag}"
+        );
+    }
+}
