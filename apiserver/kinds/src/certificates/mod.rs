@@ -283,7 +283,7 @@ impl Subresource for Part {
         metadata::added_finalizers(&mut e, new, Some(old));
         let status = Cursor::root(new).child("status");
         let list = status.child("conditions");
-        conditions(&mut e, &list);
+        conditions(&mut e, &list, old);
         for kind in ["Approved", "Denied", "Failed"] {
             let change = match of_type(new, kind).count().cmp(&of_type(old, kind).count()) {
                 Ordering::Less => "remove",
@@ -325,8 +325,15 @@ fn of_type<'a>(request: &'a Value, kind: &str) -> impl Iterator<Item = &'a Value
     conditions.filter(move |condition| condition["type"] == kind)
 }
 
-fn conditions(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen = HashSet::new();
+/// Decisions cannot be removed, so a stored request keeps a repeated or contradicted one however its conditions change.
+fn conditions(e: &mut FieldErrors, list: &Cursor, old: &Value) {
+    let mut stored: HashMap<&str, usize> = HashMap::new();
+    for condition in cells::list(&old["status"]["conditions"]) {
+        *stored
+            .entry(condition["type"].as_str().unwrap_or(""))
+            .or_default() += 1;
+    }
+    let mut seen: HashMap<&str, usize> = HashMap::new();
     for condition in list.items() {
         let (kind, status) = (condition.child("type"), condition.child("status"));
         check::required(e, &kind);
@@ -339,11 +346,14 @@ fn conditions(e: &mut FieldErrors, list: &Cursor) {
             (true, other) => e.not_supported(status.path(), other, &["True"]),
             (false, _) => check::supported(e, &status, &["False", "True", "Unknown"]),
         }
-        if !seen.insert(kind.str()) {
+        let count = seen.entry(kind.str()).or_default();
+        *count += 1;
+        if *count > stored.get(kind.str()).copied().unwrap_or(1) {
             e.duplicate(kind.path(), kind.str());
         }
     }
-    if DECISIONS.iter().all(|decision| seen.contains(decision)) {
+    let has_both = |counts: &HashMap<&str, usize>| DECISIONS.iter().all(|kind| counts.contains_key(kind));
+    if has_both(&seen) && !has_both(&stored) {
         let kinds = list.items().map(|condition| condition.child("type").str());
         let second = kinds.filter(|kind| DECISIONS.contains(kind)).last();
         let detail = "Approved and Denied conditions are mutually exclusive";
@@ -432,6 +442,29 @@ mod tests {
             update("", CERTIFICATE),
             ["status.certificate: Forbidden: updates may not modify existing certificate content"]
         );
+    }
+
+    #[test]
+    fn stored_contradictions_block_no_update() {
+        let csr = |kinds: &[&str]| {
+            let conditions: Value = kinds
+                .iter()
+                .map(|kind| json!({"type": kind, "status": "True"}))
+                .collect();
+            json!({"metadata": {"name": "c", "uid": "u", "resourceVersion": "1"},
+                "status": {"conditions": conditions}})
+        };
+        let update = |new: &[&str], old: &[&str]| errors(&Part::Approval.validate(&csr(new), &csr(old)));
+        let stored = ["Denied", "Denied", "Approved"];
+        assert_eq!(
+            update(&["Failed", "Approved", "Denied", "Denied"], &stored),
+            [""; 0]
+        );
+        assert_eq!(
+            update(&["Denied", "Denied", "Approved", "Approved"], &stored),
+            ["status.conditions[3].type: Duplicate value: \"Approved\""]
+        );
+        assert_eq!(update(&["Denied", "Approved"], &["Denied"]).len(), 1);
     }
 
     #[test]
