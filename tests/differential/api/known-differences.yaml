@@ -48,6 +48,8 @@ differences:
      either: '(?s)^\w+: spec\.\S+\.(attributes|capacity|counters)(\[.*\])?: (Too long|Required value: the|Invalid value: ".*": a (valid C|lowercase RFC)|Invalid value: ".*": must (be no more|not contain dots))'}
   - {reason: version, why: 'These warnings are new.',
      at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|"ResourceQuota .* should be less than limits'}
+  - {reason: version, why: 'The warning about an unrecognized format is no longer limited to strings.',
+     body: '"format":', at: ^warning$, upstream: ^$, keelson: '"unrecognized format '}
   - {reason: version, why: 'The cell of a ServiceAccount''s Secrets column.',
      case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
   - {reason: version, why: 'A Node''s architecture follows its kernel version.',

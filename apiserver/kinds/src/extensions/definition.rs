@@ -451,11 +451,12 @@ mod tests {
     #[test]
     fn warns_once_about_an_unrecognized_format() {
         let mut crd = crontabs();
-        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
-            json!({"a": {"type": "string", "format": "url"}, "b": {"type": "integer", "format": "int32"}});
+        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = json!({
+            "a": {"type": "string", "format": "url"}, "b": {"type": "integer", "format": "int32"},
+            "c": {"type": "integer", "format": "uint8"}, "d": {"type": "object", "format": "date"}});
         assert_eq!(
             CustomResourceDefinition.warnings(&crd, None),
-            ["unrecognized format \"url\""]
+            ["date", "uint8", "url"].map(|format| format!("unrecognized format {format:?}"))
         );
         assert!(CustomResourceDefinition.warnings(&crd, Some(&crd)).is_empty());
     }

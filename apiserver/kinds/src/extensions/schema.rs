@@ -134,9 +134,7 @@ fn unsupported(node: &Value) -> Option<String> {
 /// The formats in a schema that validation ignores.
 pub fn unrecognized_formats(root: &Value) -> Vec<&str> {
     let nodes = all_nodes(&Cursor::root(root)).unwrap_or_default().into_iter();
-    let ignored = nodes.filter(|node| {
-        node["type"] == "string" && is_set(node, "format") && custom::recognized_format(node).is_none()
-    });
+    let ignored = nodes.filter(|node| is_set(node, "format") && custom::recognized_format(node).is_none());
     ignored.filter_map(|node| node["format"].as_str()).collect()
 }
 
