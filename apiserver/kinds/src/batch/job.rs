@@ -300,7 +300,8 @@ fn immutable(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     let indexed = spec.child("completionMode").str() == "Indexed";
     if !indexed {
         check::immutable_option(e, &completions, &before.child("completions"));
-    } else if completions.i64() != before.child("completions").i64()
+    } else if !completions.is_absent()
+        && completions.i64() != before.child("completions").i64()
         && completions.i64() != spec.child("parallelism").i64()
     {
         check::invalid(
@@ -396,6 +397,22 @@ mod tests {
         assert_eq!(
             create(&Job, pi("Always")),
             ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""]
+        );
+    }
+
+    #[test]
+    fn removed_completions_are_reported_once() {
+        let mut old = pi("Never");
+        old["spec"]["completionMode"] = "Indexed".into();
+        old["spec"]["parallelism"] = 2.into();
+        old["spec"]["completions"] = 2.into();
+        Job.set_defaults(&mut old);
+        Job.prepare_create(&mut old);
+        let mut new = old.clone();
+        set::remove(&mut new["spec"], "completions");
+        assert_eq!(
+            update(&Job, new, old),
+            ["spec.completions: Required value: when completion mode is Indexed"]
         );
     }
 
