@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use keelson_machinery::field::ErrorType;
 use keelson_machinery::names;
 use keelson_machinery::quantity::Quantity;
-use keelson_machinery::{Cursor, FieldErrors, Value};
+use keelson_machinery::{Cursor, FieldErrors, Path, Value};
 
 use crate::equal;
 
@@ -22,6 +22,11 @@ const NOT_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db
 
 /// A name rule: every message that applies.
 pub type NameRule = fn(&str) -> Vec<String>;
+
+/// The path of an error about a built-in object as a whole, which upstream prints as `[]`.
+pub(crate) fn whole_object() -> Path {
+    Path::default().key("")
+}
 
 /// The value itself is wrong.
 pub fn invalid(e: &mut FieldErrors, c: &Cursor, detail: impl Into<String>) {

@@ -12,7 +12,7 @@ use keelson_machinery::field::ErrorType;
 use keelson_machinery::{FieldError, FieldErrors, Value};
 
 use crate::cells::list;
-use crate::{Kind, Subresource, equal, set};
+use crate::{Kind, Subresource, check, equal, set};
 
 /// An object with more members is a map, whose keys a path spells exactly.
 const STRUCT_FIELDS_MAX: usize = 64;
@@ -96,7 +96,7 @@ impl Update<'_> {
     /// Whether the value that an error is about is as it was stored.
     fn keeps_subject_of(&mut self, error: &FieldError) -> bool {
         // Such an error refuses the operation, as for the resize of a static pod.
-        if error.field.is_empty() && error.kind == ErrorType::Forbidden {
+        if error.kind == ErrorType::Forbidden && error.field == check::whole_object().to_string() {
             return false;
         }
         let (mut new, mut old) = (self.new, self.old);

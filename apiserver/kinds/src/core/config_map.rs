@@ -1,10 +1,10 @@
 //! ConfigMap: text and bytes under keys that are file names, at most 1 MiB together.
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, resource};
-use crate::{cells, equal, strategy};
+use crate::{cells, check, equal, strategy};
 
 /// Of a Secret's or ConfigMap's data together.
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
@@ -41,7 +41,7 @@ impl Kind for ConfigMap {
             total += decoded_len(entry.str());
         }
         if total > DATA_BYTES_MAX {
-            e.too_long(&Path::default(), DATA_BYTES_MAX);
+            e.too_long(&check::whole_object(), DATA_BYTES_MAX);
         }
         e
     }
@@ -117,7 +117,7 @@ mod tests {
         );
         assert_eq!(
             create(&ConfigMap, map(json!({"a": "x".repeat(DATA_BYTES_MAX + 1)}))),
-            [": Too long: may not be more than 1048576 bytes"]
+            ["[]: Too long: may not be more than 1048576 bytes"]
         );
     }
 

@@ -1,9 +1,9 @@
 //! The `ephemeralcontainers` subresource: adds debugging containers to a running pod.
 
-use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta};
 
 use crate::kind::Subresource;
-use crate::{cells, equal, metadata, set};
+use crate::{cells, check, equal, metadata, set};
 
 /// Marks the API's image of a static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -29,7 +29,7 @@ impl Subresource for EphemeralContainers {
         let mut e = FieldErrors::default();
         if meta::annotation(old, MIRROR).is_some() {
             e.forbidden(
-                &Path::default(),
+                &check::whole_object(),
                 "static pods do not support ephemeral containers",
             );
             return e;
@@ -59,5 +59,28 @@ impl Subresource for EphemeralContainers {
             }
         }
         e
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::ratchet;
+    use crate::testing::errors;
+
+    #[test]
+    fn the_refusal_of_a_static_pod_is_never_excused() {
+        let part = crate::find("", "pods")
+            .unwrap()
+            .subresource("ephemeralcontainers")
+            .unwrap();
+        let pod = json!({"metadata": {"name": "p", "annotations": {MIRROR: "a"}}});
+        let validate = || part.validate(&pod, &pod);
+        assert_eq!(
+            errors(&ratchet::introduced(validate(), &pod, &pod, validate)),
+            ["[]: Forbidden: static pods do not support ephemeral containers"]
+        );
     }
 }

@@ -31,7 +31,7 @@ mod windows;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 pub use kind::Pod;
 
@@ -230,7 +230,10 @@ fn pod_rules(e: &mut FieldErrors, pod: &Cursor) {
     validate_spec(e, &spec, Some(pod.value()));
     if !spec.child("resourceClaims").is_empty() && meta::annotation(pod.value(), ephemeral::MIRROR).is_some()
     {
-        e.forbidden(&Path::default(), "static pods do not support resource claims");
+        e.forbidden(
+            &check::whole_object(),
+            "static pods do not support resource claims",
+        );
     }
     if spec.child("serviceAccountName").str().is_empty() {
         for volume in spec.child("volumes").items() {

@@ -1,10 +1,10 @@
 //! The `resize` subresource: changes CPU and memory of pods and of their containers.
 
-use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta};
 
 use super::{ephemeral::MIRROR, qos_class};
 use crate::kind::Subresource;
-use crate::{equal, metadata, set};
+use crate::{check, equal, metadata, set};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
@@ -40,7 +40,7 @@ impl Subresource for Resize {
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = FieldErrors::default();
         if let Some(why) = never(old) {
-            e.forbidden(&Path::default(), why);
+            e.forbidden(&check::whole_object(), why);
             return e;
         }
         e.extend(metadata::validate_update(new, old));
