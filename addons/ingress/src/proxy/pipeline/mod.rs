@@ -23,8 +23,8 @@ mod vouch;
 use http::StatusCode;
 use http::request::Parts;
 
-use super::error::Error;
 use crate::ingress::Table;
+use crate::proxy::error::Error;
 pub(super) use context::{Additions, Client, Entry, Step};
 pub(super) use forward::{MirroredRequest, Outgoing};
 pub(super) use login::{Pending, Server, Subrequest};
