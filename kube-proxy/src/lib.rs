@@ -28,6 +28,7 @@ pub mod service_rules;
 
 mod precedence;
 mod shares;
+mod slices;
 mod slots;
 
 pub mod render;

@@ -8,6 +8,10 @@ pub const EVENTS_MAX: usize = 512;
 pub(crate) const SERVICE_ENTRIES_MAX: usize = 100_000;
 /// The same for all Services of a namespace.
 pub(crate) const NAMESPACE_ENTRIES_MAX: usize = 500_000;
+/// The memory for the endpoints of one EndpointSlice, of which each port has a copy.
+pub(crate) const SLICE_BYTES_MAX: usize = 16 << 20;
+/// The same for all slices of a namespace.
+pub(crate) const NAMESPACE_SLICE_BYTES_MAX: usize = 64 << 20;
 /// The external addresses of one Service in a family. A load balancer may name one for each node.
 pub(crate) const ADDRESSES_MAX: usize = 8192;
 /// How long a failed transaction waits before the next.

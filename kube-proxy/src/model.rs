@@ -9,7 +9,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_machinery::names::parse_ip_sloppy;
 use keelson_rules::node_addresses;
 
-use crate::limits::SERVICE_ENTRIES_MAX;
+use crate::limits::SLICE_BYTES_MAX;
 
 /// Namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -217,40 +217,76 @@ impl Slice {
 
     /// From the API's form, seen from a node.
     pub fn new(slice: &EndpointSlice, own_node: &str) -> Self {
+        let source = SliceSource::new(slice, own_node);
+        source.expand(source.fitting(SLICE_BYTES_MAX).0)
+    }
+}
+
+/// An EndpointSlice with each endpoint once. A [`Slice`] has a copy of the endpoints for each port.
+#[derive(Debug, Default)]
+pub(crate) struct SliceSource {
+    ports: Vec<(String, Protocol, u16)>,
+    /// This node's come first, so that they are the last to be left out.
+    pub endpoints: Vec<Endpoint>,
+}
+
+impl SliceSource {
+    pub(crate) fn new(slice: &EndpointSlice, own_node: &str) -> Self {
         if !matches!(slice.address_type.as_str(), "IPv4" | "IPv6") {
             return Self::default();
         }
-        // Each port has a copy of the endpoints, and no Service could use more than these.
-        let per_port = SERVICE_ENTRIES_MAX.div_ceil(slice.ports.iter().flatten().count().max(1));
         let ports = slice.ports.iter().flatten().filter_map(|p| {
             let number = u16::try_from(p.port?).ok().filter(|number| *number > 0)?;
             let protocol = Protocol::parse(p.protocol.as_deref())?;
-            let endpoints = slice
-                .endpoints
-                .iter()
-                .flatten()
-                .filter_map(|e| endpoint(e, number, own_node))
-                .take(per_port);
-            Some((p.name.clone().unwrap_or_default(), protocol, endpoints.collect()))
+            Some((p.name.clone().unwrap_or_default(), protocol, number))
         });
+        let endpoints = slice.endpoints.iter().flatten();
+        let mut endpoints = Vec::from_iter(endpoints.filter_map(|e| endpoint(e, own_node)));
+        endpoints.sort_by_key(|endpoint| !endpoint.local);
         Self {
+            ports: ports.collect(),
+            endpoints,
+        }
+    }
+
+    /// How many endpoints fit into `room` bytes with a copy for each port, and the bytes that they take.
+    pub(crate) fn fitting(&self, room: usize) -> (usize, usize) {
+        let (mut count, mut bytes) = (0, 0);
+        for endpoint in &self.endpoints {
+            let hints = endpoint.for_nodes.iter().chain(&endpoint.for_zones);
+            let hints: usize = hints.map(|hint| size_of::<String>() + hint.len()).sum();
+            let next = bytes + (size_of::<Endpoint>() + hints) * self.ports.len();
+            if next > room {
+                break;
+            }
+            (count, bytes) = (count + 1, next);
+        }
+        (count, bytes)
+    }
+
+    /// The slice with its first `count` endpoints.
+    pub(crate) fn expand(&self, count: usize) -> Slice {
+        let ports = self.ports.iter().map(|(name, protocol, port)| {
+            let endpoints = self.endpoints[..count].iter().map(|endpoint| Endpoint {
+                port: *port,
+                ..endpoint.clone()
+            });
+            (name.clone(), *protocol, endpoints.collect())
+        });
+        Slice {
             ports: ports.collect(),
         }
     }
 }
 
-fn endpoint(
-    endpoint: &k8s_openapi::api::discovery::v1::Endpoint,
-    port: u16,
-    own_node: &str,
-) -> Option<Endpoint> {
+fn endpoint(endpoint: &k8s_openapi::api::discovery::v1::Endpoint, own_node: &str) -> Option<Endpoint> {
     let conditions = endpoint.conditions.as_ref();
     let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
     let hints = endpoint.hints.as_ref();
     Some(Endpoint {
         // All addresses of an endpoint are of the same host; the first is the one to use.
         ip: address(endpoint.addresses.first()?)?,
-        port,
+        port: 0,
         ready,
         serving: conditions.and_then(|c| c.serving).unwrap_or(true),
         terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),

@@ -7,7 +7,10 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder};
 use tokio::time::Instant;
 
-use crate::limits::{ADDRESSES_MAX, NAMESPACE_ENTRIES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX};
+use crate::limits::{
+    ADDRESSES_MAX, NAMESPACE_ENTRIES_MAX, NAMESPACE_SLICE_BYTES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX,
+    SLICE_BYTES_MAX,
+};
 use crate::model::ServiceName;
 use crate::shares::Size;
 
@@ -75,6 +78,19 @@ impl Reports {
                 size.ports, size.addresses, size.endpoints
             );
             self.on_service(name, uid, REASON, message);
+        }
+    }
+
+    pub(crate) fn cut(&mut self, name: &ServiceName, uid: &String) {
+        const REASON: &str = "EndpointSliceLimitExceeded";
+        if self.is_due(REASON, Some(name)) {
+            let message = format!(
+                "Some endpoints are not served: a node keeps {} MiB for an EndpointSlice, and {} MiB for \
+                 those of a namespace",
+                SLICE_BYTES_MAX >> 20,
+                NAMESPACE_SLICE_BYTES_MAX >> 20
+            );
+            self.on_service(name, Some(uid), REASON, message);
         }
     }
 

@@ -47,6 +47,8 @@ pub struct Proxy {
     changed: BTreeMap<ServiceName, Entry>,
     /// As of the last successful sync.
     omitted: Omitted,
+    /// Services with a slice that was cut since the last successful sync.
+    cut: BTreeSet<ServiceName>,
     /// For Events.
     uids: BTreeMap<ServiceName, String>,
     unchecked: Backlog,
@@ -96,6 +98,7 @@ impl Proxy {
             model: BTreeMap::new(),
             changed: BTreeMap::new(),
             omitted: Omitted::default(),
+            cut: BTreeSet::new(),
             uids: BTreeMap::new(),
             unchecked: Backlog::default(),
             checks_all_flows: false,
@@ -108,7 +111,7 @@ impl Proxy {
     }
 
     /// Syncs after every change, at most once per `pause`. Lost rules wait for at most `RETRY`.
-    pub async fn run(
+    pub(crate) async fn run(
         mut self,
         mut receiver: mpsc::Receiver<Vec<Message>>,
         pause: Duration,
@@ -188,12 +191,13 @@ impl Proxy {
                 };
                 self.change(name, |entry| entry.info = info);
             }
-            Message::Slice(name, slice_name, slice, trigger) => {
-                self.metrics.slice_changed(&name, &slice_name, trigger);
-                self.change(name, |entry| {
-                    match slice {
-                        Some(slice) => entry.slices.insert(slice_name, slice),
-                        None => entry.slices.remove(&slice_name),
+            Message::Slice(update, trigger) => {
+                self.metrics.slice_changed(&update.service, &update.name, trigger);
+                self.cut.extend(update.is_cut.then(|| update.service.clone()));
+                self.change(update.service, |entry| {
+                    match update.slice {
+                        Some(slice) => entry.slices.insert(update.name, slice),
+                        None => entry.slices.remove(&update.name),
                     };
                 });
             }
@@ -235,6 +239,11 @@ impl Proxy {
         }
         for (name, size) in omitted.reduced.beyond(&self.omitted.reduced) {
             reports.reduced(name, self.uids.get(name), size);
+        }
+        for name in std::mem::take(&mut self.cut) {
+            if let Some(uid) = self.uids.get(&name) {
+                reports.cut(&name, uid);
+            }
         }
         if std::mem::take(&mut self.checks_all_flows) || addresses != self.node_port_ips {
             let entries = self.model.iter().map(|(name, entry)| omitted.apply(name, entry));
