@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -46,7 +47,7 @@ pub struct Proxy {
     /// Services that changed since the last successful sync, with their state at that time.
     changed: BTreeMap<ServiceName, Entry>,
     /// As of the last successful sync.
-    omitted: Omitted,
+    omitted: Arc<Omitted>,
     /// Services with a slice that was cut since the last successful sync.
     cut: BTreeSet<ServiceName>,
     /// For Events.
@@ -97,7 +98,7 @@ impl Proxy {
             v6: Some(table(Family::V6, nft::Family::Ip6)),
             model: BTreeMap::new(),
             changed: BTreeMap::new(),
-            omitted: Omitted::default(),
+            omitted: Arc::default(),
             cut: BTreeSet::new(),
             uids: BTreeMap::new(),
             unchecked: Backlog::default(),
@@ -217,8 +218,8 @@ impl Proxy {
     async fn sync(&mut self, reports: &mut Reports) -> Result<()> {
         let began = Instant::now();
         let addresses = self.node_ports.fetch(&self.context.node).await?;
-        self.write_rules(&addresses).await?;
-        let omitted = Omitted::of(&self.model);
+        let omitted = Arc::new(Omitted::of(&self.model));
+        self.write_rules(&omitted, &addresses).await?;
         for name in omitted.differences(&self.omitted) {
             if let Some(entry) = self.model.get(name) {
                 self.changed.entry(name.clone()).or_insert_with(|| entry.clone());
@@ -340,7 +341,7 @@ impl Proxy {
     }
 
     /// Each family has a transaction of its own, so that a kernel that refuses one still gets the other.
-    async fn write_rules(&mut self, addresses: &[IpAddr]) -> Result<()> {
+    async fn write_rules(&mut self, omitted: &Arc<Omitted>, addresses: &[IpAddr]) -> Result<()> {
         let names: BTreeSet<ServiceName> = self.changed.keys().cloned().collect();
         let mut services = names
             .iter()
@@ -355,7 +356,7 @@ impl Proxy {
                 table.failed();
                 self.checks_all_flows = true;
             }
-            let text = table.update(&self.model, &names, &self.context, addresses);
+            let text = table.update_without(omitted.clone(), &self.model, &names, &self.context, addresses);
             let write = async {
                 if !text.is_empty() {
                     kernel::nft(&text).await?;

@@ -4,6 +4,7 @@
 //! neither, the first keeps it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use crate::census::Census;
 use crate::frame::frame;
@@ -22,7 +23,7 @@ pub struct Table {
     frame: Piece,
     services: BTreeMap<ServiceName, (Piece, Slots)>,
     owners: HashMap<(Map, Key), ServiceName>,
-    omitted: Omitted,
+    omitted: Arc<Omitted>,
     /// Refused for now because another service owns one of its keys.
     waiting: BTreeSet<ServiceName>,
     /// False until a transaction succeeded, and after one failed: then the next one starts from nothing.
@@ -38,7 +39,7 @@ impl Table {
             frame: Piece::default(),
             services: BTreeMap::new(),
             owners: HashMap::new(),
-            omitted: Omitted::default(),
+            omitted: Arc::default(),
             waiting: BTreeSet::new(),
             known: false,
         }
@@ -52,6 +53,24 @@ impl Table {
     /// text; call `failed` if it was not applied.
     pub fn update(
         &mut self,
+        model: &BTreeMap<ServiceName, Entry>,
+        changed: &BTreeSet<ServiceName>,
+        context: &Context,
+        node_port_ips: &[std::net::IpAddr],
+    ) -> String {
+        self.update_without(
+            Arc::new(Omitted::of(model)),
+            model,
+            changed,
+            context,
+            node_port_ips,
+        )
+    }
+
+    /// As [`Self::update`], for a caller that already knows what the rules leave out.
+    pub(crate) fn update_without(
+        &mut self,
+        omitted: Arc<Omitted>,
         model: &BTreeMap<ServiceName, Entry>,
         changed: &BTreeSet<ServiceName>,
         context: &Context,
@@ -85,7 +104,6 @@ impl Table {
         } else {
             changed.clone()
         };
-        let omitted = Omitted::of(model);
         names.extend(omitted.differences(&self.omitted).cloned());
         self.omitted = omitted;
         names.append(&mut self.waiting);
