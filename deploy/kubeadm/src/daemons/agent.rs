@@ -30,7 +30,6 @@ mod signer;
 mod state;
 mod table;
 mod virtual_ip;
-mod watch_holds;
 
 use std::rc::Rc;
 use std::sync::Arc;

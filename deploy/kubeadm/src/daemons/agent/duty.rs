@@ -17,7 +17,6 @@ use kube::runtime::watcher::Config;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::holds;
 use super::state::Agent;
 use crate::model::holds::is_held;
 use crate::operations::status::Problems;
@@ -236,7 +235,7 @@ impl Run {
     /// Never returns for a duty without a hold.
     pub(super) async fn until_held(&self) {
         match self.policy.hold {
-            Some(hold) => holds::until(&self.settings, hold, true).await,
+            Some(hold) => self.until_hold_is(hold, true).await,
             None => std::future::pending().await,
         }
     }

@@ -32,7 +32,7 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
             biased;
             changed = run.wait_for(listing.changes_within(limit)) => changed.map(drop)?,
             changed = order.changed() => changed?,
-            () = super::holds::until(settings, holds::ROLLOUTS, !is_held) => {}
+            () = run.until_hold_is(holds::ROLLOUTS, !is_held) => {}
         }
     }
 }

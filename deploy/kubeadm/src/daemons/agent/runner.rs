@@ -5,7 +5,6 @@ use std::rc::Rc;
 use kube::runtime::watcher;
 
 use super::duty::{Duty, Patience, Policy, Run, ShownElsewhere, jittered};
-use super::holds;
 use super::state::Agent;
 use crate::io::text::describe;
 
@@ -28,7 +27,7 @@ async fn supervise(run: &Run, work: impl AsyncFn(&Run) -> anyhow::Result<()>) {
     run.findings.set_failures(&policy.name, 0, None);
     loop {
         if let Some(hold) = policy.hold {
-            holds::until(&run.settings, hold, false).await;
+            run.until_hold_is(hold, false).await;
         }
         let outcome = tokio::select! {
             biased;

@@ -1,6 +1,6 @@
 //! What the agent's duties share.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use super::findings::Findings;
 use crate::model::addons::optional::Optional;
+use crate::model::holds;
 use crate::model::settings::Settings;
 
 pub(super) struct Agent {
@@ -33,6 +34,8 @@ pub(super) struct Agent {
     /// The tasks that give something up at shutdown. The agent waits for them.
     pub(super) leaving: TaskTracker,
     nodes: OnceCell<Cache<Node>>,
+    /// Each duty that waits for its hold has a receiver, which it drops when it looks at the hold.
+    next_hold_change: RefCell<watch::Sender<()>>,
 }
 
 impl Agent {
@@ -53,6 +56,25 @@ impl Agent {
             shutdown,
             leaving: TaskTracker::new(),
             nodes: OnceCell::new(),
+            next_hold_change: RefCell::default(),
+        }
+    }
+
+    /// Returns once every waiting duty has looked at its hold.
+    pub(super) async fn announce_holds(&self) {
+        let change = self.next_hold_change.take();
+        change.send_replace(());
+        change.closed().await;
+    }
+
+    /// Waits until a hold is set, or until it is released.
+    pub(super) async fn until_hold_is(&self, name: &str, is_held: bool) {
+        loop {
+            let mut change = self.next_hold_change.borrow().subscribe();
+            if holds::is_held(&self.settings.layout, name) == is_held {
+                return;
+            }
+            _ = change.changed().await;
         }
     }
 

@@ -6,7 +6,7 @@ use super::duty::{Duty, Patience, Run, SLOW_PASS_INTERVAL};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
-    report, signer, virtual_ip, watch_holds,
+    report, signer, virtual_ip,
 };
 use crate::host;
 use crate::model::service_manager::ServiceManager;
@@ -40,7 +40,7 @@ pub(super) fn duties(settings: &Settings) -> Vec<Duty> {
 
 fn of_the_status() -> Vec<Duty> {
     vec![
-        Duty::new("holds", watch_holds::run).patience(Patience::Short),
+        Duty::new("holds", super::holds::run).patience(Patience::Short),
         Duty::new("status report", report::run),
         Duty::new("status checks", checks::measure),
         Duty::new("agent metrics", checks::serve_metrics).retried_after(seconds(5)),

@@ -71,7 +71,7 @@ impl Node {
             true => files::write_public(&path, "").unwrap(),
             false => files::remove_file(&path).unwrap(),
         }
-        holds::announce_change().await;
+        self.agent.announce_holds().await;
     }
 
     /// Runs `steps` beside work that must outlast them.
