@@ -43,11 +43,9 @@ const NO_RIGHTS: &str = "the ServiceAccount, a role or a binding keelson-dns is 
 /// Keeps the pods' arguments as the cluster's settings have them, and removes the pods that those do not call for.
 pub(super) async fn update_pods(run: &Run) -> anyhow::Result<()> {
     run.follow_config_map(versions::CONFIG_MAP, async |settings, cause| {
-        if cause == Cause::SlowPass {
-            let found = run.cached(pods::deployments(&run.client), NAME).await;
-            if found.is_none_or(|found| pods::is_current(&found, settings)) {
-                return Ok(());
-            }
+        let found = run.cached(pods::deployments(&run.client), NAME);
+        if cause == Cause::SlowPass && found.await.is_none_or(|found| pods::is_current(&found, settings)) {
+            return Ok(());
         }
         pods::update(&run.client).await
     })

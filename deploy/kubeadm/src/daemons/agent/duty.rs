@@ -152,11 +152,14 @@ impl Run {
         kept.downcast_ref().expect("a duty keeps a value of one type")
     }
 
-    /// For a slow pass that needs a second object. The first call starts its watch, which is the duty's kept value.
-    pub(super) async fn cached<K: Object>(&self, api: Api<K>, name: &str) -> Option<Arc<K>> {
+    /// The last version of a second object, for a slow pass. The first call starts its watch, even if the result is
+    /// not awaited. That watch is the duty's kept value.
+    pub(super) fn cached<K: Object>(&self, api: Api<K>, name: &str) -> impl Future<Output = Option<Arc<K>>> {
         let cache = self.kept(|| informer(api, Config::default().fields(&name_selector(name))));
-        cache.synced().await;
-        cache.list().pop()
+        async move {
+            cache.synced().await;
+            cache.list().pop()
+        }
     }
 
     /// Ends a successful pass, and waits for the trigger of the next one. Returns `None` for a slow pass.

@@ -38,13 +38,9 @@ pub(super) async fn in_cluster(run: &Run) -> anyhow::Result<()> {
         let Some(uid) = request(found)? else {
             return Ok(());
         };
-        if cause == Cause::SlowPass {
-            let addons = run
-                .cached(cluster::config_maps(&run.client), optional::CONFIG_MAP)
-                .await;
-            if !is_pending(&uid, addons.as_deref().cloned())? {
-                return Ok(());
-            }
+        let addons = run.cached(cluster::config_maps(&run.client), optional::CONFIG_MAP);
+        if cause == Cause::SlowPass && !is_pending(&uid, addons.await.as_deref().cloned())? {
+            return Ok(());
         }
         switch_cluster(&run.client, &run.settings, &uid).await
     })
