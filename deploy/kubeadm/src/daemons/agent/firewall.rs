@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keelson_rules::node_addresses::routing_ips;
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 
@@ -43,7 +44,7 @@ pub(super) async fn update(run: &Run) -> anyhow::Result<()> {
     }
 }
 
-/// Only a node whose firewall kubeadm manages watches the Nodes.
+/// A worker watches the Nodes only if kubeadm manages its firewall.
 pub(super) async fn follow_nodes(run: &Run) -> anyhow::Result<()> {
     let layout = &run.settings.layout;
     let listing = Listing::of_permissions([layout.conf_dir().as_path()])?;
@@ -52,8 +53,11 @@ pub(super) async fn follow_nodes(run: &Run) -> anyhow::Result<()> {
     }
     drop(listing);
     let start = async || {
-        let nodes = node_addresses::watch(&run.settings).await?;
-        anyhow::Ok(Cache::new(nodes, |old, new| old.status == new.status))
+        let nodes = match run.settings.node.control_plane {
+            true => run.nodes().objects.clone(),
+            false => node_addresses::watch(&run.settings).await?,
+        };
+        anyhow::Ok(Cache::new(nodes, |old, new| routing_ips(old) == routing_ips(new)))
     };
     let nodes = run.kept(OnceCell::new).get_or_try_init(start).await?;
     let mut changes = nodes.synced().await;

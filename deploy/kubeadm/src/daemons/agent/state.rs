@@ -78,7 +78,7 @@ impl Agent {
         }
     }
 
-    /// The labels and readiness of all Nodes. The first call starts the watch.
+    /// The labels, addresses and readiness of all Nodes. The first call starts the watch.
     pub(super) fn nodes(&self) -> &Cache<Node> {
         self.nodes.get_or_init(|| {
             let nodes = Api::all(keelson_client::relevant_changes_only(self.client.clone()));
@@ -115,10 +115,11 @@ impl<K: Object> Cache<K> {
     }
 }
 
-/// Keeps of a Node only its identity, its labels and whether it is ready.
+/// Keeps of a Node only its identity, its labels, its addresses and whether it is ready.
 fn trim(node: &mut Node) {
-    let conditions = node.status.take().and_then(|status| status.conditions);
-    let ready = conditions
+    let status = node.status.take().unwrap_or_default();
+    let ready = status
+        .conditions
         .into_iter()
         .flatten()
         .filter(|one| one.type_ == "Ready");
@@ -128,6 +129,7 @@ fn trim(node: &mut Node) {
         ..NodeCondition::default()
     });
     node.status = Some(NodeStatus {
+        addresses: status.addresses,
         conditions: Some(bare.collect()),
         ..NodeStatus::default()
     });
