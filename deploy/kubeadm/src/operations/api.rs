@@ -127,6 +127,14 @@ pub(crate) fn is_found<T>(outcome: kube::Result<T>) -> kube::Result<bool> {
     }
 }
 
+/// The result of a write, or `None` if someone else has changed or deleted the object first.
+pub(crate) fn unless_superseded<T>(outcome: kube::Result<T>) -> kube::Result<Option<T>> {
+    match outcome {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
 /// The agent's client for this node's own API server. With it, a node that has left the store cannot write outdated data.
 pub(crate) async fn connect_locally(settings: &Settings) -> anyhow::Result<Client> {
     connect(&own_conf(&settings.layout), Some(&settings.local_server())).await

@@ -260,16 +260,10 @@ async fn wait_until_loaded(client: &Client, settings: &Settings, text: &str) -> 
 async fn rewrite_secrets(client: &Client) -> anyhow::Result<usize> {
     let rewrite = async |secret: Secret| {
         let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
-        match Api::namespaced(client.clone(), &namespace)
-            .replace(&name, &PostParams::default(), &secret)
-            .await
-        {
-            // Someone else has deleted or rewritten it.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-            outcome => outcome
-                .map(drop)
-                .with_context(|| format!("re-encrypt Secret {namespace}/{name}")),
-        }
+        let secrets = Api::namespaced(client.clone(), &namespace);
+        api::unless_superseded(secrets.replace(&name, &PostParams::default(), &secret).await)
+            .map(drop)
+            .with_context(|| format!("re-encrypt Secret {namespace}/{name}"))
     };
     let (mut params, mut count) = (ListParams::default().limit(PAGE), 0);
     loop {

@@ -188,13 +188,9 @@ impl<'a> Writer<'a> {
             uid: Some(object.uid.clone()),
             resource_version: None,
         });
-        match tokio::time::timeout(REQUEST_LIMIT, api.delete(&path_segment(&key.name), &params))
-            .await
-            .context("no response")?
-        {
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
-            outcome => Ok(outcome.map(|_| true)?),
-        }
+        let deleted =
+            tokio::time::timeout(REQUEST_LIMIT, api.delete(&path_segment(&key.name), &params)).await;
+        Ok(api::unless_superseded(deleted.context("no response")?)?.is_some())
     }
 }
 

@@ -137,10 +137,8 @@ pub async fn download(client: &Client, key: &Key) -> anyhow::Result<SharedKeys> 
 
 /// Deletes the uploaded files, so that no node joins with outdated keys.
 pub(crate) async fn withdraw(client: &Client) -> anyhow::Result<()> {
-    match secrets(client).delete(SECRET, &Default::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        outcome => outcome.map(drop).context("delete the kubeadm-certs Secret"),
-    }
+    let deleted = super::api::is_found(secrets(client).delete(SECRET, &Default::default()).await);
+    deleted.map(drop).context("delete the kubeadm-certs Secret")
 }
 
 fn secrets(client: &Client) -> Api<Secret> {

@@ -189,13 +189,10 @@ async fn delete_with_record(client: &Client, objects: Vec<Value>) -> anyhow::Res
         .chain([objects::config_map(CONFIG_MAP, &Value::Null)])
     {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        match api::api_of(client, &object)?
+        let deleted = api::api_of(client, &object)?
             .delete(name, &Default::default())
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            outcome => drop(outcome.with_context(|| format!("delete {name}"))?),
-        }
+            .await;
+        api::is_found(deleted).with_context(|| format!("delete {name}"))?;
     }
     Ok(())
 }

@@ -88,25 +88,17 @@ async fn write(
     is_ready: bool,
 ) -> anyhow::Result<bool> {
     let (name, patch) = (slice.name_any(), Patch::Merge(readiness_patch(slice, is_ready)));
-    match api.patch(&name, &PatchParams::default(), &patch).await {
-        Ok(written) => {
-            let (reason, message) = if is_ready {
-                (
-                    "EndpointRestored",
-                    format!("Marked {name} ready, because its node is back"),
-                )
-            } else {
-                (
-                    "EndpointWithdrawn",
-                    format!("Marked {name} unready, because its node is lost"),
-                )
-            };
-            repairs::record(&run.client, &run.settings, &json!(written), reason, &message).await;
-            Ok(true)
-        }
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("update EndpointSlice {name}")),
-    }
+    let written = api::unless_superseded(api.patch(&name, &PatchParams::default(), &patch).await);
+    let Some(written) = written.with_context(|| format!("update EndpointSlice {name}"))? else {
+        return Ok(false);
+    };
+    let (reason, change) = match is_ready {
+        true => ("EndpointRestored", "ready, because its node is back"),
+        false => ("EndpointWithdrawn", "unready, because its node is lost"),
+    };
+    let message = format!("Marked {name} {change}");
+    repairs::record(&run.client, &run.settings, &json!(written), reason, &message).await;
+    Ok(true)
 }
 
 fn readiness_patch(slice: &EndpointSlice, is_ready: bool) -> Value {

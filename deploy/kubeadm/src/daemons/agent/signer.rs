@@ -24,7 +24,7 @@ use super::duty::{Run, SLOW_PASS_INTERVAL};
 use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
-use crate::operations::{expulsion, rights};
+use crate::operations::{api, expulsion, rights};
 
 /// How long the admission policies of an add-on are taken to exist after they were written.
 const CONFINEMENT_LIFETIME: Duration = Duration::from_secs(60);
@@ -92,18 +92,13 @@ async fn handle(
     };
     let patch =
         Patch::Merge(json!({"metadata": {"resourceVersion": csr.resource_version()}, "status": status}));
-    match Api::<Csr>::all(client.clone())
-        .patch_subresource(
-            subresource,
-            &path_segment(&csr.name_any()),
-            &PatchParams::default(),
-            &patch,
-        )
-        .await
-    {
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-        outcome => drop(outcome?),
-    }
+    let (requests, name) = (Api::<Csr>::all(client.clone()), csr.name_any());
+    let (name, params) = (path_segment(&name), PatchParams::default());
+    api::unless_superseded(
+        requests
+            .patch_subresource(subresource, &name, &params, &patch)
+            .await,
+    )?;
     Ok(())
 }
 

@@ -196,13 +196,9 @@ async fn allow_expansion(client: &Client, found: &Value, wanted: &Value) -> anyh
         return Ok(());
     };
     let (api, params) = (api::api_of(client, wanted)?, PatchParams::default());
-    match api.patch(name(wanted), &params, &Patch::Merge(&patch)).await {
-        // Another control node, or the operator, was faster.
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-        outcome => outcome
-            .map(drop)
-            .with_context(|| format!("write {}", title(wanted))),
-    }
+    api::unless_superseded(api.patch(name(wanted), &params, &Patch::Merge(&patch)).await)
+        .with_context(|| format!("write {}", title(wanted)))?;
+    Ok(())
 }
 
 /// The part of an object that tells the API server how to call the add-on.

@@ -163,16 +163,9 @@ async fn withdraw_others(client: &Client, placement: &Placement) -> anyhow::Resu
         let node = name.strip_suffix("-ipv4").or(name.strip_suffix("-ipv6"));
         if node.is_some_and(|node| !control_nodes.contains_key(node) && !placement.admits(INGRESS.unit, node))
         {
-            unless_absent(slices.delete(&name, &DeleteParams::default()).await)
+            api::is_found(slices.delete(&name, &DeleteParams::default()).await)
                 .with_context(|| format!("delete EndpointSlice {name}"))?;
         }
     }
     Ok(())
-}
-
-fn unless_absent<T>(outcome: kube::Result<T>) -> kube::Result<()> {
-    match outcome {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        outcome => outcome.map(drop),
-    }
 }
