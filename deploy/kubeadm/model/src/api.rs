@@ -1,12 +1,13 @@
 //! Reads the cluster's settings and writes rendered objects through the API.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::io::output::say;
@@ -37,15 +38,21 @@ impl Cluster {
     pub async fn fetch(client: &Client) -> anyhow::Result<Self> {
         let mut documents = Vec::new();
         for name in ["kubeadm-config", "kubelet-config"] {
-            let found = config_maps(client)
-                .get_opt(name)
-                .await
-                .with_context(|| format!("read ConfigMap {name}"))?
-                .ok_or(Missing(name))?;
-            documents.extend(found.data.unwrap_or_default().into_values());
+            documents.extend(read_data(client, name).await?.ok_or(Missing(name))?.into_values());
         }
         Self::from_uploaded(&documents)
     }
+}
+
+/// The `data` of a ConfigMap in `kube-system`. The untyped API spares this crate a decoder of its own for that kind.
+async fn read_data(client: &Client, name: &str) -> anyhow::Result<Option<BTreeMap<String, String>>> {
+    let maps = api_of(client, &objects::config_map(name, &Value::Null))?;
+    let found = maps
+        .get_opt(name)
+        .await
+        .with_context(|| format!("read ConfigMap {name}"))?;
+    let data = found.map(|found| Option::deserialize(&found.data["data"]).map(Option::unwrap_or_default));
+    Ok(data.transpose()?)
 }
 
 /// An API handle for the kind and namespace an object names.
@@ -172,22 +179,20 @@ pub async fn set_never_restored(client: &Client, object: &Value, is_listed: bool
     };
     let mut data: Value = first.into_iter().map(|key| (key, "true")).collect();
     data[key] = json!(is_listed.then_some("true"));
+    let record = objects::config_map(withdrawals::CONFIG_MAP, &data);
     if is_listed {
-        return ensure(client, &objects::config_map(withdrawals::CONFIG_MAP, &data)).await;
+        return ensure(client, &record).await;
     }
     let patch = Patch::Merge(json!({"data": data}));
-    config_maps(client)
+    api_of(client, &record)?
         .patch(withdrawals::CONFIG_MAP, &PatchParams::default(), &patch)
         .await?;
     Ok(())
 }
 
 async fn recorded_keys(client: &Client) -> anyhow::Result<Option<BTreeSet<String>>> {
-    let found = config_maps(client)
-        .get_opt(withdrawals::CONFIG_MAP)
-        .await
-        .with_context(|| format!("read ConfigMap {}", withdrawals::CONFIG_MAP))?;
-    Ok(found.map(|map| map.data.unwrap_or_default().into_keys().collect()))
+    let data = read_data(client, withdrawals::CONFIG_MAP).await?;
+    Ok(data.map(|data| data.into_keys().collect()))
 }
 
 /// A cluster that an earlier release or upstream's kubeadm has set up has no record. What it lacks was deleted.
