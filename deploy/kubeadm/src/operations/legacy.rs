@@ -223,6 +223,12 @@ async fn node_without_agent(client: &Client, settings: &Settings) -> anyhow::Res
 
 /// Waits until every node is upgraded, then takes the add-ons' rights from kubelets. Returns only on error.
 pub async fn revoke_when_unused(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    revoke_shared(client, settings).await?;
+    std::future::pending().await
+}
+
+/// As [`revoke_when_unused`], but returns once kubelets lack those rights.
+pub(crate) async fn revoke_shared(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     if rights_are_shared(client).await? {
         while let Some(name) = node_without_agent(client, settings).await? {
             let mut versions = watch_object(Api::<NodeObject>::all(client.clone()), &name);
@@ -238,7 +244,7 @@ pub async fn revoke_when_unused(client: &Client, settings: &Settings) -> anyhow:
         }
         tracing::info!("all nodes are upgraded; revoked the add-ons' rights from kubelets");
     }
-    std::future::pending().await
+    Ok(())
 }
 
 #[cfg(test)]
