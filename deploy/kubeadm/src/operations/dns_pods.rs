@@ -47,34 +47,46 @@ pub(crate) async fn update(client: &Client) -> anyhow::Result<()> {
     let cluster = Cluster::fetch(client).await?;
     // A lost document is no choice of a network.
     cluster.require_all_documents(true)?;
-    if !dns_pods::apply_to(&cluster) {
-        return remove(client, &cluster).await;
+    match plan(found.as_ref(), &cluster)? {
+        Change::Nothing => Ok(()),
+        Change::Remove => remove(client, &cluster).await,
+        Change::Replace(wanted) => {
+            let replaced = deployments(client)
+                .replace(NAME, &PostParams::default(), &wanted)
+                .await;
+            replaced.map(drop).context("update the DNS pods")
+        }
+    }
+}
+
+enum Change {
+    Nothing,
+    Remove,
+    Replace(Box<Deployment>),
+}
+
+fn plan(found: Option<&Deployment>, cluster: &Cluster) -> anyhow::Result<Change> {
+    if !dns_pods::apply_to(cluster) {
+        return Ok(Change::Remove);
     }
     let Some(found) = found else {
-        return Ok(());
+        return Ok(Change::Nothing);
     };
-    let wanted = configured(&found, &cluster)?;
-    if wanted != found {
-        let replaced = deployments(client)
-            .replace(NAME, &PostParams::default(), &wanted)
-            .await;
-        replaced.context("update the DNS pods")?;
-    }
-    Ok(())
+    let mut wanted = json!(found);
+    dns_pods::configure(&mut wanted, cluster)?;
+    let wanted: Box<Deployment> = serde_json::from_value(wanted)?;
+    Ok(if *wanted == *found {
+        Change::Nothing
+    } else {
+        Change::Replace(wanted)
+    })
 }
 
 /// Whether [`update`] would leave `found` as it is, according to kubeadm's ConfigMap.
 pub(crate) fn is_current(found: &Deployment, settings: Option<ConfigMap>) -> bool {
     let documents = settings.and_then(|settings| settings.data).unwrap_or_default();
-    Cluster::from_uploaded(&Vec::from_iter(documents.into_values())).is_ok_and(|cluster| {
-        dns_pods::apply_to(&cluster) && configured(found, &cluster).is_ok_and(|wanted| wanted == *found)
-    })
-}
-
-fn configured(found: &Deployment, cluster: &Cluster) -> anyhow::Result<Deployment> {
-    let mut wanted = json!(found);
-    dns_pods::configure(&mut wanted, cluster)?;
-    Ok(serde_json::from_value(wanted)?)
+    Cluster::from_uploaded(&Vec::from_iter(documents.into_values()))
+        .is_ok_and(|cluster| matches!(plan(Some(found), &cluster), Ok(Change::Nothing)))
 }
 
 /// Replaces the pods one by one, so that they run the image that their nodes have now.

@@ -17,7 +17,7 @@ use keelson_identity::certificates::SigningRequest;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::dispatch::Retries;
 use super::duty::{Run, SLOW_PASS_INTERVAL};
@@ -51,32 +51,44 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
     Ok(run.lasting(dispatch::run(requests, RETRIES, step)).await?)
 }
 
-/// Takes one step: approves or denies a new request, or signs an approved one.
+/// The next step of a request.
+enum Step {
+    /// Writes these conditions through this subresource.
+    Decide(&'static str, Vec<Value>),
+    Sign(Leaf, rcgen::SubjectPublicKeyInfo),
+}
+
+/// Approves or denies a new request, and signs or fails an approved one.
+fn plan(csr: &Csr, review: Review) -> Step {
+    let earlier = csr
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let mut conditions = Vec::from_iter(earlier.map(|condition| json!(condition)));
+    let is_approved = !conditions.is_empty();
+    let (subresource, kind, message) = match (review, is_approved) {
+        (Ok((leaf, key)), true) => return Step::Sign(leaf, key),
+        (Ok(_), false) => (
+            "approval",
+            "Approved",
+            "requested by the add-on's node".to_owned(),
+        ),
+        (Err(error), true) => ("status", "Failed", error.to_string()),
+        (Err(error), false) => ("approval", "Denied", error.to_string()),
+    };
+    conditions.push(json!({"type": kind, "status": "True", "reason": "NodeAddon", "message": message}));
+    Step::Decide(subresource, conditions)
+}
+
 async fn handle(
     client: &Client,
     settings: &Settings,
     csr: &Csr,
     confined: &mut HashMap<&'static str, Instant>,
 ) -> anyhow::Result<()> {
-    let mut conditions = csr
-        .status
-        .clone()
-        .and_then(|status| status.conditions)
-        .unwrap_or_default();
-    let is_approved = !conditions.is_empty();
-    let mut decide = |kind: &str, message: String| {
-        let condition = json!({"type": kind, "status": "True", "reason": "NodeAddon", "message": message});
-        conditions.push(serde_json::from_value(condition)?);
-        anyhow::Ok(json!({"conditions": conditions}))
-    };
-    let (subresource, status) = match (review(client, csr).await?, is_approved) {
-        (Err(error), true) => ("status", decide("Failed", error.to_string())?),
-        (Err(error), false) => ("approval", decide("Denied", error.to_string())?),
-        (Ok(_), false) => (
-            "approval",
-            decide("Approved", "requested by the add-on's node".to_owned())?,
-        ),
-        (Ok((leaf, key)), true) => {
+    let (subresource, status) = match plan(csr, review(client, csr).await?) {
+        Step::Decide(subresource, conditions) => (subresource, json!({"conditions": conditions})),
+        Step::Sign(leaf, key) => {
             // No worker gets an identity before the policies that confine it exist.
             if confined
                 .get(leaf.file)
