@@ -3,6 +3,7 @@
 //! `docs/decisions/0015-procedure-engine.md` says which product code runs here and which is replaced.
 
 mod adoption;
+mod agents;
 mod command;
 mod engine_tests;
 mod firewall;

@@ -99,9 +99,12 @@ pub(crate) fn is_agent_binding(object: &Value) -> bool {
     name(object) == pki::AGENTS
 }
 
-/// Records whether an existing object is to stay deleted, for the commands and for agents that are not running.
-pub(crate) async fn record_exemption(client: &Client, object: &Value) -> anyhow::Result<()> {
-    set_never_restored(client, object, is_exempt(object)).await
+/// Records whether existing objects are to stay deleted, for the commands and for agents that are not running.
+pub(crate) async fn record_exemptions(client: &Client, objects: &[Value]) -> anyhow::Result<()> {
+    for object in objects {
+        set_never_restored(client, object, is_exempt(object)).await?;
+    }
+    Ok(())
 }
 
 /// Creates an object, unless it is withdrawn or another control node was faster.

@@ -145,7 +145,7 @@ impl History {
         world.settle();
         world.run_agents();
         if !matches!(event, Event::DeleteStoredDocument) {
-            world.restore_document();
+            world.keep_documents();
         }
         if let Ok(store) = world.any_api() {
             world.commit(store, |data| _ = data.objects.insert(format!("write-{number}")));
@@ -179,7 +179,10 @@ impl History {
                 self.change_manifests(event, node, number)
             }
             Event::TightenModes => self.tighten_modes(node),
-            Event::DeleteStoredDocument => self.delete_document(),
+            Event::DeleteStoredDocument => {
+                let name = self.pick(&["ClusterConfiguration", "KeelsonConfiguration", "kubelet"]);
+                self.world.delete_document(name);
+            }
             Event::WithdrawAdmins => {
                 let how = self.pick(&["delete", "empty"]);
                 self.world.withdraw_admins(how);
@@ -259,19 +262,6 @@ impl History {
                 world.machines[node].manifests_id = id;
                 world.note("replace_manifests_directory", node, "");
             }
-        }
-    }
-
-    fn delete_document(&mut self) {
-        let name = self.pick(&["ClusterConfiguration", "KeelsonConfiguration", "kubelet"]);
-        let (world, mut lost) = (&mut self.world, None);
-        world.restore_document();
-        if let Ok(store) = world.any_api() {
-            world.commit(store, |data| {
-                lost = Rc::make_mut(&mut data.documents).remove_entry(name)
-            });
-            world.lost_document = lost;
-            world.script.push(format_args!("delete_document {name}"));
         }
     }
 

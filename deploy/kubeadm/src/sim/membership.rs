@@ -32,7 +32,7 @@ impl World {
         let stored = |world: &Self| world.stores[&world.store_id].cluster().unwrap();
         if stored(self).require_all_documents(true).is_err() {
             self.outcomes.push("join: refused".to_owned());
-            self.restore_document();
+            self.keep_documents();
         }
         let mut settings = Settings {
             cluster: stored(self),

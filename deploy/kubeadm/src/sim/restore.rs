@@ -81,7 +81,6 @@ impl RestoreHost for SimHost<'_> {
                 world.violate(format!("the restore replaces {DATA_FILE} under a running store"));
             }
             world.store_id = world.found_store(self.node, backup.data.clone());
-            world.lost_document = None;
             world.expected.objects = backup.data.objects.clone();
             Ok(())
         })

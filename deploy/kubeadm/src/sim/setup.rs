@@ -200,17 +200,6 @@ impl World {
         self.record(node, settings);
     }
 
-    /// What an agent does about a lost document. It is slow here, so that commands meet the gap.
-    pub fn restore_document(&mut self) {
-        if let Ok(store) = self.any_api()
-            && let Some((name, text)) = self.lost_document.take()
-        {
-            self.commit(store, |data| {
-                _ = Rc::make_mut(&mut data.documents).entry(name).or_insert(text)
-            });
-        }
-    }
-
     pub fn install(&mut self, node: usize, settings: &Settings) {
         let host = SimHost::new(self, node, Fault::None);
         for unit in units::of(settings).unwrap() {
@@ -231,25 +220,6 @@ impl World {
                     .insert(settings.node.name.clone(), settings.api_address())
             });
         }
-    }
-
-    /// Each agent follows the list of control nodes, and that of the first control node its manifests.
-    pub fn run_agents(&mut self) {
-        let Ok(store) = self.any_api() else { return };
-        let servers = Servers {
-            control_nodes: self.stores[&store].control_nodes.values().copied().collect(),
-            endpoint: String::new(),
-        };
-        let (path, text) = (
-            Layout::default().api_servers(),
-            serde_json::to_string(&servers).unwrap(),
-        );
-        for machine in &mut self.machines {
-            if machine.running.contains_key(units::AGENT) && machine.read(&path) != Some(&text) {
-                machine.write(&path, &text, 0o644);
-            }
-        }
-        self.apply_manifests(self.control_nodes()[0]);
     }
 
     /// Takes a backup. Those of 0.3.0 have no manifests or holds.

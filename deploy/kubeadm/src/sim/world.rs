@@ -33,8 +33,6 @@ pub(super) struct World {
     /// How each command ended, to show what a run has covered.
     pub outcomes: Vec<String>,
     pub script: Script,
-    /// A deleted document of the stored settings, until an agent puts it back.
-    pub lost_document: Option<(String, String)>,
     pub last_id: u32,
 }
 

@@ -40,12 +40,18 @@ impl Servers {
         files::write_public(&layout.api_servers(), &serde_json::to_string_pretty(self)?)
     }
 
-    /// Writes the list together with the nodes' names, for a status without the API.
+    /// The list together with the nodes' names, for a status without the API.
     #[doc(hidden)]
-    pub fn record(settings: &Settings, listed: &ControlNodes) -> anyhow::Result<()> {
+    pub fn render(settings: &Settings, listed: &ControlNodes) -> String {
         let mut record = serde_json::json!(Self::new(settings, listed));
         record["names"] = serde_json::json!(listed);
-        let (path, text) = (settings.layout.api_servers(), format!("{record:#}"));
+        format!("{record:#}")
+    }
+
+    /// Writes [`Self::render`], unless the file has that text.
+    #[doc(hidden)]
+    pub fn record(settings: &Settings, listed: &ControlNodes) -> anyhow::Result<()> {
+        let (path, text) = (settings.layout.api_servers(), Self::render(settings, listed));
         match files::read(&path) {
             Ok(found) if found == text => Ok(()),
             _ => files::write_public(&path, &text),

@@ -110,7 +110,7 @@ pub(super) struct ShownElsewhere;
 
 /// Why a pass has begun.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     NewVersion,
     /// The pass makes no API request unless it finds work.
     SlowPass,
