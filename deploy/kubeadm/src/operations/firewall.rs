@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use futures::FutureExt;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::machine::Machine;
@@ -39,7 +40,7 @@ pub(crate) fn open(
 ) -> anyhow::Result<()> {
     let _lock = (!dry_run).then(lock).transpose()?;
     Change::opening(settings, addons, permission, Obsolete::Remove)?
-        .run(dry_run)
+        .run(&Machine, dry_run)
         .map(drop)
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn reopen(
     let _lock = (!dry_run).then(lock).transpose()?;
     let mut change = Change::opening(settings, addons, permission, Obsolete::Remove)?;
     change.reopens = true;
-    change.run(dry_run).map(drop)
+    change.run(&Machine, dry_run).map(drop)
 }
 
 /// Updates the rules, if the operator has allowed that and does not hold it. Returns the commands that it ran.
@@ -67,7 +68,7 @@ pub(crate) fn follow(
     }
     let _lock = lock()?;
     match Permission::load(&settings.layout)? {
-        Some(permission) => Change::opening(settings, addons, &permission, obsolete)?.run(false),
+        Some(permission) => Change::opening(settings, addons, &permission, obsolete)?.run(&Machine, false),
         None => Ok(Vec::new()),
     }
 }
@@ -75,16 +76,9 @@ pub(crate) fn follow(
 /// Removes kubeadm's rules, and then the permission.
 pub(crate) fn close(layout: &Layout, dry_run: bool) -> anyhow::Result<()> {
     let _lock = (!dry_run).then(lock).transpose()?;
-    Change {
-        layout,
-        permission: None,
-        rules: Vec::new(),
-        obsolete: Obsolete::Remove,
-        reopens: false,
-        commands: Vec::new(),
-    }
-    .run(dry_run)
-    .map(drop)
+    Change::new(layout, None, Vec::new(), Obsolete::Remove)
+        .run(&Machine, dry_run)
+        .map(drop)
 }
 
 fn is_followed(layout: &Layout) -> bool {
@@ -97,18 +91,20 @@ pub(crate) fn admitted_file(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-firewall-admitted.json")
 }
 
-fn load_admitted(layout: &Layout) -> Admitted {
-    files::read_json(&admitted_file(layout))
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+/// `None` if the file is missing or damaged.
+fn load<T: DeserializeOwned>(host: &impl Host, path: &Path) -> Option<T> {
+    serde_json::from_str(&host.read(path).ok()?).ok()
 }
 
-fn save_admitted(layout: &Layout, admitted: &Admitted) -> anyhow::Result<()> {
-    if load_admitted(layout) == *admitted {
+fn load_admitted(host: &impl Host, layout: &Layout) -> Admitted {
+    load(host, &admitted_file(layout)).unwrap_or_default()
+}
+
+fn save_admitted(host: &impl Host, layout: &Layout, admitted: &Admitted) -> anyhow::Result<()> {
+    if load_admitted(host, layout) == *admitted {
         return Ok(());
     }
-    files::write_secret(&admitted_file(layout), &serde_json::to_string(admitted)?)
+    host.write_secret(&admitted_file(layout), &serde_json::to_string(admitted)?)
 }
 
 pub(crate) fn is_managed(layout: &Layout) -> bool {
@@ -153,7 +149,36 @@ fn lock() -> anyhow::Result<File> {
     file.with_context(|| format!("lock {LOCK_DIR} (this command needs root)"))
 }
 
-struct Change<'a> {
+/// The firewalls of a machine. One that is not installed has no listing.
+pub(crate) trait FirewallHost: Host {
+    fn list_ufw(&self) -> Option<anyhow::Result<String>>;
+    fn list_firewalld(&self) -> Option<anyhow::Result<firewalld::Listings>>;
+    /// Runs a command that changes the rules.
+    fn change_rules(&self, words: &Words) -> anyhow::Result<()>;
+}
+
+impl FirewallHost for Machine {
+    fn list_ufw(&self) -> Option<anyhow::Result<String>> {
+        process::find("ufw").map(|_| host::run(&["ufw", "show", "added"]))
+    }
+
+    fn list_firewalld(&self) -> Option<anyhow::Result<firewalld::Listings>> {
+        process::find("firewall-cmd").map(|_| list_firewalld())
+    }
+
+    fn change_rules(&self, words: &Words) -> anyhow::Result<()> {
+        host::run(words)?;
+        // Neither firewall syncs its files.
+        let dirs = ["/etc/ufw", "/etc/firewalld/policies"].map(Path::new);
+        let mut paths = dirs
+            .into_iter()
+            .flat_map(files::entries)
+            .chain(dirs.map(Into::into));
+        paths.try_for_each(|path| if path.exists() { files::sync(&path) } else { Ok(()) })
+    }
+}
+
+pub(crate) struct Change<'a> {
     layout: &'a Layout,
     /// `None` withdraws it.
     permission: Option<&'a Permission>,
@@ -165,6 +190,22 @@ struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
+    pub(crate) fn new(
+        layout: &'a Layout,
+        permission: Option<&'a Permission>,
+        rules: Vec<Rule>,
+        obsolete: Obsolete,
+    ) -> Self {
+        Self {
+            layout,
+            permission,
+            rules,
+            obsolete,
+            reopens: false,
+            commands: Vec::new(),
+        }
+    }
+
     fn opening(
         settings: &'a Settings,
         addons: &[Optional],
@@ -173,34 +214,29 @@ impl<'a> Change<'a> {
     ) -> anyhow::Result<Self> {
         let networks = host::networks(settings, permission)?;
         let openings = openings::narrow(openings::of(settings, addons)?, &networks);
-        Ok(Self {
-            layout: &settings.layout,
-            permission: Some(permission),
-            rules: render::rules(&openings, &networks),
-            obsolete,
-            reopens: false,
-            commands: Vec::new(),
-        })
+        let rules = render::rules(&openings, &networks);
+        Ok(Self::new(&settings.layout, Some(permission), rules, obsolete))
     }
 
-    fn run(mut self, dry_run: bool) -> anyhow::Result<Vec<String>> {
+    /// Returns the commands that it ran.
+    pub(crate) fn run(mut self, host: &impl FirewallHost, dry_run: bool) -> anyhow::Result<Vec<String>> {
         let layout = self.layout;
         if !dry_run {
             // After an interruption, a rule that this change has removed must not look like the operator's deletion.
-            let mut admitted = load_admitted(layout);
+            let mut admitted = load_admitted(host, layout);
             closed::forget_unwanted(
                 &mut admitted,
                 if self.reopens { &[] } else { self.rules.as_slice() },
             );
-            save_admitted(layout, &admitted)?;
+            save_admitted(host, layout, &admitted)?;
         }
-        let engine = Engine::without_lock(&Machine, layout, dry_run);
+        let engine = Engine::without_lock(host, layout, dry_run);
         engine
             .run(&mut self)
             .now_or_never()
             .expect("the firewall's steps are synchronous")?;
         if !dry_run && self.permission.is_some() {
-            save_admitted(layout, &Facts::observe(layout)?.admitted(&self.rules))?;
+            save_admitted(host, layout, &Facts::observe(host, layout)?.admitted(&self.rules))?;
         }
         Ok(self.commands)
     }
@@ -219,7 +255,7 @@ impl<'a> Change<'a> {
 }
 
 /// The records, and the listings of the firewalls that are installed.
-struct Facts {
+pub(crate) struct Facts {
     recorded: Option<Permission>,
     admitted_before: Admitted,
     ufw: Option<String>,
@@ -227,12 +263,11 @@ struct Facts {
 }
 
 impl Facts {
-    fn observe(layout: &Layout) -> anyhow::Result<Self> {
-        let ufw = process::find("ufw").map(|_| host::run(&["ufw", "show", "added"]));
-        let firewalld = process::find("firewall-cmd").map(|_| list_firewalld());
+    fn observe(host: &impl FirewallHost, layout: &Layout) -> anyhow::Result<Self> {
+        let (ufw, firewalld) = (host.list_ufw(), host.list_firewalld());
         Ok(Self {
-            recorded: Permission::load(layout).ok().flatten(),
-            admitted_before: load_admitted(layout),
+            recorded: load(host, &Permission::path(layout)),
+            admitted_before: load_admitted(host, layout),
             ufw: ufw.transpose().context("cannot list ufw's rules")?,
             firewalld: firewalld
                 .transpose()
@@ -257,7 +292,7 @@ impl Facts {
 }
 
 #[derive(Clone, Deserialize, PartialEq, Serialize)]
-enum Step {
+pub(crate) enum Step {
     Record(Permission),
     Run(Words),
     Forget,
@@ -290,7 +325,7 @@ fn list_firewalld() -> anyhow::Result<firewalld::Listings> {
     })
 }
 
-impl Procedure<Machine> for Change<'_> {
+impl<H: FirewallHost> Procedure<H> for Change<'_> {
     const NAME: &'static str = "firewall";
     const RESUME: Resume = Resume::Replan;
 
@@ -301,8 +336,8 @@ impl Procedure<Machine> for Change<'_> {
         format!("kubeadm firewall {}", self.permission.map_or("close", |_| "open"))
     }
 
-    async fn observe(&mut self, _: &Machine) -> anyhow::Result<Facts> {
-        Facts::observe(self.layout)
+    async fn observe(&mut self, host: &H) -> anyhow::Result<Facts> {
+        Facts::observe(host, self.layout)
     }
 
     fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
@@ -335,25 +370,18 @@ impl Procedure<Machine> for Change<'_> {
         Ok(plan)
     }
 
-    async fn apply(&mut self, machine: &Machine, step: &Step) -> anyhow::Result<()> {
+    async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
         let path = Permission::path(self.layout);
         match step {
-            Step::Record(permission) => machine.write_secret(&path, &serde_json::to_string(permission)?),
+            Step::Record(permission) => host.write_secret(&path, &serde_json::to_string(permission)?),
             Step::Run(words) => {
-                host::run(words)?;
                 self.commands.push(render::command_line(words));
-                // Neither firewall syncs its files.
-                let dirs = ["/etc/ufw", "/etc/firewalld/policies"].map(std::path::Path::new);
-                let mut paths = dirs
-                    .into_iter()
-                    .flat_map(files::entries)
-                    .chain(dirs.map(Into::into));
-                paths.try_for_each(|path| if path.exists() { files::sync(&path) } else { Ok(()) })
+                host.change_rules(words)
             }
             Step::Forget => {
-                machine.remove(&admitted_file(self.layout))?;
-                peers::forget(self.layout)?;
-                machine.remove(&path)
+                host.remove(&admitted_file(self.layout))?;
+                host.remove(&peers::path(self.layout))?;
+                host.remove(&path)
             }
         }
     }

@@ -1,16 +1,17 @@
-//! A ufw on each node, in which the operator deletes a rule. The product's plans decide what the agent changes.
+//! A ufw on each node, in which the operator deletes a rule. The product's procedure keeps the rules current.
 
-use std::collections::BTreeSet;
-
+use anyhow::Result;
 use ipnet::IpNet;
 
+use super::host::{Fault, SimHost};
 use super::world::World;
-use crate::model::firewall::{Networks, Opening};
+use crate::engine::Host;
+use crate::model::firewall::{Networks, Opening, Permission};
 use crate::model::holds;
 use crate::model::layout::Layout;
-use crate::render::firewall::closed::{self, Admitted};
-use crate::render::firewall::{self as render, Obsolete, Rule, ufw};
-use crate::render::{openings, units};
+use crate::operations::firewall::{Change, FirewallHost};
+use crate::render::firewall::{self as render, Obsolete, Words, firewalld};
+use crate::render::openings;
 
 const API_RULE: &str = "ufw allow 6443/tcp";
 
@@ -20,43 +21,39 @@ pub(super) struct Firewall {
     openings: Vec<Opening>,
     /// The lines of `ufw show added`.
     lines: Vec<String>,
-    admitted: Admitted,
-    closed: BTreeSet<String>,
     /// What the operator relies on.
     is_api_closed: bool,
 }
 
 impl Firewall {
-    fn admitted_now(&self, rules: &[Rule]) -> Admitted {
-        let listing = self.lines.join("\n");
-        Admitted::from([(
-            "ufw".to_owned(),
-            closed::names(rules, |part| ufw::admits(&listing, part)),
-        )])
-    }
-
-    fn follow(&mut self, rules: &[Rule]) {
-        let now = self.admitted_now(rules);
-        closed::forget_unwanted(&mut self.admitted, rules);
-        closed::update(&mut self.closed, &self.admitted, &now);
-        let open = closed::without(rules, &self.closed);
-        for words in ufw::plan(&self.lines.join("\n"), &open, Obsolete::Remove) {
-            let line = words.join(" ");
-            if line.contains(" delete ") {
-                self.delete(&line.replace(" delete ", " "));
-            } else {
-                self.lines.push(line);
-            }
-        }
-        self.admitted = self.admitted_now(rules);
-    }
-
     /// Returns whether it had the rule.
     fn delete(&mut self, rule: &str) -> bool {
         let before = self.lines.len();
         self.lines
             .retain(|line| line.split(" comment ").next() != Some(rule));
         self.lines.len() < before
+    }
+}
+
+impl FirewallHost for SimHost<'_> {
+    fn list_ufw(&self) -> Option<Result<String>> {
+        Some(Ok(self.world.borrow().firewalls[&self.node].lines.join("\n")))
+    }
+
+    fn list_firewalld(&self) -> Option<Result<firewalld::Listings>> {
+        None
+    }
+
+    fn change_rules(&self, words: &Words) -> Result<()> {
+        self.change(|world| {
+            let (firewall, line) = (world.firewalls.entry(self.node).or_default(), words.join(" "));
+            if line.contains(" delete ") {
+                firewall.delete(&line.replace(" delete ", " "));
+            } else {
+                firewall.lines.push(line);
+            }
+            Ok(())
+        })
     }
 }
 
@@ -72,31 +69,32 @@ impl World {
 
     /// Each agent that is not held admits the current nodes.
     pub fn follow_firewalls(&mut self) {
-        let (layout, nodes) = (Layout::default(), self.nodes());
+        let (layout, permission) = (Layout::default(), Permission::default());
         let networks = Networks {
-            nodes: nodes
-                .iter()
-                .map(|node| IpNet::from(self.machines[*node].address))
-                .collect(),
+            nodes: Vec::from_iter(
+                self.nodes()
+                    .into_iter()
+                    .map(|node| IpNet::from(self.machines[node].address)),
+            ),
             pods: vec!["10.244.0.0/16".parse().unwrap()],
             api_clients: Vec::new(),
             peers: Vec::new(),
         };
-        for node in nodes {
-            let machine = &self.machines[node];
-            let is_held = machine.read(&holds::path(&layout, holds::FIREWALL)).is_some();
-            if is_held
-                || !machine.running.contains_key(units::AGENT)
-                || machine.read(&layout.record()).is_none()
-            {
-                continue;
-            }
+        for node in self.agents() {
             let firewall = self.firewalls.entry(node).or_default();
             if firewall.openings.is_empty() {
-                firewall.openings = openings::of(&machine.settings(), &[]).unwrap();
+                firewall.openings = openings::of(&self.machines[node].settings(), &[]).unwrap();
             }
             let rules = render::rules(&firewall.openings, &networks);
-            firewall.follow(&rules);
+            let host = SimHost::new(self, node, Fault::None);
+            let is_idle = || {
+                let change = Change::new(&layout, Some(&permission), rules.clone(), Obsolete::Remove);
+                change.run(&host, false).unwrap().is_empty()
+            };
+            if !host.exists(&holds::path(&layout, holds::FIREWALL)) && !is_idle() && !is_idle() {
+                self.violate(format!("a second pass changes the firewall of machine {node}"));
+            }
+            let firewall = self.firewalls.entry(node).or_default();
             if firewall.is_api_closed && firewall.delete(API_RULE) {
                 self.violate(format!("the closed API port of machine {node} is open again"));
             }

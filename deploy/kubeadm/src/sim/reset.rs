@@ -16,9 +16,11 @@ use crate::host::precious;
 use crate::host::services::unit_file;
 use crate::host::store_client::Store;
 use crate::model::cluster::ControlNodes;
+use crate::model::firewall::Permission;
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::operations::firewall::admitted_file;
 use crate::operations::rollout::turn::Turn;
 
 impl World {
@@ -148,9 +150,12 @@ impl ResetHost for SimHost<'_> {
         Ok(())
     }
 
-    fn close_firewall(&self, _: &Layout) -> Result<()> {
+    fn close_firewall(&self, layout: &Layout) -> Result<()> {
         self.change(|world| {
             world.firewalls.remove(&self.node);
+            for record in [Permission::path(layout), admitted_file(layout)] {
+                world.machines[self.node].files.remove(key(&record));
+            }
             Ok(())
         })
     }

@@ -52,7 +52,12 @@ impl Starts {
     pub fn get(&mut self, kind: Kind, control_nodes: u8) -> World {
         self.0
             .entry((kind, control_nodes))
-            .or_insert_with(|| create(kind, control_nodes, Fault::None))
+            .or_insert_with(|| {
+                let mut world = create(kind, control_nodes, Fault::None);
+                world.follow_firewalls();
+                world.log.clear();
+                world
+            })
             .clone()
     }
 }

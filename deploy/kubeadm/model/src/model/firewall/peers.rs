@@ -12,7 +12,7 @@ use crate::model::settings::Settings;
 /// Two addresses for each node of the largest cluster.
 const RECORDED_MAX: usize = 10_000;
 
-fn path(layout: &Layout) -> PathBuf {
+pub fn path(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-firewall-peers.json")
 }
 
