@@ -65,29 +65,7 @@ fn peers(host: &SimHost<'_>, settings: &Settings) -> Store {
     )
 }
 
-fn leave(host: &SimHost<'_>, settings: &Settings) -> Result<()> {
-    if settings.has_store() {
-        host.remove_member(&peers(host, settings), &settings.node)?;
-    }
-    host.change(|world| {
-        world.commit(world.any_api()?, |data| {
-            _ = data.control_nodes.remove(&settings.node.name)
-        });
-        Ok(())
-    })
-}
-
-fn register(host: &SimHost<'_>, settings: &Settings) -> Result<()> {
-    let (name, address) = (settings.node.name.clone(), settings.api_address());
-    host.change(|world| {
-        world.commit(world.any_api()?, |data| {
-            _ = data.control_nodes.insert(name, address)
-        });
-        Ok(())
-    })
-}
-
-fn start(host: &SimHost<'_>, settings: &Settings, names: &[&str]) -> Result<()> {
+pub(super) fn start(host: &SimHost<'_>, settings: &Settings, names: &[&str]) -> Result<()> {
     for unit in units::of(settings)?
         .iter()
         .filter(|unit| names.contains(&unit.name))
@@ -114,7 +92,7 @@ pub(super) fn run_phase(host: &SimHost<'_>, settings: &mut Settings, name: &str)
             start(host, settings, &["kube-store"])
         }
         "etcd-join" if settings.has_store() => {
-            register(host, settings)?;
+            host.set_listed(&settings.node.name, Some(settings.api_address()))?;
             let added = host.add_learner(&peers(host, settings), &settings.node)?;
             settings.node.initial_cluster = Some(added.initial_cluster);
             start(host, settings, &["kube-store"])?;
@@ -122,7 +100,7 @@ pub(super) fn run_phase(host: &SimHost<'_>, settings: &mut Settings, name: &str)
         }
         "control-plane/apiserver" | "control-plane-prepare/control-plane" => {
             start(host, settings, &units::CONTROL_PLANE[1..])?;
-            register(host, settings)
+            host.set_listed(&settings.node.name, Some(settings.api_address()))
         }
         "kubelet-start" => {
             if !settings.node.control_plane {
@@ -206,7 +184,10 @@ impl Procedure<SimHost<'_>> for Join {
                 apply(host, settings, step)
             }
             joining::Step::Leave(dirs) => {
-                leave(host, settings)?;
+                if settings.has_store() {
+                    host.remove_member(&peers(host, settings), &settings.node)?;
+                }
+                host.set_listed(&settings.node.name, None)?;
                 host.remove_units(settings, units::ALL)?;
                 host.change_machine(|machine| dirs.iter().for_each(|dir| machine.remove_dir(dir)))?;
                 host.remove(&settings.layout.record())?;

@@ -17,6 +17,17 @@ impl SimHost<'_> {
             Ok(())
         })
     }
+
+    /// Lists a control node, or without an address drops it, through any API server.
+    pub fn set_listed(&self, name: &str, address: Option<SocketAddr>) -> Result<()> {
+        self.change(|world| {
+            world.commit(world.any_api()?, |data| match address {
+                Some(address) => _ = data.control_nodes.insert(name.to_owned(), address),
+                None => _ = data.control_nodes.remove(name),
+            });
+            Ok(())
+        })
+    }
 }
 
 impl RepairHost for SimHost<'_> {

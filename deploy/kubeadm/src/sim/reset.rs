@@ -98,12 +98,7 @@ impl ResetHost for SimHost<'_> {
     }
 
     async fn unregister_self(&self, settings: &Settings) -> Result<()> {
-        self.change(|world| {
-            world.commit(world.any_api()?, |data| {
-                _ = data.control_nodes.remove(&settings.node.name)
-            });
-            Ok(())
-        })
+        self.set_listed(&settings.node.name, None)
     }
 
     fn stop_units(&self, _: &Reset<'_>, names: &[&str]) -> Result<()> {

@@ -10,12 +10,12 @@ use serde_json::json;
 use super::host::{Fault, SimHost};
 use super::invariants::leaves;
 use super::machine::Machine;
+use super::membership::start;
 use super::rotation::Keys;
 use super::store::Data;
 use super::world::World;
 use crate::certificates::{kubeconfig, pki};
-use crate::commands::upgrade::host::UpgradeHost;
-use crate::engine::{Host, UnitAction};
+use crate::engine::Host;
 use crate::model::adoption::Adoption;
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
@@ -200,30 +200,15 @@ impl World {
         }
         // Upstream's kubeadm keeps sa.pub private.
         write_credentials(&mut self.machines[node], settings, 0o600);
-        self.install(node, &adoption(settings).interim_settings());
-        self.install(node, settings);
-        self.record(node, settings);
-    }
-
-    pub fn install(&mut self, node: usize, settings: &Settings) {
         let host = SimHost::new(self, node, Fault::None);
-        for unit in units::of(settings).unwrap() {
-            host.install(settings, &unit).unwrap();
-            host.control(settings, UnitAction::Start, &[unit.name]).unwrap();
-        }
-    }
-
-    pub fn record(&mut self, node: usize, settings: &Settings) {
-        let host = SimHost::new(self, node, Fault::None);
+        start(&host, &adoption(settings).interim_settings(), units::ALL).unwrap();
+        start(&host, settings, units::ALL).unwrap();
         host.save_settings(settings).unwrap();
         host.save_servers(&settings.layout, &Servers::new(settings, &Default::default()))
             .unwrap();
         if settings.node.control_plane {
-            self.commit(self.store_id, |data| {
-                _ = data
-                    .control_nodes
-                    .insert(settings.node.name.clone(), settings.api_address())
-            });
+            host.set_listed(&settings.node.name, Some(settings.api_address()))
+                .unwrap();
         }
     }
 
