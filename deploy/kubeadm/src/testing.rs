@@ -2,12 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
+use http::{Request, Response};
+use kube::client::Body;
 pub(crate) use kubeadm_model::testing::*;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Journal;
 use crate::io::files;
+
+/// A client whose requests get the status code and the body that `answer` returns.
+pub(crate) fn answering<T: ToString>(
+    answer: impl Fn(Request<Body>) -> (u16, T) + Send + 'static,
+) -> kube::Client {
+    let service = tower::service_fn(move |request| {
+        let (code, body) = answer(request);
+        std::future::ready(
+            Response::builder()
+                .status(code)
+                .body(Body::from(body.to_string().into_bytes())),
+        )
+    });
+    kube::Client::new(service, "default")
+}
 
 /// The releases whose files the scripts in `released` have recorded, from `first` on.
 pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {

@@ -113,14 +113,10 @@ mod tests {
     #[tokio::test]
     async fn refuses_only_a_node_whose_revocation_exists() {
         for (code, expected) in [(200_u16, true), (404, false), (503, false)] {
-            let service = tower::service_fn(move |request: Request<kube::client::Body>| async move {
+            let client = crate::testing::answering(move |request| {
                 assert!(request.uri().path().ends_with("spare"));
-                let body = serde_json::json!({"metadata": {}, "code": code});
-                Response::builder()
-                    .status(code)
-                    .body(kube::client::Body::from(body.to_string().into_bytes()))
+                (code, serde_json::json!({"metadata": {}, "code": code}))
             });
-            let client = Client::new(service, "default");
             assert_eq!(is_refused(&client, "spare").await, expected, "{code}");
         }
     }

@@ -182,8 +182,6 @@ pub(super) async fn patch(client: &Client, name: &str, metadata: Value) -> anyho
 
 #[cfg(test)]
 mod tests {
-    use kube::client::Body;
-
     use super::*;
     use crate::operations::status::conditions::reach_kubelet;
 
@@ -206,11 +204,8 @@ mod tests {
 
     #[tokio::test]
     async fn worker_does_not_learn_what_its_address_answered() {
-        let service = tower::service_fn(async |_: http::Request<Body>| {
-            let body = Body::from(b"an internal server's page".to_vec());
-            http::Response::builder().status(500).body(body)
-        });
-        let reached = reach_kubelet(&Client::new(service, "default"), "/").await;
+        let client = crate::testing::answering(|_| (500, "an internal server's page"));
+        let reached = reach_kubelet(&client, "/").await;
         let failure = failure_for_the_worker(reached.unwrap_err().context("trial"));
         assert!(failure.contains("500") && !failure.contains("page"), "{failure}");
     }

@@ -140,22 +140,21 @@ fn is_kept_and_read(own: &Lease, control_nodes: &[Option<Lease>]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::{Arc, Mutex};
 
-    use http::{Method, Request, Response};
+    use http::Method;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-    use kube::client::Body;
 
     use super::*;
     use crate::operations::status::Published;
+    use crate::testing::answering;
 
     /// Renews on a server that has the Leases `new`, with a heartbeat, `old`, without one, and `late`, whose kubelet
     /// has stopped. Also returns the number of writes.
     async fn renew_on_mock(node: &str, control_node: &str) -> (Option<bool>, usize) {
         let writes = Arc::new(Mutex::new(0_usize));
         let counter = writes.clone();
-        let service = tower::service_fn(move |request: Request<Body>| {
+        let client = answering(move |request| {
             if request.method() != Method::GET {
                 assert_eq!(request.method(), Method::PATCH);
                 assert!(request.uri().query().unwrap().contains(MANAGER));
@@ -164,7 +163,7 @@ mod tests {
             let annotated = json!({"annotations": {ANNOTATION: ""}});
             let on_time = json!({"leaseDurationSeconds": 4000, "renewTime": MicroTime(Timestamp::now())});
             let late = json!({"leaseDurationSeconds": 40, "renewTime": "2001-01-01T00:00:00.000000Z"});
-            let (code, answer) = match request.uri().path().rsplit('/').next() {
+            match request.uri().path().rsplit('/').next() {
                 Some("new") => (200_u16, json!({"metadata": annotated, "spec": on_time})),
                 Some("old") => (200, json!({"metadata": {}, "spec": on_time})),
                 Some("late") => (200, json!({"metadata": annotated, "spec": late})),
@@ -172,13 +171,9 @@ mod tests {
                     404,
                     json!({"status": "Failure", "reason": "NotFound", "code": 404}),
                 ),
-            };
-            let body = Body::from(answer.to_string().into_bytes());
-            let response = Response::builder().status(code).body(body).unwrap();
-            async move { Ok::<_, Infallible>(response) }
+            }
         });
-        let api = leases(&Client::new(service, "default"));
-        let outcome = renew(&api, node, &[control_node.to_owned()]).await;
+        let outcome = renew(&leases(&client), node, &[control_node.to_owned()]).await;
         let count = *writes.lock().unwrap();
         (outcome.ok(), count)
     }
@@ -200,14 +195,10 @@ mod tests {
 
     #[tokio::test]
     async fn report_is_written_under_the_manager_of_the_heartbeat() {
-        let service = tower::service_fn(|request: Request<Body>| {
-            let query = request.uri().query().unwrap_or_default();
-            let code = if query.contains(MANAGER) { 200_u16 } else { 400 };
-            let body = Body::from(json!({"metadata": {}}).to_string().into_bytes());
-            let response = Response::builder().status(code).body(body).unwrap();
-            async move { Ok::<_, Infallible>(response) }
-        });
-        let nodes = Api::all(Client::new(service, "default"));
+        let nodes = Api::all(answering(|request| {
+            let is_ours = request.uri().query().unwrap_or_default().contains(MANAGER);
+            (if is_ours { 200 } else { 400 }, json!({"metadata": {}}))
+        }));
         let request = Published::default().publish(&nodes, "a", Timestamp::UNIX_EPOCH);
         request.await.unwrap();
     }

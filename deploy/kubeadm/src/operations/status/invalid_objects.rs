@@ -64,12 +64,10 @@ mod tests {
     use super::*;
 
     fn server(code: u16, body: String) -> Client {
-        let answer = move |request: http::Request<kube::client::Body>| {
+        crate::testing::answering(move |request| {
             assert_eq!(request.uri().path(), PATH);
-            let body = kube::client::Body::from(body.clone().into_bytes());
-            std::future::ready(http::Response::builder().status(code).body(body))
-        };
-        Client::new(tower::service_fn(answer), "default")
+            (code, body.clone())
+        })
     }
 
     #[tokio::test]
