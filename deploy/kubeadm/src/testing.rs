@@ -1,5 +1,7 @@
 //! Fixtures and assertions that the tests of several modules share.
 
+pub(crate) mod api_server;
+
 use std::path::{Path, PathBuf};
 
 use http::{Request, Response};

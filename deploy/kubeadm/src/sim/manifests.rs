@@ -46,7 +46,20 @@ impl World {
         self.expected.released.insert(name);
     }
 
+    /// If the pass has written to the API, a second one must not.
     pub fn apply_manifests(&mut self, node: usize) {
+        let revisions = |world: &Self| world.stores.values().map(|data| data.revision).sum::<u64>();
+        let mut writes = || {
+            let before = revisions(self);
+            self.pass_over_manifests(node);
+            revisions(self) != before
+        };
+        if writes() && writes() {
+            self.violate("a second pass over the manifests writes again".to_owned());
+        }
+    }
+
+    fn pass_over_manifests(&mut self, node: usize) {
         let (layout, machine) = (Layout::default(), &self.machines[node]);
         let (Ok(store), true) = (self.api(node), machine.running.contains_key(units::AGENT)) else {
             return;

@@ -24,8 +24,6 @@ use crate::operations::{cluster, repairs};
 
 /// The time without an event after which a duty plans again, from its watches and from the host.
 pub(super) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(600);
-/// How long work without passes must run before its earlier failures are forgotten.
-const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// Repeats its passes until it fails, and is then started again. It returns `Ok` when nothing is left to do, ever.
 type Work = dyn for<'a> Fn(&'a Run) -> LocalBoxFuture<'a, anyhow::Result<()>>;
@@ -49,6 +47,8 @@ pub(super) struct Policy {
     pub(super) retry_delay: Duration,
     pub(super) patience: Patience,
     pub(super) slow_pass_interval: Duration,
+    /// How long work without passes must run before its earlier failures are forgotten.
+    pub(super) settling_time: Duration,
 }
 
 /// The number of consecutive failures at which a duty shows in the status.
@@ -70,6 +70,7 @@ impl Duty {
                 retry_delay: Duration::from_secs(1),
                 patience: Patience::Long,
                 slow_pass_interval: SLOW_PASS_INTERVAL,
+                settling_time: Duration::from_secs(3),
             },
             applies: true,
             work: Box::new(move |run| Box::pin(async move { work(run).await })),
@@ -213,7 +214,7 @@ impl Run {
     /// Runs work that has no passes, such as a server or a long wait. It counts as healthy once it keeps running.
     pub(super) async fn lasting<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
-        match timeout(SETTLING_TIME, &mut work).await {
+        match timeout(self.policy.settling_time, &mut work).await {
             Ok(outcome) => outcome,
             Err(_) => self.wait_for(work).await,
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::duty::{Duty, Patience, Run, SLOW_PASS_INTERVAL};
+use super::duty::{Duty, Patience, Run};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
@@ -149,7 +149,7 @@ fn of_the_cluster(settings: &Settings) -> Vec<Duty> {
             .held_by(holds::LOST_NODES)
             .patience(Patience::Short),
         Duty::new("ingress nodes", async |run: &Run| {
-            run.lasting(placement::follow(&run.client, SLOW_PASS_INTERVAL))
+            run.lasting(placement::follow(&run.client, run.policy.slow_pass_interval))
                 .await
         })
         .held_by(holds::INGRESS_NODES),
@@ -157,8 +157,12 @@ fn of_the_cluster(settings: &Settings) -> Vec<Duty> {
             .only_if(is_adopted)
             .patience(Patience::Short),
         Duty::new("trial pods", async |run: &Run| {
-            run.lasting(delegated::serve(&run.client, &run.settings, SLOW_PASS_INTERVAL))
-                .await
+            run.lasting(delegated::serve(
+                &run.client,
+                &run.settings,
+                run.policy.slow_pass_interval,
+            ))
+            .await
         }),
         Duty::new("packages", packages::serve)
             .only_if(host::orders::are_supported(settings))

@@ -1,60 +1,58 @@
-//! The runner, with every row of the table and with scripted work.
+//! The runner, with scripted work.
+
+mod earlier_cluster;
+mod whole_table;
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use kube::client::Body;
 use kube::core::Status;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::*;
 use crate::daemons::agent::duty::Cause;
-use crate::daemons::agent::table;
 use crate::io::files;
-use crate::io::watch::files_below;
 use crate::model::holds as names;
+use crate::model::settings::Settings;
 use crate::operations::status::{Problems, Published};
 
 const MOMENT: Duration = Duration::from_millis(1);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A control node whose API server never answers.
+/// A control node with a newly started agent.
 struct Node {
-    dir: TempDir,
+    dir: Rc<TempDir>,
     agent: Rc<Agent>,
-    requests: Arc<AtomicUsize>,
 }
 
 impl Node {
+    /// Its API server is down.
     fn new() -> Self {
         let (dir, settings) = crate::testing::control_node();
-        let requests = Arc::new(AtomicUsize::new(0));
-        let counter = requests.clone();
-        let service = tower::service_fn(move |_: http::Request<Body>| {
-            counter.fetch_add(1, Ordering::SeqCst);
-            std::future::pending::<Result<http::Response<Body>, Infallible>>()
-        });
-        let agent = Agent::new(
-            kube::Client::new(service, "default"),
-            Arc::new(settings),
-            Vec::new(),
-            keelson_base::Shutdown::default(),
-        );
-        Self {
-            dir,
-            agent: Rc::new(agent),
-            requests,
-        }
+        Self::start(
+            dir.into(),
+            settings.into(),
+            crate::testing::answering(|_| (503, "")),
+        )
+    }
+
+    fn start(dir: Rc<TempDir>, settings: Arc<Settings>, client: kube::Client) -> Self {
+        let agent = Agent::new(client, settings, Vec::new(), keelson_base::Shutdown::default()).into();
+        Self { dir, agent }
+    }
+
+    fn published(&self) -> Published {
+        let mut published = Published::default();
+        self.agent.findings.add_to(&mut published);
+        published
     }
 
     fn rows(&self) -> Problems {
-        let mut published = Published::default();
-        self.agent.findings.add_to(&mut published);
-        published.report.problems
+        self.published().report.problems
     }
 
     fn metric(&self, duty: &str) -> i64 {
@@ -90,17 +88,21 @@ impl Node {
     }
 }
 
-fn hurried(policy: Policy) -> Policy {
+fn hurried(policy: Policy, interval: Duration) -> Policy {
     Policy {
-        retry_delay: MOMENT,
-        slow_pass_interval: MOMENT,
+        retry_delay: interval,
+        slow_pass_interval: interval,
+        settling_time: interval,
         ..policy
     }
 }
 
 fn policy() -> Policy {
     let duty = Duty::new("sample", async |_: &Run| Ok(()));
-    hurried(duty.held_by(names::IMAGES).patience(Patience::Short).policy)
+    hurried(
+        duty.held_by(names::IMAGES).patience(Patience::Short).policy,
+        MOMENT,
+    )
 }
 
 async fn until(condition: impl Fn() -> bool) {
@@ -109,7 +111,7 @@ async fn until(condition: impl Fn() -> bool) {
             sleep(MOMENT).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    tokio::time::timeout(WAIT_MAX, wait).await.unwrap();
 }
 
 fn refusal(code: u16) -> kube::Error {
@@ -117,66 +119,6 @@ fn refusal(code: u16) -> kube::Error {
         code,
         ..Status::default()
     }))
-}
-
-#[tokio::test]
-async fn every_duty_shows_a_lasting_failure_until_it_succeeds_or_is_held() {
-    let node = Node::new();
-    for Duty { policy, .. } in table::duties(&node.agent.settings) {
-        let (policy, fails) = (hurried(policy), Cell::new(true));
-        let work = async |run: &Run| loop {
-            anyhow::ensure!(!fails.get(), "disk full");
-            run.wait(std::future::pending::<()>()).await;
-        };
-        let name = &policy.name;
-        let shown = Problems::from([(name.clone(), "disk full; see the log of keelson-agent".to_owned())]);
-        let is_shown = || node.rows() == shown && node.metric(name) >= policy.patience as i64;
-        let is_gone = || node.rows().is_empty() && node.metric(name) == 0;
-        let steps = async {
-            until(is_shown).await;
-            if let Some(hold) = policy.hold {
-                node.set_hold(hold, true).await;
-                until(is_gone).await;
-                node.set_hold(hold, false).await;
-                until(is_shown).await;
-            }
-            fails.set(false);
-            until(is_gone).await;
-        };
-        node.beside(&policy, work, steps).await;
-    }
-}
-
-#[tokio::test]
-async fn held_duties_make_no_request_and_write_no_file() {
-    let node = Node::new();
-    let mut duties = table::duties(&node.agent.settings);
-    duties.retain(|duty| duty.policy.hold.is_some());
-    for (hold, _) in names::ALL {
-        // These are obeyed by keelson-network, and by the duty of orders itself.
-        let is_elsewhere = [names::IP_FORWARDING, names::ROLLOUTS].contains(&hold);
-        assert_eq!(
-            duties.iter().any(|duty| duty.policy.hold == Some(hold)),
-            !is_elsewhere,
-            "{hold}"
-        );
-        node.set_hold(hold, true).await;
-    }
-    let before = files_below(node.dir.path()).unwrap();
-    let all = futures::future::join_all(duties.into_iter().map(|duty| run(node.agent.clone(), duty)));
-    tokio::time::timeout(MOMENT * 200, all).await.unwrap_err();
-    assert_eq!(node.requests.load(Ordering::SeqCst), 0);
-    assert_eq!(
-        (files_below(node.dir.path()).unwrap(), node.rows()),
-        (before, Problems::new())
-    );
-}
-
-#[test]
-fn duties_have_distinct_rows() {
-    let duties = table::duties(&crate::testing::sample());
-    let names = std::collections::BTreeSet::from_iter(duties.iter().map(|duty| &duty.policy.name));
-    assert_eq!(names.len(), duties.len());
 }
 
 #[tokio::test]
