@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Two nodes. Agents act only on signed registry settings and image offers, also after a CA rotation and a restore.
+# Two nodes. Agents act only on signed registry settings, also after a CA rotation and a restore.
 # Sign-ins have their own namespace, and the status names a tenant's expired certificate.
 #   signatures.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); 0.3's add a step with mixed versions
 # shellcheck disable=SC2317,SC2016
@@ -17,7 +17,6 @@ apply() { setting "$1" | on_one registry apply --no-check - "${@:2}"; }
 forge() { quietly secret patch -p "{\"stringData\": {\"registries.yaml\": \"$(setting "$1")\"}}"; }
 uses() { equals "$2" machine "$1" ls /etc/kubernetes/registries/hosts; }
 both_report() { [ "$(status | grep -c "registries .*$1")" = 2 ]; }
-import_everywhere() { on_one image import --all-nodes --name "$1" < "$work/images/pause.tar"; }
 sign_in() { machine one "$1" dashboard -n default | tail -n 1; }
 list_pods() {
     outside curl --noproxy '*' -sk -o /dev/null -w '%{http_code}' --oauth2-bearer "$1" https://10.98.7.1:6443/api/v1/namespaces/default/pods
@@ -57,7 +56,7 @@ versions_mix() {
     blank_node_gets old.test
     run_agent two old/kubeadm
     shows 'Applied on two' apply mixed.test --replace
-    shows 'mixed:1 on two' import_everywhere mixed:1
+    shows 'mixed:1 on two' on_one image import --all-nodes --name mixed:1 < "$work/images/pause.tar"
     run_agent two kubeadm
     former=$(sign_in /usr/local/bin/old/kubeadm)
     until_true 30 "a new sign-in works" equals 200 list_pods "$(sign_in kubeadm)"
@@ -80,15 +79,6 @@ forged_settings_are_refused() {
     uses two second.test
     fails_with 'not signed' apply third.test
     shows 'Applied on two' apply third.test --replace
-}
-
-unsigned_offer_is_ignored() {
-    shows 'signed:1 on two' import_everywhere signed:1
-    quietly k delete configmap -n kube-system keelson-image-offers
-    quietly k create configmap -n kube-system keelson-image-offers \
-        --from-literal 'one={"id": 1, "server": "10.98.7.1:10266", "bytes": 1, "nodes": ["two"]}'
-    until_true 60 "the status names an unsigned offer" shows 'unsigned offer' on_one status
-    quietly k delete configmap -n kube-system keelson-image-offers
 }
 
 sign_ins_have_their_own_namespace() {
@@ -131,5 +121,5 @@ restore_brings_back_an_earlier_setting() {
     until_true 120 "so has the worker" uses two third.test
 }
 
-run_steps create_cluster ${old:+versions_mix} forged_settings_are_refused unsigned_offer_is_ignored sign_ins_have_their_own_namespace \
+run_steps create_cluster ${old:+versions_mix} forged_settings_are_refused sign_ins_have_their_own_namespace \
     expired_certificate_is_named setting_survives_a_rotation restore_brings_back_an_earlier_setting

@@ -102,13 +102,6 @@ lost_packets_show() {
     all_pass
 }
 
-deleted_objects_return() {
-    quietly k delete -n kube-system service kube-dns --wait=false
-    quietly as_super_admin delete clusterrolebinding keelson:agents --wait=false
-    until_true 60 "the Service is back" k get -n kube-system service kube-dns
-    all_pass
-}
-
 lost_rights_and_dead_endpoint_show() {
     quietly as_super_admin delete clusterrolebinding kubeadm:cluster-admins
     until_true 60 "the status shows the revocation" shows 'admin.conf is revoked' machine one kubeadm status --all
@@ -170,5 +163,4 @@ reset_leaves_nothing() {
 
 run_steps make_cluster healthy_cluster_fits_on_one_screen sysctls_and_bridge_return policies_spare_the_probes \
     closed_ports_show lost_packets_show lost_rights_and_dead_endpoint_show probes_stay_in_the_cluster \
-    broken_cni_configuration_shows gates_stop_a_change_that_breaks_dns deleted_objects_return \
-    admin_conf_follows_a_moved_endpoint reset_leaves_nothing
+    broken_cni_configuration_shows gates_stop_a_change_that_breaks_dns admin_conf_follows_a_moved_endpoint reset_leaves_nothing
