@@ -16,6 +16,10 @@ pub mod csi {
         pub use crate::resources::volumes::csi::held::{VolumeLock as Turn, *};
     }
 
+    pub mod saved {
+        pub use crate::compat::saved::*;
+    }
+
     pub mod growth {
         use super::super::*;
         pub use crate::resources::volumes::csi::growth::*;

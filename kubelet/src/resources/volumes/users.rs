@@ -206,12 +206,7 @@ fn find_volumes(root: &Path, uid: &str) -> BTreeSet<String> {
 
 fn find_labels(root: &Path, uid: &str) -> BTreeMap<String, String> {
     let csi = saved::list(&names::pod_volumes(root, uid)).into_iter();
-    let csi = csi.filter_map(|(directory, volume)| {
-        Some((
-            names::volume(&volume.driver, &volume.handle),
-            saved::label(&directory)?,
-        ))
-    });
+    let csi = csi.map(|(_, volume)| (names::volume(&volume.driver, &volume.handle), volume.label));
     let disks = claim_paths::in_plugin(root, uid, iscsi::DIRECTORY, "");
     let label = |name: String| Some((name.clone(), selinux::label_of_mount(&disks.join(name))?));
     let all = csi.chain(file_names(&disks).into_iter().filter_map(label));
@@ -318,10 +313,11 @@ mod tests {
             let saved = saved::Saved {
                 driver: "d".into(),
                 handle: "h".into(),
+                label: label.into(),
                 ..Default::default()
             };
             saved
-                .write_with_label(&names::pod_volumes(root.path(), "old").join("pv"), label)
+                .write(&names::pod_volumes(root.path(), "old").join("pv"))
                 .unwrap();
             let mut users = Users::load(root.path());
             assert_eq!(mount(&mut users, "old", "y"), Ok(label.into()));

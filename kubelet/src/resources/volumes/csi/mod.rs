@@ -9,7 +9,7 @@ mod limit_updates;
 pub mod mounter;
 pub mod names;
 pub mod node_info;
-pub mod saved;
+pub(crate) mod saved;
 pub mod source;
 pub(crate) mod usage;
 

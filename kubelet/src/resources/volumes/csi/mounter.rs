@@ -183,6 +183,7 @@ impl Csi {
             name: source.name.clone(),
             handle: source.handle.clone(),
             lifecycle: source.lifecycle().to_owned(),
+            label: source.label.clone(),
         };
         let secret = source.publish_secret.as_ref();
         let request = NodePublishVolumeRequest {
@@ -198,7 +199,7 @@ impl Csi {
         let request = self.with_tokens(request, pod, spec).await?;
         let directory = names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name);
         let is_first_attempt = Saved::read(&directory).is_none();
-        write(saved, &source.label, &directory, driver).await?;
+        write(saved, &directory, driver).await?;
         let published = driver.node_publish(request).await;
         if is_refused(&published) && is_first_attempt {
             // The removal fails if the driver has left a mount, which it must then unpublish.
@@ -225,7 +226,7 @@ impl Csi {
         let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
         let place = directory.join(STAGED);
         // The last pod may have left the volume staged with its own label.
-        let mut label = saved::label(&directory);
+        let mut label = Saved::read(&directory).map(|saved| saved.label);
         if label.as_ref().is_some_and(|label| *label != source.label) && !self.is_published(id) {
             self.unstage_locked(id, driver).await?;
             label = None;
@@ -236,6 +237,7 @@ impl Csi {
         let saved = Saved {
             driver: id.driver.clone(),
             handle: id.handle.clone(),
+            label: label.unwrap_or_else(|| source.label.clone()),
             ..Saved::default()
         };
         let request = NodeStageVolumeRequest {
@@ -250,7 +252,7 @@ impl Csi {
         };
         let is_first_attempt = Saved::read(&directory).is_none();
         self.held.staged(id);
-        write(saved, label.as_ref().unwrap_or(&source.label), &directory, driver).await?;
+        write(saved, &directory, driver).await?;
         mount::create_mount_point(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let staged = driver.node_stage(request).await;
         // The removal fails if the driver has left a mount, which it must then unstage.
@@ -502,12 +504,12 @@ pub(super) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-async fn write(saved: Saved, label: &str, directory: &Path, driver: &Driver) -> Result<(), Error> {
-    let (label, own, driver) = (label.to_owned(), directory.to_owned(), driver.clone());
+async fn write(saved: Saved, directory: &Path, driver: &Driver) -> Result<(), Error> {
+    let (own, driver) = (directory.to_owned(), driver.clone());
     let written = mount::off_thread(move || {
         // As in `remove`, the volume's lock stays held.
         let _driver = driver;
-        saved.write_with_label(&own, &label)
+        saved.write(&own)
     });
     written
         .await

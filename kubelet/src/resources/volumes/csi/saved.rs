@@ -13,7 +13,7 @@ const FILE: &str = "vol_data.json";
 /// Names are upstream's: either kubelet reads the other's file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Saved {
+pub(crate) struct Saved {
     #[serde(rename = "attachmentID", skip_serializing_if = "String::is_empty")]
     pub attachment: String,
     #[serde(rename = "driverName")]
@@ -26,25 +26,9 @@ pub struct Saved {
     pub handle: String,
     #[serde(rename = "volumeLifecycleMode", skip_serializing_if = "String::is_empty")]
     pub lifecycle: String,
-}
-
-/// The whole file, because the public `Saved` cannot gain fields.
-#[derive(Serialize, Deserialize)]
-struct Labelled {
-    #[serde(flatten)]
-    saved: Saved,
-    #[serde(
-        rename = "seLinuxMountContext",
-        default,
-        skip_serializing_if = "String::is_empty"
-    )]
-    label: String,
-}
-
-/// The SELinux label that the volume in a directory was mounted with; empty for none.
-pub(crate) fn label(directory: &Path) -> Option<String> {
-    let text = fs::read(directory.join(FILE)).ok()?;
-    Some(serde_json::from_slice::<Labelled>(&text).ok()?.label)
+    /// The SELinux label that the volume was mounted with; empty for none.
+    #[serde(rename = "seLinuxMountContext", skip_serializing_if = "String::is_empty")]
+    pub label: String,
 }
 
 impl Saved {
@@ -57,12 +41,7 @@ impl Saved {
 
     /// Puts it there durably and in one step, with the directory where that is missing.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        self.write_with_label(directory, "")
-    }
-
-    pub(crate) fn write_with_label(&self, directory: &Path, label: &str) -> io::Result<()> {
-        let (saved, label) = (self.clone(), label.to_owned());
-        let text = serde_json::to_string(&Labelled { saved, label })? + "\n";
+        let text = serde_json::to_string(self)? + "\n";
         durable::create_directories(directory, 0o750)?;
         durable::replace(&directory.join(FILE), text, 0o666)
     }
@@ -89,7 +68,7 @@ fn ignore_missing(error: io::Error) -> io::Result<()> {
 }
 
 /// The subdirectories that contain valid volume data.
-pub fn list(directory: &Path) -> Vec<(std::path::PathBuf, Saved)> {
+pub(crate) fn list(directory: &Path) -> Vec<(std::path::PathBuf, Saved)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let saved = entries.filter_map(|entry| Some((entry.path(), Saved::read(&entry.path())?)));
     saved.collect()
