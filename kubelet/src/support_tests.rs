@@ -2,7 +2,7 @@
 //!
 //! Run with `KEELSON_BLESS=1` to rewrite the tables.
 
-use crate::settings::file::{KubeletConfiguration, added, implemented, unimplemented};
+use crate::settings::file::{KubeletConfiguration, implemented, unimplemented};
 use keelson_testkit::specification;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,9 +71,7 @@ fn leaves(path: &str, value: &Value) -> Vec<String> {
 }
 
 fn decoded_fields() -> Vec<String> {
-    let mut fields = leaves("", &json!(KubeletConfiguration::default()));
-    fields.extend(leaves("", &json!(added::Added::default())));
-    fields
+    leaves("", &json!(KubeletConfiguration::default()))
 }
 
 #[test]

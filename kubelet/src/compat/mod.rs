@@ -28,6 +28,7 @@ macro_rules! freeze {
     };
 }
 
+mod file;
 mod methods;
 mod moved;
 mod payloads;

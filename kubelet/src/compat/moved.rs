@@ -10,6 +10,7 @@ pub mod config {
 }
 
 pub mod configuration {
+    pub use crate::compat::file::{KubeletConfiguration, decode, typed};
     pub use crate::settings::file::*;
 }
 

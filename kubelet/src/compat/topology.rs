@@ -1,7 +1,8 @@
 //! The earlier description of a machine's CPUs.
 
+use crate::compat::file::KubeletConfiguration;
 use crate::settings::cpu_policy::Policy;
-use crate::settings::file::{Error, KubeletConfiguration};
+use crate::settings::file::Error;
 use crate::system::numa::{Layout, Node};
 use crate::system::topology::{CpuSet, read_list};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +77,6 @@ impl Policy {
     /// `reserved_milli` is the CPU amount of `systemReserved` and `kubeReserved`.
     #[deprecated(since = "0.4.0")]
     pub fn new(file: &KubeletConfiguration, reserved_milli: i64, topology: Topology) -> Result<Self, Error> {
-        Self::on(file, reserved_milli, topology.layout())
+        Self::on(&file.live(), reserved_milli, topology.layout())
     }
 }

@@ -213,6 +213,7 @@ pub mod shutdown {
     use super::*;
 
     pub mod stages {
+        pub use crate::compat::file::from_file;
         pub use crate::settings::shutdown_stages::*;
     }
 

@@ -111,7 +111,7 @@ pub(crate) async fn listen(
             &["/configz", "/healthz", "/metrics"],
         ),
         streams: Shares::new(pools::STREAMS),
-        answers_log_queries: config.added().enable_system_log_query,
+        answers_log_queries: config.file().enable_system_log_query,
         volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
         directories: tokio::sync::OnceCell::new(),
         summary: Default::default(),

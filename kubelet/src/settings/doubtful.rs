@@ -10,22 +10,15 @@ use keelson_machinery::names;
 use keelson_machinery::quantity::Quantity;
 use serde_json::Value;
 
-use super::file::added::Added;
 use super::file::{self, KubeletConfiguration};
 
-/// `file` and `added` are the typed forms of `document`.
-pub(super) fn warnings(
-    file: &KubeletConfiguration,
-    added: &Added,
-    document: &Value,
-) -> impl Iterator<Item = &'static str> {
-    let checks = ineffective(file, added)
-        .into_iter()
-        .chain(malformed(file, document));
+/// `file` is the typed form of `document`.
+pub(super) fn warnings(file: &KubeletConfiguration, document: &Value) -> impl Iterator<Item = &'static str> {
+    let checks = ineffective(file).into_iter().chain(malformed(file, document));
     checks.filter_map(|(holds, warning)| holds.then_some(warning))
 }
 
-fn ineffective(file: &KubeletConfiguration, added: &Added) -> Vec<(bool, &'static str)> {
+fn ineffective(file: &KubeletConfiguration) -> Vec<(bool, &'static str)> {
     let age = |text: &Option<String>| file::duration("", text.as_deref()).ok().flatten();
     let ages = age(&file.image_minimum_gc_age).zip(age(&file.image_maximum_gc_age));
     let log_size = super::given(&file.container_log_max_size);
@@ -47,7 +40,7 @@ fn ineffective(file: &KubeletConfiguration, added: &Added) -> Vec<(bool, &'stati
             "containerLogMaxSize is not a quantity such as 50Mi; using the default",
         ),
         (
-            added.enable_system_log_query && file.enable_system_log_handler == Some(false),
+            file.enable_system_log_query && file.enable_system_log_handler == Some(false),
             "enableSystemLogQuery has no effect without enableSystemLogHandler",
         ),
         (
@@ -170,8 +163,7 @@ mod tests {
     use super::*;
 
     fn of(document: Value) -> Vec<&'static str> {
-        let added = Added::of(&document).unwrap();
-        warnings(&file::decode(document.clone()).unwrap(), &added, &document).collect()
+        warnings(&file::decode(document.clone()).unwrap(), &document).collect()
     }
 
     #[test]

@@ -21,7 +21,6 @@ pub use sections::{ImageConfig, RuntimeConfig, ServerConfig};
 use crate::system::numa::{Layout, SYSFS};
 use crate::system::{machine, resolver, topology};
 use cpu_policy::Policy;
-use file::added::Added;
 use file::{Error, KubeletConfiguration, invalid};
 use flags::Flags;
 use k8s_openapi::api::core::v1::Taint;
@@ -103,18 +102,18 @@ pub struct Config {
 impl Config {
     /// `makeIPTablesUtilChains`.
     pub(crate) fn guards_loopback(&self) -> bool {
-        self.added().make_iptables_util_chains != Some(false)
+        self.file().make_iptables_util_chains != Some(false)
     }
 
-    /// `try_from` has checked the document.
-    pub(crate) fn added(&self) -> Added {
-        Added::of(&self.document).unwrap_or_default()
+    /// The typed form of the document, which `try_from` has checked.
+    pub(crate) fn file(&self) -> KubeletConfiguration {
+        file::decode(self.document.clone()).unwrap_or_default()
     }
 
     /// `cpuCFSQuotaPeriod`, if it is set.
     pub(crate) fn cpu_period(&self) -> Result<Option<Duration>, Error> {
         const FIELD: &str = "cpuCFSQuotaPeriod";
-        match file::duration(FIELD, self.added().cpu_cfs_quota_period.as_deref())? {
+        match file::duration(FIELD, self.file().cpu_cfs_quota_period.as_deref())? {
             Some(period) if !(1_000..=1_000_000).contains(&period.as_micros()) => {
                 Err(invalid(FIELD, "must be from 1ms to 1s"))
             }
@@ -132,14 +131,14 @@ impl Config {
             };
             reserved.unsigned_abs() + if name == "memory" { threshold() } else { 0 }
         };
-        Numa::new(&self.added(), read_layout, withheld)
+        Numa::new(&self.file(), read_layout, withheld)
     }
 
-    /// Checks the fields of `added`.
+    /// Checks the fields that are read from [`Self::file`].
     fn checked(self) -> Result<Self, Error> {
         self.cpu_period()?;
-        self.added().memory_qos()?;
-        for field in self.numa()?.ineffective(&self.added()) {
+        self.file().memory_qos()?;
+        for field in self.numa()?.ineffective(&self.file()) {
             tracing::warn!("{field} has no effect while its manager's policy is none");
         }
         Ok(self)
@@ -153,8 +152,7 @@ impl TryFrom<&Flags> for Config {
         let document = sources::merged(flags)?;
         let (file, warnings) = file::typed(document.clone())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        doubtful::warnings(&file, &Added::of(&document)?, &document)
-            .for_each(|warning| tracing::warn!("{warning}"));
+        doubtful::warnings(&file, &document).for_each(|warning| tracing::warn!("{warning}"));
         unsafe_sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
         let node_name = node_name(flags)?;
         let config = Config {
@@ -214,7 +212,7 @@ impl TryFrom<&Flags> for Config {
             cpu_policy: cpu_policy(&file)?,
             shutdown_stages: shutdown_stages::from_file(&file)?,
             sync_period: period("syncFrequency", &file.sync_frequency, 60)?,
-            thresholds: Thresholds::new(&file)?,
+            thresholds: Thresholds::from_file(&file)?,
             log_files_max: file.container_log_max_files.filter(|f| *f > 1).unwrap_or(5),
             rotate_certificates: file.rotate_certificates.unwrap_or(true),
         };

@@ -1,8 +1,7 @@
 //! Validates the settings of the topology manager and the memory manager.
 
 use crate::quantity;
-use crate::settings::file::added::Added;
-use crate::settings::file::{Error, invalid};
+use crate::settings::file::{Error, KubeletConfiguration, invalid};
 use crate::settings::limits;
 use crate::system::numa::Layout;
 use keelson_machinery::quantity::Quantity;
@@ -54,7 +53,7 @@ pub(crate) struct Numa {
 impl Numa {
     /// `withheld` gives the bytes of a resource that reservations and eviction thresholds keep from pods.
     pub(crate) fn new(
-        file: &Added,
+        file: &KubeletConfiguration,
         read_layout: impl FnOnce() -> Result<Layout, Error>,
         withheld: impl Fn(&str) -> u64,
     ) -> Result<Self, Error> {
@@ -92,7 +91,7 @@ impl Numa {
         Ok(numa)
     }
 
-    fn read_options(&mut self, file: &Added) -> Result<(), Error> {
+    fn read_options(&mut self, file: &KubeletConfiguration) -> Result<(), Error> {
         self.is_pod_scope = match file.topology_manager_scope.as_str() {
             "" | "container" => false,
             "pod" => true,
@@ -123,7 +122,7 @@ impl Numa {
     }
 
     /// The fields that are set although their manager is off.
-    pub(super) fn ineffective(&self, file: &Added) -> impl Iterator<Item = &'static str> {
+    pub(super) fn ineffective(&self, file: &KubeletConfiguration) -> impl Iterator<Item = &'static str> {
         let is_off = self.alignment == Alignment::None;
         let has_scope = !matches!(file.topology_manager_scope.as_str(), "" | "container");
         let fields = [
@@ -153,7 +152,11 @@ pub(super) fn parse_option(value: &str) -> Option<bool> {
     }
 }
 
-fn memory(file: &Added, layout: &Layout, withheld: impl Fn(&str) -> u64) -> Result<Memory, Error> {
+fn memory(
+    file: &KubeletConfiguration,
+    layout: &Layout,
+    withheld: impl Fn(&str) -> u64,
+) -> Result<Memory, Error> {
     let refuse = |reason: String| invalid("reservedMemory", reason);
     let mut memory = unreserved(layout);
     for reservation in &file.reserved_memory {
@@ -222,7 +225,7 @@ pub(crate) mod tests {
     /// The node withholds 1 GiB of memory.
     pub(crate) fn numa(document: &Value, layout: Layout) -> Result<Numa, Error> {
         Numa::new(
-            &Added::of(document)?,
+            &crate::settings::file::decode(document.clone())?,
             || Ok(layout),
             |name| u64::from(name == "memory") << 30,
         )

@@ -18,7 +18,7 @@ pub struct Stage {
 }
 
 /// The stages by ascending priority; none if graceful shutdown is off.
-pub fn from_file(file: &KubeletConfiguration) -> Result<Vec<Stage>, Error> {
+pub(crate) fn from_file(file: &KubeletConfiguration) -> Result<Vec<Stage>, Error> {
     let seconds = |field, text: &Option<String>| match file::duration(field, text.as_deref())? {
         Some(period) if period.as_secs() == 0 => Err(invalid(field, "must be zero or at least 1s")),
         period => Ok(u32::try_from(period.unwrap_or_default().as_secs()).unwrap_or(u32::MAX)),

@@ -175,7 +175,7 @@ pub struct Thresholds {
 
 impl Thresholds {
     /// As upstream: signals `evictionHard` does not name have no threshold, unless defaults are to be merged in.
-    pub fn new(file: &KubeletConfiguration) -> Result<Self, Error> {
+    pub(crate) fn from_file(file: &KubeletConfiguration) -> Result<Self, Error> {
         let defaults = || {
             DEFAULTS
                 .map(|(signal, text)| (signal.to_owned(), text.to_owned()))
@@ -296,7 +296,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn thresholds(file: Value) -> anyhow::Result<Thresholds> {
-        Thresholds::new(&file::typed(file).unwrap().0).map_err(Into::into)
+        Thresholds::from_file(&file::typed(file).unwrap().0).map_err(Into::into)
     }
 
     fn left(memory: u64, disk_percent: u64) -> Left {

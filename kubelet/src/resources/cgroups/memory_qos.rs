@@ -8,7 +8,7 @@ use std::io;
 
 /// What the configuration asks for.
 pub(super) fn configured(config: &Config, is_v2: bool) -> MemoryQos {
-    let (factor, reserves) = config.added().memory_qos().unwrap_or_default();
+    let (factor, reserves) = config.file().memory_qos().unwrap_or_default();
     let reserved = config.reserved.get("memory").map_or(0, crate::quantity::value);
     let wanted = MemoryQos {
         factor,

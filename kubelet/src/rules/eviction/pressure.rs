@@ -144,7 +144,7 @@ mod tests {
             "evictionSoftGracePeriod": {"memory.available": "1m"},
             "evictionMinimumReclaim": {"memory.available": "50Mi"},
         });
-        let thresholds = Thresholds::new(&file::typed(file).unwrap().0).unwrap();
+        let thresholds = Thresholds::from_file(&file::typed(file).unwrap().0).unwrap();
         let mut pressure = Pressure::default();
         for (second, megabytes, memory, expected) in [
             (0, 500, false, None),
@@ -175,7 +175,7 @@ mod tests {
 
     /// The signal and the missing amount of each deficit at the first observation.
     fn due(file: Value, observed: &[(Scope, Left)]) -> (Conditions, Vec<(&'static str, u64)>) {
-        let thresholds = Thresholds::new(&file::typed(file).unwrap().0).unwrap();
+        let thresholds = Thresholds::from_file(&file::typed(file).unwrap().0).unwrap();
         let (conditions, deficits) = Pressure::default().observe(&thresholds, observed, Duration::ZERO);
         let named = |it: &Deficit| (it.scope.signal_name(it.shortage.signal), it.missing);
         (conditions, deficits.iter().map(named).collect())

@@ -1,11 +1,9 @@
 //! The KubeletConfiguration file format (kubelet.config.k8s.io/v1beta1). An unknown field is an error.
 
-pub(crate) mod added;
 pub(crate) mod defaults;
 pub mod implemented;
 pub mod unimplemented;
 
-use added::Added;
 use keelson_base::settings::{Refused, check_fields};
 use keelson_machinery::{time, yaml};
 use serde::Deserialize;
@@ -42,7 +40,7 @@ pub fn invalid(setting: impl ToString, reason: impl ToString) -> Error {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct KubeletConfiguration {
+pub(crate) struct KubeletConfiguration {
     pub api_version: String,
     pub kind: String,
     pub address: Option<String>,
@@ -133,6 +131,47 @@ pub struct KubeletConfiguration {
     pub shutdown_grace_period: Option<String>,
     pub shutdown_grace_period_critical_pods: Option<String>,
     pub shutdown_grace_period_by_pod_priority: Vec<crate::settings::shutdown_stages::Stage>,
+    #[serde(rename = "cpuCFSQuotaPeriod")]
+    pub cpu_cfs_quota_period: Option<String>,
+    pub enable_system_log_query: bool,
+    #[serde(rename = "makeIPTablesUtilChains")]
+    pub make_iptables_util_chains: Option<bool>,
+    pub memory_manager_policy: String,
+    pub memory_reservation_policy: String,
+    pub memory_throttling_factor: f64,
+    pub reserved_memory: Vec<MemoryReservation>,
+    pub topology_manager_policy: String,
+    pub topology_manager_policy_options: BTreeMap<String, String>,
+    pub topology_manager_scope: String,
+}
+
+impl KubeletConfiguration {
+    /// The throttling factor, if it is set, and whether requested memory is protected.
+    pub(crate) fn memory_qos(&self) -> Result<(Option<f64>, bool), Error> {
+        let factor = self.memory_throttling_factor;
+        if !(0.0..=1.0).contains(&factor) {
+            return Err(invalid("memoryThrottlingFactor", "must be from 0 to 1"));
+        }
+        let reserves = match self.memory_reservation_policy.as_str() {
+            "" | "None" => false,
+            "TieredReservation" => true,
+            _ => {
+                return Err(invalid(
+                    "memoryReservationPolicy",
+                    "must be None or TieredReservation",
+                ));
+            }
+        };
+        Ok(((factor > 0.0).then_some(factor), reserves))
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct MemoryReservation {
+    pub numa_node: u16,
+    pub limits: BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -230,21 +269,20 @@ pub fn merge(base: &mut Value, over: Value) {
 }
 
 /// The configuration, and a warning for each field that has no effect.
-pub fn typed(value: Value) -> Result<(KubeletConfiguration, Vec<String>), Error> {
+pub(crate) fn typed(value: Value) -> Result<(KubeletConfiguration, Vec<String>), Error> {
     let warnings = check_fields(&value, unimplemented::FIELDS)?;
     Ok((decode(value)?, warnings))
 }
 
 /// Decodes the implemented fields. As in Go, null means unset.
-pub fn decode(mut value: Value) -> Result<KubeletConfiguration, Error> {
+pub(crate) fn decode(mut value: Value) -> Result<KubeletConfiguration, Error> {
     let is_unimplemented = |name: &str| {
         unimplemented::FIELDS
             .iter()
             .any(|field| field.name().split('.').next() == Some(name))
     };
-    Added::of(&value)?;
     if let Some(fields) = value.as_object_mut() {
-        fields.retain(|name, value| !is_unimplemented(name) && !Added::has_field(name) && !value.is_null());
+        fields.retain(|name, value| !is_unimplemented(name) && !value.is_null());
     }
     yaml::from_value(value).map_err(|error| match error {
         // serde would go on to list every top-level field.
@@ -270,6 +308,7 @@ pub fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, Err
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn parse(fields: &str) -> anyhow::Result<(KubeletConfiguration, Vec<String>)> {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
@@ -319,6 +358,25 @@ mod tests {
                 .len(),
             2
         );
+    }
+
+    #[test]
+    fn validates_memory_qos() {
+        for (factor, policy, expected) in [
+            (json!(null), "", Some((None, false))),
+            (json!(0), "None", Some((None, false))),
+            (json!(1), "TieredReservation", Some((Some(1.0), true))),
+            (json!(1.01), "", None),
+            (json!(-0.5), "", None),
+            (json!(0.9), "HardReservation", None),
+        ] {
+            let file = json!({"memoryThrottlingFactor": factor, "memoryReservationPolicy": policy});
+            assert_eq!(
+                decode(file.clone()).unwrap().memory_qos().ok(),
+                expected,
+                "{file}"
+            );
+        }
     }
 
     #[test]
