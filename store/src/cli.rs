@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::config::Config;
 use crate::config::logging::Logging;
-use crate::flags::{AnyCommand, Command, CommandLine, FlagError, Flags, PassedOver, parse_command_line};
+use crate::flags::{Action, CommandLine, FlagError, Flags, PassedOver, parse_command_line};
 use crate::service::maintenance::ETCD_VERSION;
 use crate::{admin, decompress, recover, restore, run, verify};
 
@@ -41,10 +41,7 @@ fn dispatch(line: CommandLine, passed_over: &PassedOver) -> anyhow::Result<ExitC
         return Ok(ExitCode::SUCCESS);
     }
     start_logging(&flags)?;
-    if !matches!(
-        command,
-        Some(AnyCommand::Basic(Command::Admin(_)) | AnyCommand::Maintenance(_))
-    ) {
+    if !matches!(command, Some(Action::Admin(_) | Action::Maintenance(_))) {
         passed_over.warn();
     }
     let Some(command) = command else {
@@ -57,16 +54,12 @@ fn dispatch(line: CommandLine, passed_over: &PassedOver) -> anyhow::Result<ExitC
         }));
     };
     match command {
-        AnyCommand::Basic(Command::Admin(command)) => print(admin::run(&command)),
-        AnyCommand::Maintenance(command) => print(admin::maintenance::run(&command)),
-        AnyCommand::Basic(Command::Verify { dir }) => {
-            verify::verify(&run::data_dir(&dir), flags.wal_dir.as_deref())
-        }
-        AnyCommand::Basic(Command::Restore(asked)) => restore::restore(&Config::try_from(flags)?, &asked),
-        AnyCommand::Decompress { dir } => {
-            decompress::decompress(&run::data_dir(&dir), flags.wal_dir.as_deref())
-        }
-        AnyCommand::Recover(asked) => recover::recover(&asked, flags.wal_dir.as_deref()),
+        Action::Admin(command) => print(admin::run(&command)),
+        Action::Maintenance(command) => print(admin::maintenance::run(&command)),
+        Action::Verify { dir } => verify::verify(&run::data_dir(&dir), flags.wal_dir.as_deref()),
+        Action::Restore(asked) => restore::restore(&Config::try_from(flags)?, &asked),
+        Action::Decompress { dir } => decompress::decompress(&run::data_dir(&dir), flags.wal_dir.as_deref()),
+        Action::Recover(asked) => recover::recover(&asked, flags.wal_dir.as_deref()),
     }?;
     Ok(ExitCode::SUCCESS)
 }

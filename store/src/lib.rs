@@ -3,6 +3,8 @@
 //! Modules are declared from the highest layer to the lowest, and each uses only those below it. `member` has no
 //! threads, sockets or clock; `driver`, `keeper` and `peer` provide them.
 
+mod compat;
+
 // The command line and the offline commands.
 pub mod cli;
 

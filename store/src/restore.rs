@@ -130,7 +130,7 @@ mod tests {
 
     fn config(data_dir: &Path) -> Config {
         let arguments = ["kube-store", "--data-dir", data_dir.to_str().unwrap()];
-        let (cli, _) = crate::flags::parse(arguments.into_iter().map(str::to_owned)).unwrap();
+        let (cli, _) = crate::flags::parse_command_line(arguments.into_iter().map(str::to_owned)).unwrap();
         Config::try_from(cli.flags).unwrap()
     }
 

@@ -54,7 +54,7 @@ mod tests {
     fn log_levels_formats_and_outputs_match_etcd() {
         let logging = |line: &str| {
             let arguments = std::iter::once("kube-store").chain(line.split_whitespace());
-            let (cli, _) = crate::flags::parse(arguments.map(str::to_owned)).unwrap();
+            let (cli, _) = crate::flags::parse_command_line(arguments.map(str::to_owned)).unwrap();
             Logging::try_from(&cli.flags)
         };
         let plain = logging("").unwrap();

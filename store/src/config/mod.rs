@@ -345,7 +345,7 @@ mod tests {
     /// What a command line says.
     pub(super) fn config(line: &str) -> Result<Config, ConfigError> {
         let arguments = std::iter::once("kube-store").chain(line.split_whitespace());
-        let (cli, _) = crate::flags::parse(arguments.map(str::to_owned)).unwrap();
+        let (cli, _) = crate::flags::parse_command_line(arguments.map(str::to_owned)).unwrap();
         Config::try_from(cli.flags)
     }
 

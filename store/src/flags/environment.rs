@@ -29,10 +29,10 @@ pub fn arguments(
             continue;
         };
         let (argument, ignored) = normalize([format!("--{name}={value}")].into_iter())?;
-        check(&argument).map_err(|what| FlagError::Variable {
+        check(&argument).map_err(|error| FlagError::Variable {
             variable,
             value,
-            what,
+            what: error.to_string(),
         })?;
         arguments.extend(argument);
         passed_over.flags.extend(ignored);

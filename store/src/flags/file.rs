@@ -25,7 +25,8 @@ pub fn arguments(path: &Path, names: &Names, passed_over: &mut PassedOver) -> Re
     let keys: Option<Mapping> = serde_yaml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     // A file may name addresses to listen on alone, a command line may not.
     let mut arguments = vec![format!("--advertise-client-urls={CLIENT_URL}")];
-    for (name, value) in flags(&keys.unwrap_or_default()).map_err(wrong)? {
+    let named = flags(&keys.unwrap_or_default()).ok_or_else(|| wrong("keys must be strings".to_owned()))?;
+    for (name, value) in named {
         if value.is_null() || value == "" {
             continue;
         }
@@ -38,16 +39,16 @@ pub fn arguments(path: &Path, names: &Names, passed_over: &mut PassedOver) -> Re
         arguments.push(format!("--{name}={value}"));
     }
     let (arguments, ignored) = normalize(arguments.into_iter())?;
-    check(&arguments).map_err(wrong)?;
+    check(&arguments).map_err(|error| wrong(error.to_string()))?;
     passed_over.flags.extend(ignored);
     Ok(arguments)
 }
 
-/// The keys by the names of their flags. Capitals do not matter, as in etcd.
-fn flags(keys: &Mapping) -> Result<Vec<(String, Value)>, String> {
+/// The keys by the names of their flags. Capitals do not matter, as in etcd. `None` if a key is no string.
+fn flags(keys: &Mapping) -> Option<Vec<(String, Value)>> {
     let mut flags = Vec::new();
     for (key, value) in keys {
-        let key = key.as_str().ok_or("keys must be strings")?.to_lowercase();
+        let key = key.as_str()?.to_lowercase();
         let prefixes = match key.as_str() {
             "client-transport-security" => ["", "client-"],
             "peer-transport-security" => ["peer-", "peer-"],
@@ -57,11 +58,11 @@ fn flags(keys: &Mapping) -> Result<Vec<(String, Value)>, String> {
             }
         };
         for (field, value) in value.as_mapping().into_iter().flatten() {
-            let field = field.as_str().ok_or("keys must be strings")?.to_lowercase();
+            let field = field.as_str()?.to_lowercase();
             flags.push((of_section(prefixes, &field), value.clone()));
         }
     }
-    Ok(flags)
+    Some(flags)
 }
 
 /// A section's flags have a prefix; those of what is allowed, and of the other side's certificates, one of their own.

@@ -13,12 +13,14 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use keelson_store_mvcc::limits::LEARNERS_MAX;
 
-pub(crate) use read::parse_command_line;
-pub use read::{PassedOver, parse, parse_with};
+pub use read::PassedOver;
+pub(crate) use read::{merge_sources, parse_command_line, process_variables};
 pub use security::Security;
+pub(crate) use table::help;
 pub use table::{FEATURE_GATES, SUITES_NOT_OFFERED};
 
 pub use crate::admin::CLIENT_URL;
+pub use crate::compat::{Cli, Command, parse, parse_with};
 
 /// Most by which a restore raises the revision: half of what there is, so that as many are left.
 const REVISION_BUMP_MAX: i64 = 1 << 62;
@@ -30,37 +32,27 @@ const REVISION_BUMP_MAX: i64 = 1 << 62;
     version,
     disable_version_flag = true,
     args_override_self = true,
-    after_help = table::help()
-)]
-pub struct Cli {
-    #[command(subcommand)]
-    pub command: Option<Command>,
-    #[command(flatten)]
-    pub flags: Flags,
-}
-
-/// kube-store: a key-value store with etcd's v3 API.
-// What the binary parses. `Cli` and `Command` are public and cannot gain subcommands.
-#[derive(Debug, Parser)]
-#[command(
-    name = "kube-store",
-    version,
-    disable_version_flag = true,
-    args_override_self = true,
-    after_help = table::help()
+    after_help = help()
 )]
 pub(crate) struct CommandLine {
     #[command(subcommand)]
-    pub command: Option<AnyCommand>,
+    pub command: Option<Action>,
     #[command(flatten)]
     pub flags: Flags,
 }
 
-/// All subcommands.
+/// What the binary does besides serving.
 #[derive(Debug, Subcommand)]
-pub(crate) enum AnyCommand {
+pub(crate) enum Action {
+    /// Checks a data directory without changing it.
+    Verify {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// Creates a data directory for a new cluster from a kube-store or etcd snapshot.
+    Restore(Restore),
     #[command(flatten)]
-    Basic(Command),
+    Admin(crate::admin::Command),
     /// Rebuilds a stopped member as a single-member cluster from what is intact in its data directory.
     Recover(Recover),
     /// Rewrites a stopped member's data so that 0.2.0 can open it. Run `kube-store compression off` before you stop it.
@@ -86,20 +78,6 @@ pub(crate) struct Recover {
     /// Comma-separated peer URLs of the member, if they change.
     #[arg(long, value_delimiter = ',')]
     pub peer_urls: Vec<String>,
-}
-
-/// What the binary does besides serving.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Checks a data directory without changing it.
-    Verify {
-        /// The data directory.
-        dir: PathBuf,
-    },
-    /// Creates a data directory for a new cluster from a kube-store or etcd snapshot.
-    Restore(Restore),
-    #[command(flatten)]
-    Admin(crate::admin::Command),
 }
 
 /// What `restore` is asked for.

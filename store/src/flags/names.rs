@@ -2,7 +2,7 @@
 
 use clap::CommandFactory;
 
-use super::Cli;
+use super::CommandLine;
 use super::table::UNIMPLEMENTED;
 
 /// Flags that only a command line has.
@@ -19,7 +19,7 @@ impl Names {
     /// Collects them.
     pub fn new() -> Self {
         let (mut all, mut switches) = (Vec::new(), Vec::new());
-        for flag in Cli::command().get_arguments() {
+        for flag in CommandLine::command().get_arguments() {
             // An old name comes later, and counts if both are given.
             let names = flag.get_long().into_iter();
             let names = names.chain(flag.get_all_aliases().unwrap_or_default());

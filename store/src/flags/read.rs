@@ -8,7 +8,7 @@ use keelson_base::settings::Flag;
 
 use super::names::Names;
 use super::table::unimplemented;
-use super::{Cli, CommandLine, FlagError, environment, file};
+use super::{CommandLine, FlagError, environment, file};
 
 /// What was read and changes nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,40 +40,29 @@ impl PassedOver {
 }
 
 /// Reads the command line, and what goes with it: the process's environment or a config file.
-pub fn parse(arguments: impl Iterator<Item = String>) -> Result<(Cli, PassedOver), FlagError> {
-    parse_with(arguments, process_variables())
-}
-
-/// `parse` with all subcommands.
 pub(crate) fn parse_command_line(
     arguments: impl Iterator<Item = String>,
 ) -> Result<(CommandLine, PassedOver), FlagError> {
-    read(arguments, process_variables())
+    let (all, passed_over) = merge_sources(arguments, process_variables())?;
+    Ok((CommandLine::try_parse_from(all)?, passed_over))
 }
 
-fn process_variables() -> impl Iterator<Item = (String, String)> {
+pub(crate) fn process_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(variable, value)| variable.into_string().ok().zip(value.into_string().ok()))
 }
 
-/// `parse` in another environment.
-pub fn parse_with(
-    arguments: impl Iterator<Item = String>,
-    variables: impl Iterator<Item = (String, String)>,
-) -> Result<(Cli, PassedOver), FlagError> {
-    read(arguments, variables)
-}
-
-fn read<Parsed: Parser>(
+/// The arguments that the command line stands for together with the environment or the config file.
+pub(crate) fn merge_sources(
     mut arguments: impl Iterator<Item = String>,
     variables: impl Iterator<Item = (String, String)>,
-) -> Result<(Parsed, PassedOver), FlagError> {
+) -> Result<(Vec<String>, PassedOver), FlagError> {
     let program = arguments.next().unwrap_or_default();
     let (line, ignored) = normalize(arguments)?;
     let asked = CommandLine::try_parse_from(once(&program).chain(&line))?;
     let mut passed_over = PassedOver::default();
     if asked.flags.version {
-        return Ok((Parsed::try_parse_from(once(program).chain(line))?, passed_over));
+        return Ok((once(program).chain(line).collect(), passed_over));
     }
     let names = Names::new();
     let mut variables = environment::of_etcd(variables);
@@ -87,18 +76,18 @@ fn read<Parsed: Parser>(
         all.extend(line);
         passed_over.flags.extend(ignored);
     }
-    Ok((Parsed::try_parse_from(once(program).chain(all))?, passed_over))
+    Ok((once(program).chain(all).collect(), passed_over))
 }
 
-/// Whether arguments can be read; why not, in a line.
-pub(super) fn check(arguments: &[String]) -> Result<(), String> {
+/// clap's refusal of some arguments, shown as one line.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.to_string().lines().next().unwrap_or_default().trim_start_matches("error: "))]
+pub(super) struct Unreadable(clap::Error);
+
+pub(super) fn check(arguments: &[String]) -> Result<(), Unreadable> {
     let arguments = arguments.iter().map(String::as_str);
-    let read = Cli::try_parse_from(once("kube-store").chain(arguments));
-    read.map(drop).map_err(|error| {
-        let text = error.to_string();
-        let first = text.lines().next().unwrap_or_default();
-        first.trim_start_matches("error: ").to_owned()
-    })
+    let read = CommandLine::try_parse_from(once("kube-store").chain(arguments));
+    read.map(drop).map_err(Unreadable)
 }
 
 /// Arguments that clap reads, and names of those left out.

@@ -3,14 +3,15 @@
 use super::*;
 
 /// A command line and an environment, both of words.
-fn read(line: &str, environment: &str) -> Result<(Cli, PassedOver), FlagError> {
+fn read(line: &str, environment: &str) -> Result<(CommandLine, PassedOver), FlagError> {
     let arguments = std::iter::once("kube-store").chain(line.split_whitespace());
     let variables = environment.split_whitespace();
     let variables = variables.map(|variable| variable.split_once('=').unwrap());
-    parse_with(
+    let (all, passed_over) = merge_sources(
         arguments.map(str::to_owned),
         variables.map(|(name, value)| (name.to_owned(), value.to_owned())),
-    )
+    )?;
+    Ok((CommandLine::try_parse_from(all)?, passed_over))
 }
 
 /// A config file that stays until the test ends.
@@ -20,7 +21,7 @@ fn file(text: &str) -> tempfile::TempPath {
     file
 }
 
-fn read_file(text: &str) -> Result<(Cli, PassedOver), FlagError> {
+fn read_file(text: &str) -> Result<(CommandLine, PassedOver), FlagError> {
     let file = file(text);
     read(&format!("--config-file={}", file.display()), "")
 }
@@ -101,7 +102,7 @@ fn config_file_replaces_flags_and_environment_but_not_the_subcommand() {
         let flags = read(line, environment).unwrap().0.flags;
         assert_eq!((flags.name.as_str(), flags.snapshot_count), ("file", 10_000));
         let verify = read(&format!("{line} verify /d"), environment).unwrap().0;
-        assert!(matches!(verify.command, Some(Command::Verify { dir }) if dir.ends_with("d")));
+        assert!(matches!(verify.command, Some(Action::Verify { dir }) if dir.ends_with("d")));
         assert!(
             read(&format!("{line} --version"), environment)
                 .unwrap()
