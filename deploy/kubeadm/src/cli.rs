@@ -34,7 +34,7 @@ use keelson_base::runtime;
 
 use self::node::LayoutArgs;
 use crate::daemons::{agent, balancer};
-use crate::phases::preflight::Refused;
+use crate::phase::preflight::Refused;
 use crate::render::units;
 
 /// Create, join, upgrade, back up and reset Keelson clusters.
@@ -239,8 +239,8 @@ mod tests {
 
     #[test]
     fn preflight_failure_exits_with_2() {
-        let failure = crate::phases::preflight::Failure::new("Port-6443", "Port 6443 is in use");
-        let refused = crate::phases::preflight::report(vec![failure], &[]);
+        let failure = crate::phase::preflight::Failure::new("Port-6443", "Port 6443 is in use");
+        let refused = crate::phase::preflight::report(vec![failure], &[]);
         let refused = refused.context("error execution phase preflight").unwrap_err();
         assert_eq!((exit_code(&refused), exit_code(&anyhow::anyhow!("else"))), (2, 1));
     }

@@ -72,7 +72,7 @@ pub mod files {
 
 pub mod join {
     pub use crate::commands::join::*;
-    pub use crate::phases::Found;
+    pub use crate::phase::Found;
 }
 
 pub mod kubeconfig {
@@ -95,6 +95,12 @@ pub mod objects {
 pub mod patches {
     pub use crate::model::patches::{KUBELET, Patch, apply, read};
     pub use crate::render::units::patched::apply_to_unit;
+}
+
+pub mod phases {
+    #[doc(hidden)]
+    pub use crate::commands::init::PHASES;
+    pub use crate::phase::*;
 }
 
 pub mod pki {

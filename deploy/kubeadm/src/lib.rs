@@ -17,7 +17,7 @@ pub mod cli;
 mod commands;
 
 // The steps of those commands.
-pub mod phases;
+mod phase;
 
 // The agent and the balancer, which run as services on every node.
 mod daemons;

@@ -13,7 +13,7 @@ use crate::model::backup_target::Target;
 use crate::model::configuration::Configuration;
 use crate::model::settings::Settings;
 use crate::operations::backup::{self, encrypted, remote};
-use crate::phases::{Options, Run};
+use crate::phase::{Options, Run};
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {

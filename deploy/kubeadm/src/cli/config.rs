@@ -12,7 +12,7 @@ use crate::io::yaml::render_all as documents;
 use crate::model::configuration;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::phases::{paths, trial};
+use crate::phase::{paths, trial};
 
 #[derive(Args, Debug)]
 pub struct ConfigArgs {

@@ -12,10 +12,10 @@ use crate::io::output::say;
 use crate::model::configuration::{BootstrapToken, Configuration};
 use crate::model::settings::Settings;
 use crate::model::token;
-use crate::phases::{self, Options, Run};
+use crate::phase::{self, Options, Run};
 
 #[derive(Args, Debug)]
-#[command(after_long_help = phases::describe(PHASES))]
+#[command(after_long_help = phase::describe(PHASES))]
 pub struct InitArgs {
     #[command(subcommand)]
     phase: Option<PhaseCommand>,
@@ -63,14 +63,14 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     set(&mut tokens[0].ttl, &args.token_ttl);
     let (paths, whole) = (&args.node.paths, args.phase.is_none());
     let selected = match &args.phase {
-        None => phases::select(PHASES, &[], &file.init.skip_phases)?,
+        None => phase::select(PHASES, &[], &file.init.skip_phases)?,
         // Without a sub-phase, this name stands for everything the API server and the node need.
-        Some(PhaseCommand::Phase { name }) if *name == ["control-plane"] => phases::select(
+        Some(PhaseCommand::Phase { name }) if *name == ["control-plane"] => phase::select(
             PHASES,
             &["etcd", "control-plane", "kubelet-start"].map(str::to_owned),
             &[],
         )?,
-        Some(PhaseCommand::Phase { name }) => phases::select(PHASES, &[name.join("/")], &[])?,
+        Some(PhaseCommand::Phase { name }) => phase::select(PHASES, &[name.join("/")], &[])?,
     };
     let files_only = selected.iter().all(|phase| {
         ["preflight", "certs", "kubeconfig"]

@@ -13,10 +13,10 @@ use crate::commands::join::{self, PHASES};
 use crate::io::output::say;
 use crate::model::configuration::{Discovery, InitConfiguration, JoinConfiguration};
 use crate::model::settings::{default_address, source_towards_endpoint};
-use crate::phases::{self, Options, Run};
+use crate::phase::{self, Options, Run};
 
 #[derive(Args, Debug)]
-#[command(after_long_help = phases::describe(PHASES))]
+#[command(after_long_help = phase::describe(PHASES))]
 pub struct JoinArgs {
     /// HOST:PORT of an API server
     endpoint: Option<String>,
@@ -135,7 +135,7 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     args.workflow.merge_into(&mut file.init);
     args.node.merge_into(&mut file.init);
     let (paths, whole) = (&args.node.paths, only.is_empty());
-    let mut selected = phases::select(PHASES, &only, if whole { &file.init.skip_phases } else { &[] })?;
+    let mut selected = phase::select(PHASES, &only, if whole { &file.init.skip_phases } else { &[] })?;
     let _lock = (!file.init.dry_run).then(|| paths.layout().lock()).transpose()?;
     let base = if whole {
         paths.interrupted("join")?

@@ -15,7 +15,7 @@ use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings, default_address, default_node_name};
 use crate::model::{changes, merge, patches};
 use crate::operations::legacy;
-use crate::phases::runtime;
+use crate::phase::runtime;
 use crate::render::units;
 
 /// Overwrites a setting if a value was given.

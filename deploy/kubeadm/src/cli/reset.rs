@@ -14,7 +14,7 @@ use crate::model::layout::{Layout, bin_dir};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
-use crate::phases::runtime;
+use crate::phase::runtime;
 
 const PHASES: [&str; 3] = ["preflight", "remove-etcd-member", "cleanup-node"];
 
@@ -147,7 +147,7 @@ pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
         return outcome;
     };
     crate::commands::ensure::unlink_kubeconfig(&layout);
-    outcome.and(crate::phases::store_log::remove_separate(settings))
+    outcome.and(crate::phase::store_log::remove_separate(settings))
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     crate::commands::upgrade::reconfigure(&own, &mut new, &file, None, Scope::Cluster)?;
     // Otherwise the package's programs decide, as they may know other flags.
     if args.packages.is_empty() {
-        crate::phases::trial::require_start(&own, &new).context("nothing was changed")?;
+        crate::phase::trial::require_start(&own, &new).context("nothing was changed")?;
     }
     let request = upgrade::Request {
         packages: args.packages.clone(),

@@ -13,7 +13,7 @@ use crate::model::configuration;
 use crate::model::layout::Layout;
 use crate::model::token::{self, Terms, Token};
 use crate::operations::tokens;
-use crate::phases;
+use crate::phase;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -236,7 +236,7 @@ async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
             .map(|key| format!("--control-plane --certificate-key {}", key.reveal()));
         println!(
             "{}{}",
-            phases::upload::join_command(&endpoint, &made.reveal(), &ca)?,
+            phase::upload::join_command(&endpoint, &made.reveal(), &ca)?,
             control.unwrap_or_default()
         );
         if let Ok(settings) = create.admin.paths.control_node()

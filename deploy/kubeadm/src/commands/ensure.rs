@@ -21,7 +21,7 @@ use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::operations::addons::selection;
 use crate::operations::api;
-use crate::phases::existing::role;
+use crate::phase::existing::role;
 use crate::render::changes;
 
 const PHASE: &str = "ensure";

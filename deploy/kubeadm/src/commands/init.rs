@@ -11,13 +11,13 @@ use crate::model::settings::Settings;
 use crate::operations::api;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::turn;
-use crate::phases::step::Step;
-use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table, upload};
+use crate::phase::step::Step;
+use crate::phase::{self, Phase, Run, addons, certs, preflight, services, table, upload};
 
 /// Every phase, in order.
 pub const PHASES: &[Phase] = table! {
     "preflight" => preflight::run: "Run pre-flight checks",
-    "firewall" => phases::firewall::open: "Open ufw or firewalld, with --open-firewall",
+    "firewall" => phase::firewall::open: "Open ufw or firewalld, with --open-firewall",
     "certs/ca" => certs::generate: "Generate the cluster CA",
     "certs/apiserver" => certs::generate: "Generate the API server's serving certificate",
     "certs/apiserver-kubelet-client" => certs::generate: "Generate the API server's certificate for kubelets",
@@ -90,8 +90,8 @@ pub(crate) fn default_ranges(settings: &mut Settings) {
 
 /// Runs the selected phases. `whole` is false for `kubeadm init phase`.
 pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> anyhow::Result<()> {
-    let (checks, steps) = phases::split_preflight(selected);
-    phases::existing::refuse_init(run, checks)?;
+    let (checks, steps) = phase::split_preflight(selected);
+    phase::existing::refuse_init(run, checks)?;
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
     if !whole {
@@ -140,8 +140,8 @@ fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
     let Some(old) = running.filter(|_| steps.iter().any(stores_settings)) else {
         return Ok(());
     };
-    phases::paths::check_change(&old, new)
-        .and_then(|()| phases::trial::require_start(&old, new))
+    phase::paths::check_change(&old, new)
+        .and_then(|()| phase::trial::require_start(&old, new))
         .context("nothing was changed")
 }
 
@@ -224,7 +224,7 @@ mod tests {
         settings.node.control_plane = false;
         disable_skipped_addons(
             &mut settings.cluster,
-            &phases::select(PHASES, &[], &[skip.to_owned()])?,
+            &phase::select(PHASES, &[], &[skip.to_owned()])?,
         );
         Ok(crate::render::units::of(&settings)?
             .iter()
@@ -256,7 +256,7 @@ mod tests {
         ] {
             let mut cluster = Cluster::default();
             cluster.keelson.network.disabled = has_other_network;
-            let selected = phases::select(PHASES, &[only.to_owned()], &[]).unwrap();
+            let selected = phase::select(PHASES, &[only.to_owned()], &[]).unwrap();
             assert_eq!(omits_dns_pods(&cluster, &selected), expected, "{only}");
         }
     }
@@ -268,7 +268,7 @@ mod tests {
         new.cluster.config.controller_manager.extra_args =
             crate::model::configuration::parse_flags(["--controllers=tokencleaner"]);
         let passes = |name: &str| {
-            let steps = phases::select(PHASES, &[name.to_owned()], &[]).unwrap();
+            let steps = phase::select(PHASES, &[name.to_owned()], &[]).unwrap();
             try_change(&new, &steps).is_ok()
         };
         old.save().unwrap();

@@ -15,13 +15,13 @@ use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
 use crate::operations::api;
 use crate::operations::machine::Machine;
-use crate::phases::{self, Found, Phase, Run, services, table, upload};
+use crate::phase::{self, Found, Phase, Run, services, table, upload};
 use crate::render::units;
 
 /// Every phase, in order. Workers run those that [`applies_to_workers`] selects.
 pub const PHASES: &[Phase] = table! {
     "preflight" => checks::preflight: "Run pre-flight checks",
-    "firewall" => phases::firewall::open: "Open ufw or firewalld, with --open-firewall",
+    "firewall" => phase::firewall::open: "Open ufw or firewalld, with --open-firewall",
     "control-plane-prepare/download-certs" => control_plane::shared_keys: "Install the shared keys",
     "control-plane-prepare/certs" => control_plane::certificates: "Generate this node's certificates",
     "control-plane-prepare/kubeconfig" => control_plane::kubeconfigs: "Write the kubeconfig files",
@@ -39,8 +39,8 @@ pub fn applies_to_workers(phase: &Phase) -> bool {
 
 /// Runs the selected phases. `whole` is false for `kubeadm join phase`.
 pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> anyhow::Result<()> {
-    let (preflight, steps) = phases::split_preflight(selected);
-    phases::existing::refuse_join(run, preflight)?;
+    let (preflight, steps) = phase::split_preflight(selected);
+    phase::existing::refuse_join(run, preflight)?;
     run.execute(preflight).await?;
     let fresh = whole && !run.options.resuming;
     if fresh {
@@ -130,9 +130,9 @@ mod tests {
         settings.node.control_plane = false;
         let key = settings.layout.pki_file("ca.key");
         files::write_secret(&key, "key").unwrap();
-        let selected = phases::select(PHASES, &[], &["preflight".into()]).unwrap();
+        let selected = phase::select(PHASES, &[], &["preflight".into()]).unwrap();
         let error = run(
-            &mut Run::new(settings, phases::Options::default()),
+            &mut Run::new(settings, phase::Options::default()),
             &selected,
             true,
         )

@@ -98,7 +98,7 @@ pub(crate) fn store_dir(host: &impl Host, layout: &Layout, recorded: Option<&Set
 
 /// The kubelet's directories outside its standard root directory.
 fn moved_kubelet_directories(layout: &Layout, settings: Option<&Settings>) -> Vec<PathBuf> {
-    let roots = crate::phases::paths::other_kubelet_roots(layout, settings);
+    let roots = crate::phase::paths::other_kubelet_roots(layout, settings);
     let absolute = roots.iter().filter(|root| root.is_absolute());
     absolute.flat_map(|root| mounts::of_kubelet(root)).collect()
 }

@@ -26,7 +26,7 @@ use crate::model::store;
 use crate::operations::api;
 use crate::operations::backup::Manifest;
 use crate::operations::machine::Machine;
-use crate::phases::{self, Run};
+use crate::phase::{self, Run};
 use crate::render::units;
 
 const NAME: &str = "restore";
@@ -147,8 +147,8 @@ impl<H: RestoreHost> Procedure<H> for Restore<'_> {
     async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
         let (run, manifest) = (&mut *self.run, self.manifest);
         let skipped = ["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned);
-        let selected = phases::select(init::PHASES, &[], &skipped)?;
-        let (checks, rest) = phases::split_preflight(&selected);
+        let selected = phase::select(init::PHASES, &[], &skipped)?;
+        let (checks, rest) = phase::split_preflight(&selected);
         match step {
             Step::Check => {
                 host.refuse_live_cluster(manifest, run).await?;

@@ -104,7 +104,7 @@ impl Plan {
 
     /// Has each component whose settings change check them, beside the running one.
     pub(crate) fn try_settings(&self) -> anyhow::Result<()> {
-        crate::phases::trial::require_start(&self.target.old, &self.target.new)
+        crate::phase::trial::require_start(&self.target.old, &self.target.new)
     }
 
     /// Carries the plan out; `limit` is how long each unit has to become healthy.

@@ -194,7 +194,7 @@ mod tests {
         server.extra_args = vec![arg("oidc-client-secret", "SECRET two"), arg("v", "4")];
         settings.cluster.kubelet = Some(json!({"staticPodURLHeader": {"X-Any": ["SECRET three"]}}));
         for unit in units::of(&settings).unwrap() {
-            for (path, text) in crate::phases::services::files_of(&settings, &unit).unwrap() {
+            for (path, text) in crate::phase::services::files_of(&settings, &unit).unwrap() {
                 files::write_public(&path, &text).unwrap();
             }
         }

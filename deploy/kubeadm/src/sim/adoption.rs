@@ -15,7 +15,7 @@ use crate::engine::{Engine, Host, UnitAction};
 use crate::model::adoption::{Adoption, Stage};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::phases::services::files_of;
+use crate::phase::services::files_of;
 use crate::render::units::{self, CONTROL_PLANE};
 
 const RECORD: &str = "/etc/kubernetes/keelson-adoption/state.json";

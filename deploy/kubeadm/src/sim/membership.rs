@@ -15,7 +15,7 @@ use crate::host::store_client::Store;
 use crate::model::addons;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::phases::step::Step;
+use crate::phase::step::Step;
 use crate::render::units;
 
 struct Init(Settings);
@@ -124,7 +124,7 @@ fn apply(host: &SimHost<'_>, settings: &mut Settings, step: &Step) -> Result<()>
             settings.unfinished = Some(command.clone());
             host.save_settings(settings)
         }
-        Step::Finish => crate::phases::step::finish(host, settings),
+        Step::Finish => crate::phase::step::finish(host, settings),
         Step::Phase(name) => run_phase(host, settings, name),
         Step::StartUnits | Step::EnableCompression | Step::CreateManifestDirectory => Ok(()),
     }

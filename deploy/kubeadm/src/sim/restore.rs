@@ -21,7 +21,7 @@ use crate::model::settings::Settings;
 use crate::operations::backup::node_files::NodeFiles;
 use crate::operations::backup::{Manifest, SNAPSHOT};
 use crate::operations::shared_keys::SharedKeys;
-use crate::phases::{Options, Phase, Run};
+use crate::phase::{Options, Phase, Run};
 
 impl World {
     pub fn run_restore(&mut self, node: usize, backup: &Rc<Backup>, fault: Fault) {

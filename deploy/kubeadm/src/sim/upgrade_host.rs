@@ -15,7 +15,7 @@ use crate::host::store_client::Store;
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::phases::services::files_of;
+use crate::phase::services::files_of;
 use crate::render::units::Unit;
 
 impl UpgradeHost for SimHost<'_> {

@@ -8,7 +8,7 @@ use crate::commands::reset::kept;
 use crate::model::addons::optional::parse_selection;
 use crate::model::configuration::Configuration;
 use crate::model::settings::Settings;
-use crate::phases;
+use crate::phase;
 
 /// Runs `init`, with or without the flag.
 pub(in crate::cli) async fn run(mut args: InitArgs) -> anyhow::Result<()> {
@@ -41,7 +41,7 @@ async fn compare(args: &InitArgs, file: &mut Configuration, own: &Settings) -> a
     if args.encrypt_network {
         wanted.cluster.keelson.network.encrypt();
     }
-    let selected = phases::select(PHASES, &[], &file.init.skip_phases)?;
+    let selected = phase::select(PHASES, &[], &file.init.skip_phases)?;
     disable_skipped_addons(&mut wanted.cluster, &selected);
     let mut found = Differences::between(own, &wanted);
     found.compare_firewall(own, args.firewall.permission(&own.layout)?.as_ref())?;

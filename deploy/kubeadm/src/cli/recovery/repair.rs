@@ -12,7 +12,7 @@ use crate::model::token::Token;
 use crate::operations::expiry;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::turn;
-use crate::phases::ranges;
+use crate::phase::ranges;
 
 #[derive(Debug, Subcommand)]
 pub enum RepairCommand {

@@ -21,7 +21,7 @@ use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
 use crate::operations::status::Report;
 use crate::operations::{api, backup, cluster, encryption};
-use crate::phases::services::install;
+use crate::phase::services::install;
 use crate::render::units;
 
 /// Takes a backup and copies the files that a rollback needs.

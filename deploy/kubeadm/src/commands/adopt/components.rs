@@ -7,7 +7,7 @@ use super::findings::Findings;
 use crate::host::trial;
 use crate::model::configuration::Arg;
 use crate::model::settings::Settings;
-use crate::phases::trial::checker;
+use crate::phase::trial::checker;
 use crate::render::units;
 
 #[derive(Debug, thiserror::Error)]

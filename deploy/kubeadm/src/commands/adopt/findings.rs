@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::io::text::printable;
-use crate::phases::preflight::{self, Failure};
+use crate::phase::preflight::{self, Failure};
 
 /// Blockers of one check that are listed; the others are counted.
 const LISTED_MAX: usize = 20;

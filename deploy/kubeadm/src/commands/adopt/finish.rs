@@ -22,7 +22,7 @@ use crate::operations::addons::selection;
 use crate::operations::fitness::Baseline;
 use crate::operations::rollout::{Rollout, adoption as orders};
 use crate::operations::{api, compression};
-use crate::phases::{self, Run};
+use crate::phase::{self, Run};
 use crate::render::units;
 
 /// What etcd's `member` directory is renamed to.
@@ -186,13 +186,13 @@ async fn start_missing(settings: &Settings, names: &[&'static str]) -> anyhow::R
 
 /// The cluster has its own add-ons, so none of the optional ones is enabled.
 pub(super) async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
-    let phases = phases::select(init::PHASES, &["upload-config".to_owned()], &[])?;
+    let phases = phase::select(init::PHASES, &["upload-config".to_owned()], &[])?;
     call_api(settings, async |client| {
         selection::record(client, &[], true).await?;
         for addon in addons::enabled(&settings.cluster) {
             addon.install(client, settings, false).await?;
         }
-        Run::new(settings.clone(), phases::Options::default())
+        Run::new(settings.clone(), phase::Options::default())
             .execute(&phases)
             .await
     })
@@ -215,7 +215,7 @@ pub(super) fn issue_addon_credentials(settings: &Settings) -> anyhow::Result<()>
         .iter()
         .filter(|identity| addons::ALL.iter().any(|addon| addon.conf == identity.file))
     {
-        phases::certs::ensure_kubeconfig(settings, identity)?;
+        phase::certs::ensure_kubeconfig(settings, identity)?;
     }
     Ok(())
 }
@@ -245,7 +245,7 @@ pub(crate) async fn follow(recorded: &Settings, step: &Step) -> anyhow::Result<(
 }
 
 pub(super) async fn join_store(settings: &mut Settings) -> anyhow::Result<()> {
-    let mut run = Run::new(settings.clone(), phases::Options::default());
+    let mut run = Run::new(settings.clone(), phase::Options::default());
     if run.settings.node.initial_cluster.is_some() {
         // An interrupted order has added the member, and the quorum may depend on it.
         run.install(&["kube-store"])?;

@@ -15,7 +15,7 @@ use crate::io::{files, process, text, yaml};
 use crate::model::configuration::{Arg, parse_flags};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
-use crate::phases::preflight;
+use crate::phase::preflight;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -26,7 +26,7 @@ use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::model::{encryption, servers};
 use crate::operations::{api, cluster};
-use crate::phases::preflight;
+use crate::phase::preflight;
 use crate::render::units;
 
 /// Before 1.31, kubelets hashed containers differently, so that all would restart.
@@ -102,7 +102,7 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
     }
     let mut failures = preflight::missing_programs();
     failures.extend(preflight::port_free(servers::ADDRESS.port()));
-    failures.extend(crate::phases::system::check(&settings.cluster, None));
+    failures.extend(crate::phase::system::check(&settings.cluster, None));
     crate::operations::firewall::warn_if_blocked(&settings, &[]);
     findings.report(failures, &request.ignored)?;
     initial_state(&found, settings, shared)

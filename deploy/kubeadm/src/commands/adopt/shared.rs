@@ -14,7 +14,7 @@ use crate::model::cluster::{CONTROL_NODES, Cluster};
 use crate::model::configuration;
 use crate::operations::cluster::config_maps;
 use crate::operations::{api, encryption, status};
-use crate::phases::upload::CONTROL_PLANE_ROLE;
+use crate::phase::upload::CONTROL_PLANE_ROLE;
 use crate::render::{objects, rbac};
 
 const CONFIG_MAP: &str = "keelson-adoption";

@@ -13,8 +13,8 @@ use crate::model::cluster::{Cluster, ControlNodes};
 use crate::operations::addons::selection;
 use crate::operations::shared_keys::{self, SharedKeys};
 use crate::operations::{api, cluster, discovery};
-use crate::phases::preflight::{self as host, Failure};
-use crate::phases::{Found, Run};
+use crate::phase::preflight::{self as host, Failure};
+use crate::phase::{Found, Run};
 
 /// Certificates are backdated by five minutes at least; tokens have less leeway.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;

@@ -10,7 +10,7 @@ use crate::io::output::say;
 use crate::model::servers::Servers;
 use crate::model::store;
 use crate::operations::{api, cluster, encryption};
-use crate::phases::{Run, certs};
+use crate::phase::{Run, certs};
 use crate::render::units;
 
 pub async fn shared_keys(run: &mut Run, _: &str) -> anyhow::Result<()> {

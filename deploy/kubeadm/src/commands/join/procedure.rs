@@ -9,8 +9,8 @@ use crate::commands::reset;
 use crate::engine::{Host, Journal, Plan, Procedure, Resume};
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
-use crate::phases::step::Step as Setup;
-use crate::phases::{Phase, Run};
+use crate::phase::step::Step as Setup;
+use crate::phase::{Phase, Run};
 
 pub(super) struct Join<'a> {
     pub(super) run: &'a mut Run,

@@ -15,7 +15,7 @@ use crate::io::files;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store;
-use crate::phases::services::files_of;
+use crate::phase::services::files_of;
 use crate::render::units;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

@@ -13,7 +13,7 @@ use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::api;
-use crate::phases::{Phase, Run};
+use crate::phase::{Phase, Run};
 
 pub(super) fn path(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-kept.json")

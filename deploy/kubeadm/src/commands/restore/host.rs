@@ -13,7 +13,7 @@ use crate::operations::backup::node_files::NodeFiles;
 use crate::operations::machine::Machine;
 use crate::operations::shared_keys::{self, SharedKeys};
 use crate::operations::{api, cluster, compression, registries};
-use crate::phases::{Phase, Run};
+use crate::phase::{Phase, Run};
 
 pub(crate) trait RestoreHost: Host {
     type Client;

@@ -18,7 +18,7 @@ use crate::certificates::chain;
 use crate::io::{files, text};
 use crate::model::settings::{Settings, split_endpoint};
 use crate::operations::backup::Manifest;
-use crate::phases::preflight::{self, Failure};
+use crate::phase::preflight::{self, Failure};
 
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);

@@ -22,7 +22,7 @@ use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, manifest};
 use crate::operations::machine::Machine;
 use crate::operations::{api, backup, cluster, encryption, identity, legacy};
-use crate::phases::{self, Run};
+use crate::phase::{self, Run};
 use crate::render::units::Unit;
 
 pub(crate) trait UpgradeHost: Host {
@@ -112,12 +112,12 @@ impl UpgradeHost for Machine {
     }
 
     async fn upload_cluster(&self, settings: &Settings) -> Result<()> {
-        let uploads = phases::select(
+        let uploads = phase::select(
             init::PHASES,
             &["upload-config", "bootstrap-token"].map(str::to_owned),
             &[],
         )?;
-        Run::new(settings.clone(), phases::Options::default())
+        Run::new(settings.clone(), phase::Options::default())
             .execute(&uploads)
             .await
     }
@@ -177,7 +177,7 @@ impl UpgradeHost for Machine {
     }
 
     fn install(&self, settings: &Settings, unit: &Unit) -> Result<()> {
-        phases::services::install(settings, unit)
+        phase::services::install(settings, unit)
     }
 
     fn remove_units(&self, settings: &Settings, names: &[&str]) -> Result<()> {
@@ -190,7 +190,7 @@ impl UpgradeHost for Machine {
 
     fn complete_layout(&self, settings: &Settings) -> Result<()> {
         plugin_link::create(&settings.layout);
-        phases::services::create_manifest_directory(settings)
+        phase::services::create_manifest_directory(settings)
     }
 
     fn prune_releases(&self, target: &Target) -> Result<()> {

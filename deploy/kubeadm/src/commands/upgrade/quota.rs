@@ -17,7 +17,7 @@ use crate::operations::api;
 use crate::operations::machine::Machine;
 use crate::operations::status::observe;
 use crate::operations::status::verdict::Member;
-use crate::phases::services::install;
+use crate::phase::services::install;
 use crate::render::units;
 
 const FLAG: &str = "quota-backend-bytes";

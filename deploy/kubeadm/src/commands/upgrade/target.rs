@@ -13,7 +13,7 @@ use crate::model::configuration::Configuration;
 use crate::model::local_settings::LocalSettings;
 use crate::model::settings::Settings;
 use crate::operations::legacy;
-use crate::phases::services::files_of;
+use crate::phase::services::files_of;
 use crate::render::units::{self, Unit};
 
 pub(crate) struct Target {
@@ -197,7 +197,7 @@ pub(crate) fn reconfigure(
         .keelson
         .virtual_ip
         .filter(|ip| !held.contains(&Some(*ip)));
-    if let Some(why) = added.and_then(crate::phases::preflight::other_holder) {
+    if let Some(why) = added.and_then(crate::phase::preflight::other_holder) {
         anyhow::bail!(why);
     }
     if let Some(dir) = patches {
@@ -208,7 +208,7 @@ pub(crate) fn reconfigure(
         refuse_unsafe_changes(old, new)?;
     }
     units::check(new)?;
-    crate::phases::paths::check_change(old, new)?;
+    crate::phase::paths::check_change(old, new)?;
     for line in crate::render::changes::warnings(old, new) {
         crate::io::output::warn(line);
     }

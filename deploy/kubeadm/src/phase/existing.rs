@@ -60,7 +60,7 @@ fn line(own: &Settings, command: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::phases::{Options, preflight, table};
+    use crate::phase::{Options, preflight, table};
 
     const PREFLIGHT: &[Phase] = table! {
         "preflight" => preflight::run: "Run pre-flight checks",

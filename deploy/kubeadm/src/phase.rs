@@ -21,8 +21,6 @@ use kube::Client;
 use serde_json::Value;
 
 use crate::certificates::kubeconfig::Target;
-#[doc(hidden)]
-pub use crate::compat::PHASES;
 use crate::io::output::say;
 use crate::model::cluster::ControlNodes;
 use crate::model::configuration::Discovery;
