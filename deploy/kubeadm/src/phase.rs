@@ -31,7 +31,7 @@ use crate::model::token::{Terms, Token};
 use crate::operations::shared_keys::SharedKeys;
 
 /// The inputs of one command that are not recorded on the node.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Options {
     pub tokens: Vec<(Token, Terms)>,
     pub discovery: Discovery,
@@ -49,7 +49,7 @@ pub struct Options {
 
 impl Options {
     /// The options that all commands share. `interrupted` is the record of an earlier, unfinished run.
-    pub fn new(
+    pub(crate) fn common(
         local: &crate::model::configuration::InitConfiguration,
         settings: &Settings,
         interrupted: Option<&Settings>,
@@ -78,6 +78,7 @@ impl Options {
 }
 
 /// The state that phases share.
+#[derive(Clone)]
 pub struct Run {
     pub settings: Settings,
     pub options: Options,
@@ -95,13 +96,15 @@ pub struct Run {
 pub struct Phase {
     pub name: &'static str,
     pub about: &'static str,
-    pub run: for<'a> fn(&'a mut Run, &'static str) -> LocalBoxFuture<'a, anyhow::Result<()>>,
+    pub run: &'static Action,
 }
+
+pub(crate) type Action = dyn for<'a> Fn(&'a mut Run, &'static str) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
 /// Builds a table from rows of `"name" => function: "description"`.
 macro_rules! table {
     ($($name:literal => $run:path: $about:literal,)*) => {
-        &[$(Phase { name: $name, about: $about, run: |run, part| Box::pin($run(run, part)) },)*]
+        &[$(Phase { name: $name, about: $about, run: &|run, part| Box::pin($run(run, part)) },)*]
     };
 }
 pub(crate) use table;
@@ -115,11 +118,7 @@ impl Phase {
 }
 
 /// The phases named in `only` (all, if it is empty) and not in `skip`.
-pub fn select(
-    table: &'static [Phase],
-    only: &[String],
-    skip: &[String],
-) -> anyhow::Result<Vec<&'static Phase>> {
+pub fn select<'a>(table: &'a [Phase], only: &[String], skip: &[String]) -> anyhow::Result<Vec<&'a Phase>> {
     for name in only.iter().chain(skip) {
         ensure!(
             table.iter().any(|phase| phase.matches(name)),
@@ -218,6 +217,7 @@ impl Run {
 }
 
 /// The cluster that is being joined.
+#[derive(Clone)]
 pub struct Found {
     pub target: Target,
     /// The kubeconfig user entry for TLS bootstrap.

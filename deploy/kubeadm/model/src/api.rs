@@ -15,6 +15,7 @@ use crate::model::addons::{Addon, DNS, NETWORK};
 use crate::model::cluster::Cluster;
 use crate::model::owned;
 use crate::model::settings::Settings;
+use crate::model::view::View;
 use crate::render::withdrawals::{self, Write};
 use crate::render::{objects, rbac};
 
@@ -224,7 +225,13 @@ fn may_exist(code: u16) -> bool {
 
 impl Addon {
     /// Creates the add-on's API objects. See [`rbac::addon_rules`] for `shared`.
-    pub async fn install(self, client: &Client, settings: &Settings, shared: bool) -> anyhow::Result<()> {
+    pub async fn install(
+        self,
+        client: &Client,
+        settings: &impl View<Settings>,
+        shared: bool,
+    ) -> anyhow::Result<()> {
+        let settings = &*settings.view();
         if self == DNS {
             maintain(client, &[objects::dns_service(settings)?]).await?;
         }

@@ -32,3 +32,4 @@ mod shorthands;
 pub mod store;
 pub mod token;
 pub mod versions;
+pub mod view;

@@ -131,7 +131,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         "restore {}",
         crate::io::files::read(&scratch.path().join(backup::CHECKSUMS))?
     );
-    let options = Options::new(
+    let options = Options::common(
         &file.init,
         &settings,
         args.node.paths.interrupted(&command)?.as_ref(),

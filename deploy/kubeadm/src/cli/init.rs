@@ -141,7 +141,7 @@ fn options(args: &InitArgs, file: &Configuration, settings: &Settings) -> anyhow
             .transpose()?,
         hide_token: args.skip_token_print,
         hide_key: args.skip_certificate_key_print,
-        ..Options::new(
+        ..Options::common(
             &file.init,
             settings,
             args.node.paths.interrupted("init")?.as_ref(),

@@ -172,7 +172,7 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     }
     let options = Options {
         discovery: file.join.discovery,
-        ..Options::new(&file.init, &settings, base.as_ref())?
+        ..Options::common(&file.init, &settings, base.as_ref())?
     };
     let mut run = Run::new(settings, options);
     run.firewall = args.firewall.permission(&run.settings.layout)?;

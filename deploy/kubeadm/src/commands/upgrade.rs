@@ -38,17 +38,7 @@ pub struct Plan {
 
 impl Plan {
     /// Reads the cluster's configuration and compares the node with it. Changes nothing.
-    pub async fn new(
-        old: Settings,
-        file: &Configuration,
-        patches: Option<&std::path::Path>,
-        cluster_wide: bool,
-    ) -> anyhow::Result<Self> {
-        let scope = if cluster_wide { Scope::Cluster } else { Scope::Node };
-        Self::with_cluster(old, None, file, patches, scope).await
-    }
-
-    /// As [`Plan::new`]. The settings of a signed order replace those in the API.
+    /// The settings of a signed order replace those in the API.
     pub(crate) async fn with_cluster(
         old: Settings,
         ordered: Option<Cluster>,

@@ -46,7 +46,7 @@ pub(crate) const MANUAL: &str = "manual";
 const STAMP: &str = "%Y%m%dT%H%M%SZ";
 
 /// Everything in a backup besides the snapshot.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Manifest {
     format: u32,
     pub settings: Settings,

@@ -75,12 +75,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The state of this node's units, without probing them.
-    pub fn collect(settings: &Settings) -> anyhow::Result<Self> {
-        Self::of_units(settings, &services::running(settings.manager, &settings.layout)?)
-    }
-
-    fn of_units(settings: &Settings, running: &BTreeMap<String, u32>) -> anyhow::Result<Self> {
+    /// The report of a node on which these units run.
+    pub(crate) fn of_units(settings: &Settings, running: &BTreeMap<String, u32>) -> anyhow::Result<Self> {
         let health = |name: &str| {
             (
                 name.to_owned(),

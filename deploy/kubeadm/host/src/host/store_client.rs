@@ -12,6 +12,7 @@ use crate::io::process;
 use crate::model::layout;
 use crate::model::settings::Settings;
 use crate::model::store::{access, access_flags, client_url, peer_url};
+use crate::model::view::View;
 
 /// The `kube-store` that belongs to this kubeadm.
 pub fn command() -> anyhow::Result<Command> {
@@ -77,13 +78,14 @@ pub struct Store {
 
 impl Store {
     /// The store as this node's API server reaches it.
-    pub fn of(settings: &Settings) -> Self {
+    pub fn of(settings: &impl View<Settings>) -> Self {
+        let settings = &*settings.view();
         let (endpoints, tls) = access(settings);
         Self { endpoints, tls }
     }
 
     /// The members on the given control nodes.
-    pub fn on<'a>(settings: &Settings, nodes: impl IntoIterator<Item = &'a SocketAddr>) -> Self {
+    pub fn on<'a>(settings: &impl View<Settings>, nodes: impl IntoIterator<Item = &'a SocketAddr>) -> Self {
         Self {
             endpoints: nodes.into_iter().map(|node| client_url(node.ip())).collect(),
             ..Self::of(settings)

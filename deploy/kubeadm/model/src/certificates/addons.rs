@@ -5,6 +5,7 @@ use super::pki::{self, Leaf};
 use crate::model::addons::Addon;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::settings::{Settings, split_endpoint};
+use crate::model::view::View;
 
 impl Addon {
     /// Writes its kubeconfig on a control node.
@@ -31,7 +32,8 @@ impl Addon {
 
 impl Optional {
     /// The serving certificate: valid for the node, the cluster's endpoint and the add-on's Service.
-    pub fn serving_leaf(&self, settings: &Settings) -> anyhow::Result<Leaf> {
+    pub fn serving_leaf(&self, settings: &impl View<Settings>) -> anyhow::Result<Leaf> {
+        let settings = &*settings.view();
         let mut sans = vec![
             format!("{}.kube-system.svc", self.unit),
             settings.node.name.clone(),

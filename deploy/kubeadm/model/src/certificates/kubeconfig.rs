@@ -11,6 +11,7 @@ use crate::certificates::pki::{self, Issued, Leaf, Policy, Subject, subject};
 use crate::io::{files, yaml};
 use crate::model::addons;
 use crate::model::settings::Settings;
+use crate::model::view::View;
 
 /// The kubeconfig of a control node's agent and commands.
 pub const AGENT_CONF: &str = "keelson-agent";
@@ -152,7 +153,8 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn new(settings: &Settings, server: String) -> anyhow::Result<Self> {
+    pub fn new(settings: &impl View<Settings>, server: String) -> anyhow::Result<Self> {
+        let settings = &*settings.view();
         Ok(Self {
             name: settings.cluster.name().to_owned(),
             server,

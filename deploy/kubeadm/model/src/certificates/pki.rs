@@ -21,6 +21,7 @@ use crate::io::files::{read, write_pair, write_public, write_secret};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{KeyAlgorithm, or_seconds};
 use crate::model::settings::{Settings, split_endpoint};
+use crate::model::view::View;
 
 /// Default validity of a leaf certificate.
 pub const LEAF_DAYS: i32 = 365;
@@ -50,7 +51,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn of(cluster: &impl View<Cluster>) -> Self {
+        let cluster = &*cluster.view();
         Self {
             algorithm: cluster.config.encryption_algorithm,
             leaf: or_seconds(cluster.config.certificate_validity_period, LEAF_DAYS as u64 * DAY),

@@ -10,6 +10,7 @@ use crate::io::files;
 use crate::model::cluster::ControlNodes;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
+use crate::model::view::View;
 
 pub const ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6444);
 
@@ -23,7 +24,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    pub fn new(settings: &Settings, listed: &ControlNodes) -> Self {
+    pub fn new(settings: &impl View<Settings>, listed: &ControlNodes) -> Self {
+        let settings = &*settings.view();
         let own = settings.node.control_plane.then(|| settings.api_address());
         let all: std::collections::BTreeSet<_> = listed.values().copied().chain(own).collect();
         Self {
@@ -76,7 +78,8 @@ impl Servers {
     }
 
     /// The other control nodes, as last seen by this node.
-    pub fn other_control_nodes(settings: &Settings) -> Vec<SocketAddr> {
+    pub fn other_control_nodes(settings: &impl View<Settings>) -> Vec<SocketAddr> {
+        let settings = &*settings.view();
         let mut nodes = Self::read(&settings.layout.api_servers())
             .unwrap_or_default()
             .control_nodes;

@@ -32,7 +32,7 @@ const NEEDED_UNITS: [&str; 5] = [
     units::BALANCER,
 ];
 
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 pub(crate) struct NodeFiles {
     saved: Vec<SavedFile>,
     /// Directories that must exist, even without files.
@@ -42,7 +42,7 @@ pub(crate) struct NodeFiles {
     pub omitted: Vec<String>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SavedFile {
     path: String,
@@ -57,7 +57,7 @@ struct SavedFile {
 }
 
 /// The numbers count only without a name, as for a container's user. On another machine they may be another account's.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 struct Owner {
     uid: u32,
     gid: u32,

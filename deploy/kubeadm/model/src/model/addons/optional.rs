@@ -4,6 +4,7 @@ use anyhow::Context;
 
 use super::Addon;
 use crate::model::settings::Settings;
+use crate::model::view::View;
 
 /// Maps add-on names to `enabled` or `disabled`. Every node's agent watches it.
 pub const CONFIG_MAP: &str = "keelson-addons";
@@ -137,7 +138,8 @@ impl Optional {
     }
 
     /// Fails if this node's release lacks the program.
-    pub fn require_program(&self, settings: &Settings) -> anyhow::Result<()> {
+    pub fn require_program(&self, settings: &impl View<Settings>) -> anyhow::Result<()> {
+        let settings = &*settings.view();
         let program = settings.bin_dir.join(self.unit);
         anyhow::ensure!(program.exists(), "{} is not installed", program.display());
         Ok(())
