@@ -12,6 +12,7 @@ pub mod firewall;
 pub mod hardening;
 pub mod holds;
 pub mod images;
+pub(crate) mod later_settings;
 pub mod layout;
 pub mod local_settings;
 pub mod manifests;

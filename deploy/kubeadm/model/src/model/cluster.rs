@@ -22,6 +22,7 @@ pub const CONTROL_NODES: &str = "keelson-control-nodes";
 #[serde(default, rename_all = "camelCase")]
 pub struct Cluster {
     pub config: ClusterConfiguration,
+    #[serde(flatten, with = "super::later_settings")]
     pub keelson: KeelsonConfiguration,
     /// Overrides of the default KubeletConfiguration.
     pub kubelet: Option<Value>,

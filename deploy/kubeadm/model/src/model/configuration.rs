@@ -14,8 +14,8 @@ use anyhow::{Context, bail, ensure};
 use keelson_machinery::yaml;
 use serde_json::{Value, json};
 
-use super::merge;
 use super::shorthands::KeelsonFile;
+use super::{later_settings, merge};
 
 pub use args::{merge_flags, parse_flags, split_flags};
 pub use migrate::to_current;
@@ -111,6 +111,9 @@ impl Configuration {
 
     fn add(&mut self, kind: &str, mut value: Value) -> anyhow::Result<()> {
         ensure!(!self.has(kind), "the kind is specified twice");
+        if kind == "KeelsonConfiguration" {
+            later_settings::restore::<KeelsonConfiguration>(&mut value);
+        }
         let is_typed = !kind.starts_with("Kube");
         if is_typed {
             drop_fields(&mut value, |field| *field == "");

@@ -131,7 +131,8 @@ impl Place {
         let dotted = self.path.join(".");
         let field = dotted
             .trim_start_matches("config.")
-            .trim_start_matches("keelson.");
+            .trim_start_matches("keelson.")
+            .trim_start_matches("laterSettings.");
         match (self.path.last()?.as_str(), &self.entry) {
             ("apiVersion" | "kind", _) => None,
             (_, Some(entry)) => Some(format!("{field}[{entry}]")),

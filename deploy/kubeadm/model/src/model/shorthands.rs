@@ -1,7 +1,6 @@
 //! The settings of a `KeelsonConfiguration` that exist only in files, and are stored as other settings.
 //!
-//! Earlier releases refuse a stored document with an unknown field, so a new setting is added here.
-//! `docs/internals/add-a-setting.md` says how.
+//! `docs/internals/add-a-setting.md` says when to add one, and how.
 
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -7,6 +7,7 @@ use crate::certificates::kubeconfig;
 use crate::io::yaml;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{self, overlay};
+use crate::model::later_settings;
 use crate::model::settings::Settings;
 
 /// The public ConfigMap that the bootstrap signer signs for each token.
@@ -147,9 +148,10 @@ impl Cluster {
         if !self.is_stacked() {
             configuration::take(&mut config, "/etcd/local");
         }
+        let keelson = configuration::document("KeelsonConfiguration", &self.keelson);
         let mut data = json!({
             "ClusterConfiguration": yaml::render(&config),
-            "KeelsonConfiguration": yaml::render(&configuration::document("KeelsonConfiguration", &self.keelson)),
+            "KeelsonConfiguration": yaml::render(&later_settings::stored(&keelson)),
         });
         if self.agentless {
             configuration::take(&mut data, "/KeelsonConfiguration");

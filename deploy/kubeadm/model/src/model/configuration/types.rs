@@ -204,8 +204,8 @@ sections! {
         pub skip_phases: Vec<String>,
     }
 
-    /// Cluster-wide settings that upstream does not have, in their stored form.
-    // Earlier releases must be able to read it, so neither it nor its sections gain fields. See `shorthands`.
+    /// Cluster-wide settings that upstream does not have.
+    // It may gain fields, but its existing sections may not. See `docs/internals/add-a-setting.md`.
     pub struct KeelsonConfiguration {
         pub network: PodNetwork,
         pub network_policy: Switch,
