@@ -13,6 +13,7 @@ use super::token::Output;
 use crate::io::output::{say, table};
 use crate::io::yaml;
 use crate::model::addons::optional::DASHBOARD;
+use crate::model::configuration::flag_value;
 use crate::model::settings::Settings;
 use crate::operations::addons::selection;
 use crate::operations::api;
@@ -102,7 +103,7 @@ pub(crate) async fn run(args: DashboardArgs) -> anyhow::Result<()> {
 /// The value that the administrator has set for one of the dashboard's flags.
 fn extra_arg<'a>(settings: &'a Settings, name: &str) -> Option<&'a str> {
     let args = &settings.cluster.keelson.addons.get(DASHBOARD.name)?.extra_args;
-    Some(&args.iter().rfind(|arg| arg.name == name)?.value)
+    flag_value(args, name)
 }
 
 fn address(settings: &Settings) -> SocketAddr {

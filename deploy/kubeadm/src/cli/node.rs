@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use crate::host::{release, services};
 use crate::io::output::{say, warn};
 use crate::model::cluster::Cluster;
-use crate::model::configuration::{self, Configuration, InitConfiguration};
+use crate::model::configuration::{self, Configuration, InitConfiguration, flag_value};
 use crate::model::layout::{LOCAL_CLUSTERS, Layout};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings, default_address, default_node_name};
@@ -202,11 +202,8 @@ fn resolve(node: &mut Node, file: &Configuration) -> anyhow::Result<()> {
         }
         configuration::merge_flags(&mut node.kubelet_extra_args, registration.kubelet_extra_args);
     }
-    let node_ip = node
-        .kubelet_extra_args
-        .iter()
-        .rfind(|arg| arg.name == "node-ip")
-        .and_then(|arg| arg.value.split(',').next()?.parse().ok());
+    let node_ip =
+        flag_value(&node.kubelet_extra_args, "node-ip").and_then(|list| list.split(',').next()?.parse().ok());
     let known = [endpoint.advertise_address, Some(node.address), node_ip]
         .into_iter()
         .flatten()

@@ -21,6 +21,7 @@ use self::membership::Membership;
 use self::step::Step;
 use crate::engine::{Plan, Procedure, Resume};
 use crate::host::store_client::{Probe, Store};
+use crate::model::configuration::flag_value;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{AddressLost, Settings, split_endpoint};
 use crate::model::store;
@@ -189,12 +190,8 @@ fn with_stopped_store(plan: &mut Plan<Step>, step: Step, progress: &str) {
 
 /// The directories that `--data-dir` and `--wal-dir` name.
 fn store_dirs(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
-    let arguments = &settings.cluster.config.etcd.local.extra_args;
-    let wal = arguments.iter().rfind(|argument| argument.name == "wal-dir");
-    (
-        settings.store_dir(),
-        wal.map(|argument| PathBuf::from(&argument.value)),
-    )
+    let wal = flag_value(&settings.cluster.config.etcd.local.extra_args, "wal-dir");
+    (settings.store_dir(), wal.map(PathBuf::from))
 }
 
 /// Whether an endpoint is one of these addresses, rather than a name, a balancer or a virtual IP.

@@ -185,13 +185,9 @@ mod tests {
             layout: layout.clone(),
             ..crate::testing::sample()
         };
-        let arg = |name: &str, value: &str| Arg {
-            name: name.into(),
-            value: value.into(),
-        };
         let server = &mut settings.cluster.config.api_server;
-        server.extra_envs = vec![arg("ANY", "SECRET one")];
-        server.extra_args = vec![arg("oidc-client-secret", "SECRET two"), arg("v", "4")];
+        server.extra_envs = vec![Arg::new("ANY", "SECRET one")];
+        server.extra_args = vec![Arg::new("oidc-client-secret", "SECRET two"), Arg::new("v", "4")];
         settings.cluster.kubelet = Some(json!({"staticPodURLHeader": {"X-Any": ["SECRET three"]}}));
         for unit in units::of(&settings).unwrap() {
             for (path, text) in crate::phase::services::files_of(&settings, &unit).unwrap() {

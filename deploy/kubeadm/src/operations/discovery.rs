@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::certificates::kubeconfig::{self, Target};
 use crate::certificates::pki::{Issued, spki_hash};
-use crate::model::configuration::{Discovery, Timeouts, or_seconds};
+use crate::model::configuration::{Discovery, Timeouts, flag_value, or_seconds};
 use crate::model::token::Token;
 
 /// The maximum size of `cluster-info`.
@@ -286,9 +286,8 @@ fn advice_for(status: http::StatusCode) -> &'static str {
 
 /// What to say beside a join command that cannot work with these settings.
 pub(crate) fn join_warning(cluster: &crate::model::cluster::Cluster) -> Option<&'static str> {
-    let flags = &cluster.config.api_server.extra_args;
-    let flag = flags.iter().rfind(|arg| arg.name == "anonymous-auth")?;
-    flag.value.eq_ignore_ascii_case("false").then_some(FILE_ADVICE)
+    let flag = flag_value(&cluster.config.api_server.extra_args, "anonymous-auth")?;
+    flag.eq_ignore_ascii_case("false").then_some(FILE_ADVICE)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::host::services::unit_file;
 use crate::io::{files, yaml};
 use crate::model::addons;
 use crate::model::cluster::Cluster;
-use crate::model::configuration::Arg;
+use crate::model::configuration::{Arg, flag_value};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings};
@@ -52,19 +52,13 @@ impl CommandLine {
             let (name, value) = flag
                 .split_once('=')
                 .unwrap_or((flag, next.map_or("true", String::as_str)));
-            arguments.push(Arg {
-                name: name.to_owned(),
-                value: value.to_owned(),
-            });
+            arguments.push(Arg::new(name, value));
         }
         arguments
     }
 
     fn value(&self, name: &str) -> Option<String> {
-        self.arguments()
-            .into_iter()
-            .rfind(|arg| arg.name == name)
-            .map(|arg| arg.value)
+        flag_value(&self.arguments(), name).map(str::to_owned)
     }
 }
 
@@ -271,13 +265,7 @@ mod tests {
         .unwrap();
         let old = adopt(&layout).unwrap().unwrap();
         assert_eq!(old.endpoint(), "api.example:443");
-        assert_eq!(
-            old.node.kubelet_extra_args,
-            [Arg {
-                name: "node-labels".into(),
-                value: "a=b".into()
-            }]
-        );
+        assert_eq!(old.node.kubelet_extra_args, [Arg::new("node-labels", "a=b")]);
         let mut new = old.clone();
         keep_local_settings(&old, &mut new).unwrap();
         assert_eq!(

@@ -6,6 +6,7 @@ use super::Run;
 use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::optional::{self, Optional};
+use crate::model::configuration::flag_value;
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection, switch};
 use crate::render::units::KUBELET_FLAG_FILES;
@@ -59,12 +60,7 @@ fn has_cloud_provider(settings: &Settings) -> bool {
         !line.trim_start().starts_with('#') && line.replace('=', " ").contains("cloud-provider external")
     };
     let is_in = |file: &&str| files::read(file.as_ref()).is_ok_and(|text| text.lines().any(names_it));
-    let flag = settings
-        .node
-        .kubelet_extra_args
-        .iter()
-        .rfind(|arg| arg.name == "cloud-provider");
-    flag.is_some_and(|flag| flag.value == "external")
+    flag_value(&settings.node.kubelet_extra_args, "cloud-provider") == Some("external")
         || !settings.layout.is_local() && KUBELET_FLAG_FILES.iter().any(is_in)
 }
 

@@ -9,7 +9,7 @@ use super::preflight::Failure;
 use super::store_log;
 use crate::io::files;
 use crate::model::addons::optional::{LOCAL_STORAGE, LOGS, Optional};
-use crate::model::configuration::{Arg, Volume, parse_flags};
+use crate::model::configuration::{Arg, Volume, flag_value, parse_flags};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
@@ -163,8 +163,7 @@ fn read_only_audit_log(settings: &Settings) -> Option<String> {
 }
 
 fn flag(flags: &[Arg], name: &str) -> Option<PathBuf> {
-    let found = flags.iter().rfind(|arg| arg.name == name)?;
-    Some(PathBuf::from(&found.value))
+    flag_value(flags, name).map(PathBuf::from)
 }
 
 /// The values of `--root-dir` in the node's settings and in `KUBELET_EXTRA_ARGS`, apart from the standard one.

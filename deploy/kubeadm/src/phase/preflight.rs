@@ -9,6 +9,7 @@ use crate::host::system::Distribution;
 use crate::io::output::{say, warn};
 use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
+use crate::model::configuration::flag_value;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, is_assigned};
 use crate::operations::status::pod_range::PodRange;
@@ -277,13 +278,7 @@ fn warn_about_ingress_ports(run: &Run) {
         return;
     }
     let addon = run.settings.cluster.keelson.addons.get(INGRESS.name);
-    let flag = |name: &str| {
-        addon?
-            .extra_args
-            .iter()
-            .rfind(|arg| arg.name == name)
-            .map(|arg| &arg.value)
-    };
+    let flag = |name: &str| flag_value(&addon?.extra_args, name);
     let address = flag("bind-address").and_then(|ip| ip.parse().ok());
     let address: std::net::IpAddr = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     for (name, default) in [("http-port", 80), ("https-port", 443)] {

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::io::files;
-use crate::model::configuration::{Arg, parse_flags};
+use crate::model::configuration::{Arg, flag_value, parse_flags};
 use crate::model::settings::Settings;
 use crate::render::units;
 
@@ -60,8 +60,9 @@ fn store_flags(settings: &Settings) -> Vec<Arg> {
 }
 
 fn value(flags: &[Arg], name: &str) -> Option<PathBuf> {
-    let found = flags.iter().rfind(|arg| arg.name == name)?;
-    (!found.value.is_empty()).then(|| PathBuf::from(&found.value))
+    flag_value(flags, name)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
 }
 
 /// The store names each file of its log with 16 hexadecimal digits.

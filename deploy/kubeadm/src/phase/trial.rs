@@ -328,10 +328,7 @@ pub(crate) fn checker(
     };
     checker.command.push(format!("--{format}=json"));
     for (name, value) in [(CHECK_VARIABLE, "1"), ("RUST_LOG", "warn")] {
-        checker.environment.push(Arg {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        });
+        checker.environment.push(Arg::new(name, value));
     }
     if let Some(sandbox) = &mut checker.sandbox {
         sandbox.owns.push(text(scratch));
@@ -349,10 +346,11 @@ mod tests {
         let (_dir, old) = crate::testing::control_node();
         let mut new = old.clone();
         assert!(changed_units(&old, &new).unwrap().is_empty());
-        new.cluster.config.api_server.extra_args.push(Arg {
-            name: "event-tll".to_owned(),
-            value: "4h".to_owned(),
-        });
+        new.cluster
+            .config
+            .api_server
+            .extra_args
+            .push(Arg::new("event-tll", "4h"));
         let changed = changed_units(&old, &new).unwrap();
         assert_eq!(
             Vec::from_iter(changed.iter().map(|unit| unit.name)),
@@ -407,10 +405,12 @@ mod tests {
         let (_dir, standard) = crate::testing::control_node();
         let [added, only] = ["*,tokencleaner", "tokencleaner"].map(|list| {
             let mut settings = standard.clone();
-            settings.cluster.config.controller_manager.extra_args.push(Arg {
-                name: "controllers".to_owned(),
-                value: list.to_owned(),
-            });
+            settings
+                .cluster
+                .config
+                .controller_manager
+                .extra_args
+                .push(Arg::new("controllers", list));
             settings
         });
         refuse_lost_controllers(&standard, &added).unwrap();

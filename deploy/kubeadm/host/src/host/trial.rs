@@ -97,10 +97,8 @@ fn run_once(unit: &Unit, commands: &[Vec<String>]) -> anyhow::Result<Outcome> {
     let dir = names.tempdir_in("/run")?;
     let file = names.suffix(".service").tempfile_in("/run/systemd/system")?;
     let (mut unit, cause) = (unit.clone(), dir.path().join("cause.json"));
-    unit.environment.push(Arg {
-        name: FILE_VARIABLE.to_owned(),
-        value: cause.display().to_string(),
-    });
+    unit.environment
+        .push(Arg::new(FILE_VARIABLE, cause.display().to_string()));
     std::fs::write(&file, units::render_trial(&unit, commands, log.path()))?;
     let started = services::systemctl(&["start", files::name(file.path())]);
     Ok(Outcome {

@@ -49,10 +49,7 @@ pub(crate) fn pod_summary_groups() -> Arg {
         .into_iter()
         .flatten()
         .map(|addon| addon.group);
-    Arg {
-        name: "KEELSON_POD_SUMMARY_GROUPS".to_owned(),
-        value: Vec::from_iter(groups).join(","),
-    }
+    Arg::new("KEELSON_POD_SUMMARY_GROUPS", Vec::from_iter(groups).join(","))
 }
 
 pub const PROXY: Addon = Addon {

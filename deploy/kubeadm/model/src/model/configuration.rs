@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::shorthands::KeelsonFile;
 use super::{later_settings, merge};
 
-pub use args::{merge_flags, parse_flags, split_flags};
+pub use args::{flag_value, merge_flags, parse_flags, split_flags};
 pub use migrate::to_current;
 pub use types::*;
 
@@ -419,10 +419,7 @@ mod tests {
 
     #[test]
     fn extra_arguments_replace_ours() {
-        let extra = [Arg {
-            name: "v".into(),
-            value: "4".into(),
-        }];
+        let extra = [Arg::new("v", "4")];
         assert_eq!(
             with_extra_args(vec!["--v=2".into(), "--vmodule=x".into()], &extra),
             ["--vmodule=x", "--v=4"]

@@ -62,10 +62,7 @@ pub fn enable(settings: &mut Settings) -> anyhow::Result<()> {
     let args = &mut settings.cluster.config.api_server.extra_args;
     for (name, value) in wanted {
         if !args.iter().any(|arg| arg.name == name) {
-            args.push(Arg {
-                name: name.to_owned(),
-                value,
-            });
+            args.push(Arg::new(name, value));
         }
     }
     for arg in args.iter_mut().filter(|arg| arg.name == PLUGINS_FLAG) {
@@ -108,10 +105,7 @@ mod tests {
 
     fn enabled_with(name: &str, value: &str) -> anyhow::Result<Vec<String>> {
         let mut settings = crate::testing::sample();
-        settings.cluster.config.api_server.extra_args = vec![Arg {
-            name: name.into(),
-            value: value.into(),
-        }];
+        settings.cluster.config.api_server.extra_args = vec![Arg::new(name, value)];
         enable(&mut settings)?;
         enable(&mut settings)?;
         let args = settings.cluster.config.api_server.extra_args.into_iter();

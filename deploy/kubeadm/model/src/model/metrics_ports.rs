@@ -48,10 +48,7 @@ fn change(cluster: &mut Cluster, open: bool, is_kept: impl Fn(&str) -> bool) {
     for (args, name, value, is_wanted) in flags {
         args.retain(|arg| arg.name != name || is_kept(&arg.value));
         if is_wanted && args.iter().all(|arg| arg.name != name) {
-            args.push(Arg {
-                name: name.to_owned(),
-                value: value.to_owned(),
-            });
+            args.push(Arg::new(name, value));
         }
     }
     if let Some(file) = cluster.proxy.as_mut().filter(|file| file.is_object()) {

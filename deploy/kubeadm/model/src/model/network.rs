@@ -1,7 +1,7 @@
 //! Encryption of the pod network. It is stored in `network.extraArgs`, which every release can read. The pod network of
 //! a release without the flag does not start, so it never ignores the setting.
 
-use crate::model::configuration::{Arg, PodNetwork};
+use crate::model::configuration::{Arg, PodNetwork, flag_value};
 
 const FLAG: &str = "encryption";
 const MODES: [&str; 3] = ["wireguard", "permissive", "off"];
@@ -26,7 +26,7 @@ pub enum Invalid {
 impl PodNetwork {
     #[doc(hidden)]
     pub fn encryption(&self) -> Option<&str> {
-        Some(&self.extra_args.iter().rfind(|arg| arg.name == FLAG)?.value)
+        flag_value(&self.extra_args, FLAG)
     }
 
     #[doc(hidden)]
@@ -37,10 +37,7 @@ impl PodNetwork {
     #[doc(hidden)]
     pub fn encrypt(&mut self) {
         self.extra_args.retain(|arg| arg.name != FLAG);
-        self.extra_args.push(Arg {
-            name: FLAG.to_owned(),
-            value: MODES[0].to_owned(),
-        });
+        self.extra_args.push(Arg::new(FLAG, MODES[0]));
     }
 
     #[doc(hidden)]
@@ -69,10 +66,7 @@ mod tests {
     use super::*;
 
     fn network(mode: &str) -> PodNetwork {
-        let arg = (!mode.is_empty()).then(|| Arg {
-            name: FLAG.to_owned(),
-            value: mode.to_owned(),
-        });
+        let arg = (!mode.is_empty()).then(|| Arg::new(FLAG, mode));
         PodNetwork {
             disabled: false,
             extra_args: arg.into_iter().collect(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::io::files;
 use crate::model::addons::Addon;
 use crate::model::cluster::Cluster;
-use crate::model::configuration::{Arg, Timeouts, validate};
+use crate::model::configuration::{Arg, Timeouts, flag_value, validate};
 use crate::model::layout::Layout;
 use crate::model::patches::Patch;
 use crate::model::service_manager::ServiceManager;
@@ -161,11 +161,7 @@ impl Settings {
     /// The store's data directory.
     pub fn store_dir(&self) -> PathBuf {
         let local = &self.cluster.config.etcd.local;
-        let flag = local
-            .extra_args
-            .iter()
-            .rfind(|arg| arg.name == "data-dir")
-            .map(|arg| PathBuf::from(&arg.value));
+        let flag = flag_value(&local.extra_args, "data-dir").map(PathBuf::from);
         let field = local.data_dir.clone().filter(|_| !self.layout.is_local());
         flag.or(field).unwrap_or_else(|| self.layout.store())
     }

@@ -130,9 +130,11 @@ pub fn of(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
 
 /// The variable is an extension that upstream's binaries and releases before 0.4 ignore.
 fn with_fatal_file(settings: &Settings, mut unit: Unit) -> Unit {
-    unit.environment.extend(ALL.contains(&unit.name).then(|| Arg {
-        name: keelson_base::fatal::FILE_VARIABLE.to_owned(),
-        value: text(&settings.layout.fatal_file(unit.name)),
+    unit.environment.extend(ALL.contains(&unit.name).then(|| {
+        Arg::new(
+            keelson_base::fatal::FILE_VARIABLE,
+            text(&settings.layout.fatal_file(unit.name)),
+        )
     }));
     unit
 }
@@ -161,10 +163,7 @@ pub fn check(settings: &Settings) -> anyhow::Result<()> {
 
 /// For programs that use mimalloc. It takes huge pages before `main` can refuse them, and they stay resident.
 fn no_huge_pages() -> Arg {
-    Arg {
-        name: "MIMALLOC_ALLOW_THP".to_owned(),
-        value: "0".to_owned(),
-    }
+    Arg::new("MIMALLOC_ALLOW_THP", "0")
 }
 
 fn text(path: &Path) -> String {
@@ -302,10 +301,8 @@ mod tests {
     #[test]
     fn an_operators_flags_win() {
         let mut settings = crate::testing::sample();
-        settings.cluster.config.scheduler.extra_args = vec![crate::model::configuration::Arg {
-            name: "leader-elect".into(),
-            value: "false".into(),
-        }];
+        settings.cluster.config.scheduler.extra_args =
+            vec![crate::model::configuration::Arg::new("leader-elect", "false")];
         let units = control_plane(&settings);
         let scheduler = units.iter().find(|unit| unit.name == "kube-scheduler").unwrap();
         let elect: Vec<_> = scheduler

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::host::{health, services};
 use crate::io::output::warn;
 use crate::io::{files, process, text, yaml};
-use crate::model::configuration::{Arg, parse_flags};
+use crate::model::configuration::{Arg, flag_value, parse_flags};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::phase::preflight;
@@ -47,11 +47,11 @@ impl Installation {
         );
         let kubeconfig = layout.conf("kubelet");
         ensure!(
-            flag(&kubelet_flags, "kubeconfig").map(Path::new) == Some(&kubeconfig),
+            flag_value(&kubelet_flags, "kubeconfig").map(Path::new) == Some(&kubeconfig),
             "the kubelet does not use {}, so kubeadm did not set it up",
             kubeconfig.display()
         );
-        let config = flag(&kubelet_flags, "config").context("the kubelet has no --config")?;
+        let config = flag_value(&kubelet_flags, "config").context("the kubelet has no --config")?;
         let mut kubelet_config = read_yaml::<serde_json::Map<_, _>>(config.as_ref())?;
         kubelet_config.retain(|key, _| key != "apiVersion" && key != "kind");
         let mut drop_ins = unit_files("DropInPaths")?;
@@ -81,7 +81,7 @@ impl Installation {
 
     /// A setting of the kubelet, whose flag wins over its field.
     pub fn kubelet_setting(&self, flag_name: &str, field: &str) -> Option<&str> {
-        flag(&self.kubelet_flags, flag_name)
+        flag_value(&self.kubelet_flags, flag_name)
             .or(self.kubelet_config[field].as_str())
             .filter(|value| !value.is_empty())
     }
@@ -179,14 +179,6 @@ pub(super) fn container_flags(container: &Container) -> Vec<Arg> {
             .skip(1)
             .chain(container.args.iter().flatten()),
     )
-}
-
-/// The last value of a flag.
-pub(super) fn flag<'a>(flags: &'a [Arg], name: &str) -> Option<&'a str> {
-    flags
-        .iter()
-        .rfind(|arg| arg.name == name)
-        .map(|arg| arg.value.as_str())
 }
 
 #[cfg(test)]

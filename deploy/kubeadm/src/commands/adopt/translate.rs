@@ -12,9 +12,9 @@ use serde_json::{Map, Value};
 
 use super::ETCD;
 use super::findings::Findings;
-use super::installation::{Installation, container_flags, flag};
+use super::installation::{Installation, container_flags};
 use crate::model::configuration::{
-    Arg, ClusterConfiguration, Component, Volume, parse_flags, with_extra_args,
+    Arg, ClusterConfiguration, Component, Volume, flag_value, parse_flags, with_extra_args,
 };
 use crate::model::patches::Patch;
 use crate::model::settings::{Node, Settings};
@@ -77,24 +77,21 @@ pub(super) fn node(found: &Installation, object: &NodeObject) -> anyhow::Result<
     if let Some((_, container)) = main_container(found, "kube-apiserver") {
         let flags = container_flags(container);
         node.control_plane = true;
-        node.address = flag(&flags, "advertise-address")
+        node.address = flag_value(&flags, "advertise-address")
             .map_or(Ok(first), str::parse)
             .context("invalid --advertise-address")?;
-        node.bind_port = flag(&flags, "secure-port")
+        node.bind_port = flag_value(&flags, "secure-port")
             .map_or(Ok(node.bind_port), str::parse)
             .context("invalid --secure-port")?;
     }
-    if node.address != first && flag(&found.kubelet_flags, "node-ip").is_none() {
+    if node.address != first && flag_value(&found.kubelet_flags, "node-ip").is_none() {
         let own = Vec::from_iter(
             [first]
                 .iter()
                 .chain(&node.second_address)
                 .map(ToString::to_string),
         );
-        node.kubelet_extra_args.push(Arg {
-            name: "node-ip".to_owned(),
-            value: own.join(","),
-        });
+        node.kubelet_extra_args.push(Arg::new("node-ip", own.join(",")));
     }
     Ok(node)
 }
@@ -276,10 +273,10 @@ fn additions(spec: &PodSpec, container: &Container, generated: &[Arg], findings:
     for variable in container.env.iter().flatten() {
         match &variable.value_from {
             Some(_) => refuse(format!("the computed variable {}", variable.name)),
-            None => own.extra_envs.push(Arg {
-                name: variable.name.clone(),
-                value: variable.value.clone().unwrap_or_default(),
-            }),
+            None => own.extra_envs.push(Arg::new(
+                variable.name.clone(),
+                variable.value.clone().unwrap_or_default(),
+            )),
         }
     }
     // A standard mount is needed if another directory is mounted over its parent.
@@ -325,7 +322,7 @@ fn extra_flags(component: &str, flags: &[Arg], generated: &[Arg], findings: &mut
     extra.retain(|arg| component != ETCD || !MEMBER_FLAGS.contains(&arg.name.as_str()));
     for arg in generated
         .iter()
-        .filter(|arg| !is_encryption(arg) && flag(flags, &arg.name).is_none())
+        .filter(|arg| !is_encryption(arg) && flag_value(flags, &arg.name).is_none())
     {
         match arg.name.as_str() {
             "allocate-node-cidrs" | "allow-privileged" | "enable-bootstrap-token-auth" => extra.push(Arg {
@@ -374,8 +371,8 @@ fn check_etcd(
     let is_mounted = volumes(spec, container)
         .filter_map(|(_, volume)| volume)
         .any(|volume| Path::new(&volume.host_path) == store_dir);
-    let is_standard =
-        flag(&flags, "data-dir").map(Path::new) == Some(store_dir) && flag(&flags, "wal-dir").is_none();
+    let is_standard = flag_value(&flags, "data-dir").map(Path::new) == Some(store_dir)
+        && flag_value(&flags, "wal-dir").is_none();
     if !is_mounted || !is_standard || !own.extra_volumes.is_empty() {
         findings.block(
             "EtcdDirectory",

@@ -182,10 +182,7 @@ mod tests {
     fn no_unit_keeps_the_old_address() {
         let mut settings = crate::testing::sample();
         settings.cluster.config.control_plane_endpoint = Some("192.0.2.7:6443".to_owned());
-        settings.node.kubelet_extra_args = vec![Arg {
-            name: "node-ip".to_owned(),
-            value: "192.0.2.7,fd00::7".to_owned(),
-        }];
+        settings.node.kubelet_extra_args = vec![Arg::new("node-ip", "192.0.2.7,fd00::7")];
         set_address(&mut settings, "192.0.2.8".parse().unwrap());
         let text: String = units::of(&settings).unwrap().iter().map(units::render).collect();
         assert!(
@@ -202,10 +199,7 @@ mod tests {
             (None, "192.0.2.7,fd00::7"),
         ] {
             let mut settings = crate::testing::sample();
-            settings.node.kubelet_extra_args = vec![Arg {
-                name: "node-ip".to_owned(),
-                value: "192.0.2.7,fd00::7".to_owned(),
-            }];
+            settings.node.kubelet_extra_args = vec![Arg::new("node-ip", "192.0.2.7,fd00::7")];
             replace_second_address(&mut settings, |_| successor.map(|text| text.parse().unwrap()));
             assert_eq!(settings.node.kubelet_extra_args[0].value, expected);
         }
@@ -221,10 +215,7 @@ mod tests {
         };
         old.node.control_plane = false;
         old.cluster.config.control_plane_endpoint = Some("api.example".into());
-        old.node.kubelet_extra_args = vec![Arg {
-            name: "node-ip".into(),
-            value: "192.0.2.7,fd00::7".into(),
-        }];
+        old.node.kubelet_extra_args = vec![Arg::new("node-ip", "192.0.2.7,fd00::7")];
         old.save().unwrap();
         let recorded = || Settings::load(&layout).unwrap().unwrap();
         let change = async |address, dry_run| {

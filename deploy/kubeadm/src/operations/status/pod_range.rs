@@ -6,6 +6,7 @@ use kube::ResourceExt;
 
 use super::verdict::{Observations, Verdict};
 use crate::model::cluster::Cluster;
+use crate::model::configuration::flag_value;
 
 /// A new cluster with room for fewer nodes gets a warning.
 const NODES_MIN: usize = 8;
@@ -22,12 +23,7 @@ impl PodRange {
     /// `None` if the controller manager assigns no blocks.
     pub(crate) fn of(cluster: &Cluster) -> Option<Self> {
         let flags = &cluster.config.controller_manager.extra_args;
-        let flag = |name: &str| {
-            flags
-                .iter()
-                .rfind(|arg| arg.name == name)
-                .map(|arg| arg.value.as_str())
-        };
+        let flag = |name: &str| flag_value(flags, name);
         if flag("allocate-node-cidrs") == Some("false") {
             return None;
         }

@@ -2,6 +2,21 @@
 
 use super::Arg;
 
+impl Arg {
+    #[doc(hidden)]
+    pub fn new(name: impl Into<String>, value: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            value: value.into(),
+        }
+    }
+}
+
+/// The value of a flag. Of several with that name, the last counts.
+pub fn flag_value<'a>(flags: &'a [Arg], name: &str) -> Option<&'a str> {
+    Some(&flags.iter().rfind(|flag| flag.name == name)?.value)
+}
+
 /// Reads `--name=value`, `--name value` and `--name`, also with one dash or none. Each flag comes with its first word.
 pub fn split_flags<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Vec<(W, Arg)> {
     let (mut words, mut flags) = (words.into_iter().peekable(), Vec::new());
@@ -11,10 +26,7 @@ pub fn split_flags<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Vec<(W,
         let (name, value) = word
             .split_once('=')
             .unwrap_or((word, next.as_ref().map_or("true", AsRef::as_ref)));
-        let flag = Arg {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        };
+        let flag = Arg::new(name, value);
         flags.push((first, flag));
     }
     flags

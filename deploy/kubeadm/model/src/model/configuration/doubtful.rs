@@ -164,12 +164,7 @@ fn missing_discovery(discovery: &Discovery) -> [Check; 3] {
 /// Compares the pod ranges with the size of the block that each node takes.
 fn node_blocks(cluster: &ClusterConfiguration) -> [Check; 2] {
     let flags = &cluster.controller_manager.extra_args;
-    let flag = |name: &str| {
-        flags
-            .iter()
-            .rfind(|arg| arg.name == name)
-            .map(|arg| arg.value.as_str())
-    };
+    let flag = |name: &str| super::flag_value(flags, name);
     let allocates = flag("allocate-node-cidrs") != Some("false");
     let ranges = ranges(cluster.networking.pod_subnet.as_deref().filter(|_| allocates));
     let node_bits: Vec<Option<u8>> = ranges

@@ -72,10 +72,7 @@ fn elected(base: Unit, sandbox: Sandbox, extra: &Component) -> Unit {
 
 /// The variable is an extension that upstream's binaries ignore.
 fn with_id_file(settings: &Settings, extra: &[Arg]) -> Vec<Arg> {
-    let id_file = Arg {
-        name: store::ID_FILE_VARIABLE.to_owned(),
-        value: text(&store::id_file(&settings.layout)),
-    };
+    let id_file = Arg::new(store::ID_FILE_VARIABLE, text(&store::id_file(&settings.layout)));
     [&[id_file], extra].concat()
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Sandbox, Unit, text, unit};
 use crate::model::addons::{self, Addon};
-use crate::model::configuration::{Arg, with_extra_args};
+use crate::model::configuration::{Arg, flag_value, with_extra_args};
 use crate::model::settings::Settings;
 use crate::render::wildcard;
 
@@ -81,10 +81,7 @@ fn unit_pods() -> Arg {
         &[addons::PROXY.unit, addons::DNS.unit][..],
     ]
     .concat();
-    Arg {
-        name: "KEELSON_UNIT_PODS".to_owned(),
-        value: names.join(","),
-    }
+    Arg::new("KEELSON_UNIT_PODS", names.join(","))
 }
 
 pub fn addon(settings: &Settings, addon: Addon) -> Unit {
@@ -160,9 +157,8 @@ pub fn addon(settings: &Settings, addon: Addon) -> Unit {
 
 /// The file of resolvers that the kubelet was given. Upstream's DNS pods inherit it.
 fn kubelet_resolvers(settings: &Settings) -> Option<String> {
-    let flags = &settings.node.kubelet_extra_args;
-    let flag = flags.iter().rfind(|arg| arg.name == "resolv-conf");
-    let file = flag.map(|arg| arg.value.clone()).or_else(|| {
+    let flag = flag_value(&settings.node.kubelet_extra_args, "resolv-conf");
+    let file = flag.map(str::to_owned).or_else(|| {
         let kubelet = crate::render::objects::node_kubelet_configuration(settings).ok()?;
         kubelet["resolvConf"].as_str().map(str::to_owned)
     });

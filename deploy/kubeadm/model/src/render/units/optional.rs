@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{Sandbox, Unit, text};
 use crate::io::output::warn;
 use crate::model::addons::optional::{self, INGRESS_CONTROLLER, INGRESS_PROXY, Optional};
-use crate::model::configuration::with_extra_args;
+use crate::model::configuration::{flag_value, with_extra_args};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::wildcard;
@@ -49,11 +49,7 @@ fn sandbox(settings: &Settings, account: &'static str) -> Sandbox {
         settings.layout.kubelet(),
     ];
     // A chosen root directory may hold more than the pods' Secrets.
-    let flags = &settings.node.kubelet_extra_args;
-    let root = flags
-        .iter()
-        .rfind(|arg| arg.name == "root-dir")
-        .map(|arg| Path::new(&arg.value));
+    let root = flag_value(&settings.node.kubelet_extra_args, "root-dir").map(Path::new);
     let pods = root
         .filter(|root| root.is_absolute() && *root != settings.layout.kubelet())
         .map(|root| root.join("pods"));

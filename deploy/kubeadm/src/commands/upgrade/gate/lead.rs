@@ -112,10 +112,11 @@ mod tests {
         let mut new = old.clone();
         new.bin_dir = "/next".into();
         assert!(changed(&old, &new).is_empty());
-        new.cluster.config.controller_manager.extra_args.push(Arg {
-            name: "controllers".to_owned(),
-            value: "*,-deployment".to_owned(),
-        });
+        new.cluster
+            .config
+            .controller_manager
+            .extra_args
+            .push(Arg::new("controllers", "*,-deployment"));
         assert_eq!(changed(&old, &new), ["kube-controller-manager"]);
     }
 
