@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use kube::{Api, Client};
 pub(crate) use kubeadm_model::api::maintain;
 pub use kubeadm_model::api::{api_of, ensure, ensure_all};
@@ -117,6 +117,11 @@ pub async fn get(client: &Client, path: &str) -> anyhow::Result<String> {
         text.trim()
     );
     Ok(text)
+}
+
+/// The Secrets of `kube-system`.
+pub(crate) fn secrets(client: &Client) -> Api<Secret> {
+    Api::namespaced(client.clone(), "kube-system")
 }
 
 /// Whether the object of a request existed.

@@ -18,15 +18,12 @@ use crate::model::owned;
 use crate::model::registries::{KEY, Registries, SECRET};
 use crate::model::settings::Settings;
 use crate::operations::api;
+pub(crate) use crate::operations::api::secrets;
 use crate::operations::status::Published;
 use crate::render::rbac;
 
 /// The row of a node's report that shows a failure to apply the setting.
 pub(crate) const ROW: &str = "registries";
-
-pub(crate) fn secrets(client: &Client) -> Api<Secret> {
-    Api::namespaced(client.clone(), "kube-system")
-}
 
 pub(crate) async fn fetch(client: &Client) -> anyhow::Result<Option<Secret>> {
     secrets(client)

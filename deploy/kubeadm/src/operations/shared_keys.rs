@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Client};
+use kube::Client;
 use serde_json::json;
 
 use crate::io::files;
@@ -103,7 +102,7 @@ pub async fn upload(client: &Client, settings: &Settings, key: &Key) -> anyhow::
         description: "Proxy for managing TTL for the kubeadm-certs secret".to_owned(),
     };
     tokens::create(client, &owner, &terms).await?;
-    let owner = secrets(client).get(&owner.secret_name()).await?.metadata;
+    let owner = api::secrets(client).get(&owner.secret_name()).await?.metadata;
     let mut data = BTreeMap::new();
     for (name, text) in read(settings)? {
         data.insert(name, ByteString(key.seal(&text)?));
@@ -121,7 +120,7 @@ pub async fn upload(client: &Client, settings: &Settings, key: &Key) -> anyhow::
 
 /// Fetches and decrypts the files without writing them.
 pub async fn download(client: &Client, key: &Key) -> anyhow::Result<SharedKeys> {
-    let secret = secrets(client).get(SECRET).await.context(
+    let secret = api::secrets(client).get(SECRET).await.context(
         "cannot read the kubeadm-certs Secret, which expires after two hours: \
          run 'kubeadm init phase upload-certs --upload-certs' on a control node",
     )?;
@@ -137,10 +136,8 @@ pub async fn download(client: &Client, key: &Key) -> anyhow::Result<SharedKeys> 
 
 /// Deletes the uploaded files, so that no node joins with outdated keys.
 pub(crate) async fn withdraw(client: &Client) -> anyhow::Result<()> {
-    let deleted = super::api::is_found(secrets(client).delete(SECRET, &Default::default()).await);
-    deleted.map(drop).context("delete the kubeadm-certs Secret")
-}
-
-fn secrets(client: &Client) -> Api<Secret> {
-    Api::namespaced(client.clone(), "kube-system")
+    let deleted = api::secrets(client).delete(SECRET, &Default::default()).await;
+    api::is_found(deleted)
+        .map(drop)
+        .context("delete the kubeadm-certs Secret")
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Api, DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams};
 use serde_json::{Value, json};
 
 use crate::io::output::{short_duration, table};
@@ -36,7 +36,7 @@ pub fn secret_object(token: &Token, terms: &Terms, now: Timestamp) -> Value {
 
 /// Stores a token.
 pub async fn create(client: &kube::Client, token: &Token, terms: &Terms) -> anyhow::Result<()> {
-    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let api = api::secrets(client);
     if api
         .get_opt(&token.secret_name())
         .await
@@ -50,7 +50,7 @@ pub async fn create(client: &kube::Client, token: &Token, terms: &Terms) -> anyh
 
 /// Removes tokens named by id or whole.
 pub async fn delete(client: &kube::Client, names: &[String]) -> anyhow::Result<()> {
-    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let api = api::secrets(client);
     for name in names {
         let id = name.split('.').next().unwrap_or(name);
         if id.len() != ID_LENGTH {
@@ -81,7 +81,7 @@ pub struct Stored {
 
 /// Every bootstrap token, by id.
 pub async fn list(client: &kube::Client) -> anyhow::Result<Vec<Stored>> {
-    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let api = api::secrets(client);
     let secrets = api
         .list(&ListParams::default().fields(&format!("type={SECRET_TYPE}")))
         .await
@@ -167,9 +167,7 @@ pub(crate) async fn any_exist(client: &kube::Client) -> anyhow::Result<bool> {
     let first = ListParams::default()
         .fields("type=bootstrap.kubernetes.io/token")
         .limit(1);
-    let tokens = Api::<Secret>::namespaced(client.clone(), "kube-system")
-        .list_metadata(&first)
-        .await;
+    let tokens = api::secrets(client).list_metadata(&first).await;
     Ok(!tokens.context("list the bootstrap tokens")?.items.is_empty())
 }
 

@@ -189,9 +189,8 @@ async fn delete_with_record(client: &Client, objects: Vec<Value>) -> anyhow::Res
         .chain([objects::config_map(CONFIG_MAP, &Value::Null)])
     {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let deleted = api::api_of(client, &object)?
-            .delete(name, &Default::default())
-            .await;
+        let objects = api::api_of(client, &object)?;
+        let deleted = objects.delete(name, &Default::default()).await;
         api::is_found(deleted).with_context(|| format!("delete {name}"))?;
     }
     Ok(())

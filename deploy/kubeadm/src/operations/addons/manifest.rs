@@ -12,6 +12,7 @@ use crate::io::files;
 use crate::io::output::say;
 use crate::model::addons::optional::Optional;
 use crate::model::configuration;
+use crate::model::owned::name;
 use crate::model::settings::Settings;
 use crate::operations::{api, versions};
 
@@ -45,10 +46,6 @@ fn objects_at(addon: &Optional, minor: u32) -> anyhow::Result<Vec<Value>> {
             .all(|(later, first)| name(object) != *later || *first <= minor)
     });
     Ok(objects)
-}
-
-fn name(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 fn title(object: &Value) -> String {

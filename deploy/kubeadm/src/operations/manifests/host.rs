@@ -13,7 +13,7 @@ use crate::io::files;
 use crate::io::text::printable;
 use crate::model::manifests::{Applied, Object, read};
 use crate::model::settings::Settings;
-use crate::operations::{api, registries::secrets};
+use crate::operations::api;
 use crate::render::units;
 
 const MESSAGE_BYTES_MAX: usize = 1000;
@@ -82,7 +82,7 @@ impl<'a> ManifestHost for ControlNode<'a> {
     }
 
     async fn fetch_secret(&self, name: &str) -> Result<Option<Secret>> {
-        Ok(secrets(self.client).get_opt(name).await?)
+        Ok(api::secrets(self.client).get_opt(name).await?)
     }
 
     async fn ensure_secret(&mut self, secret: &Value) -> Result<()> {

@@ -12,7 +12,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-use crate::io::{files, process};
+use crate::io::{files, process, stream};
 
 const LAYER: &str = "layer.tar";
 
@@ -117,9 +117,7 @@ fn header(kind: EntryType, bytes: u64) -> Header {
 
 fn digest(file: &mut File) -> io::Result<String> {
     file.rewind()?;
-    let mut hash = Sha256::new();
-    io::copy(file, &mut hash)?;
-    Ok(format!("{:x}", hash.finalize()))
+    stream::sha256(file)
 }
 
 #[cfg(test)]
