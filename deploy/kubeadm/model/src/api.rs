@@ -129,12 +129,21 @@ pub async fn maintain_if_present(client: &Client, wanted: &Value) -> anyhow::Res
     maintain_one(client, wanted, &own_key).await.map(drop)
 }
 
-/// Returns why it has not written the object, if so.
+/// Why kubeadm leaves one of its objects as the operator has left it.
+#[derive(Debug, thiserror::Error)]
+enum Skipped {
+    #[error("it is bound to another role")]
+    Rebound,
+    #[error("ConfigMap {} lists it", withdrawals::CONFIG_MAP)]
+    NeverRestored,
+}
+
+/// Returns `None` if the object was written, and otherwise the reason why it was skipped.
 async fn maintain_one(
     client: &Client,
     wanted: &Value,
     never_restored: &BTreeSet<String>,
-) -> anyhow::Result<Option<String>> {
+) -> anyhow::Result<Option<Skipped>> {
     let (api, name) = (api_of(client, wanted)?, owned::name(wanted));
     let params = PatchParams {
         field_manager: Some(withdrawals::MANAGER.to_owned()),
@@ -144,10 +153,7 @@ async fn maintain_one(
         let found = api.get_opt(name).await?.map(|found| json!(found));
         let outcome = match withdrawals::plan(wanted, found.as_ref(), never_restored) {
             Write::Nothing => {
-                return Ok(Some(match found {
-                    Some(_) => "it is bound to another role".to_owned(),
-                    None => format!("ConfigMap {} lists it", withdrawals::CONFIG_MAP),
-                }));
+                return Ok(Some(found.map_or(Skipped::NeverRestored, |_| Skipped::Rebound)));
             }
             Write::Create(object) => return ensure(client, &object).await.map(|()| None),
             Write::Patch(patch) => api.patch(name, &params, &Patch::Merge(patch)).await,

@@ -29,7 +29,7 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         .virtual_ip
         .filter(|_| !run.options.resuming)
     {
-        failures.extend(other_holder(ip).map(|why| Failure::new("VirtualIP", why)));
+        failures.extend(other_holder(ip).map(|why| Failure::new("VirtualIP", why.to_string())));
     }
     if !run.settings.has_store()
         && let Err(error) = crate::host::store_client::Store::of(&run.settings).members()
@@ -229,14 +229,17 @@ pub async fn components(run: &Run) -> Vec<Failure> {
     failures
 }
 
-/// Says so if another host answers at an address that is to become the virtual IP, also with a refusal.
-pub(crate) fn other_holder(ip: Ipv4Addr) -> Option<String> {
+#[derive(Debug, thiserror::Error)]
+#[error("another host answers at {0}: choose a free virtual IP")]
+pub(crate) struct AddressTaken(Ipv4Addr);
+
+/// Finds another host that answers at an address that is to become the virtual IP, also with a refusal.
+pub(crate) fn other_holder(ip: Ipv4Addr) -> Option<AddressTaken> {
     let answer = TcpStream::connect_timeout(&(ip, 6443).into(), Duration::from_secs(1));
     let answers = answer
         .err()
         .is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionRefused);
-    (answers && !is_assigned(ip.into()))
-        .then(|| format!("another host answers at {ip}: choose a free virtual IP"))
+    (answers && !is_assigned(ip.into())).then_some(AddressTaken(ip))
 }
 
 fn ports(settings: &Settings) -> Vec<Failure> {
