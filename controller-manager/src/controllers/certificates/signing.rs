@@ -3,6 +3,7 @@
 //! The CA's files are read for each certificate, so that renewed files apply at once and the key does not stay in
 //! memory.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -15,6 +16,7 @@ use keelson_controller::{Action, Plan, Queue};
 use keelson_identity::certificates::SigningRequest;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 
+use super::issue::IssueError;
 use super::{
     APISERVER_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY_UNKNOWN, Request, condition, is_issued,
 };
@@ -29,6 +31,23 @@ const BACKDATE: Duration = Duration::from_secs(300);
 const SHORT_LIVED: Duration = Duration::from_secs(8 * 60 * 60);
 /// The minimum lifetime.
 const SHORTEST: Duration = Duration::from_secs(600);
+
+/// Why a valid request cannot be signed now.
+#[derive(Debug, thiserror::Error)]
+enum SignError {
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Read(PathBuf, std::io::Error),
+    #[error("cannot use the CA's certificate: {0}")]
+    Pem(#[from] pem::PemError),
+    #[error("cannot use the CA's certificate: {0}")]
+    Der(#[from] x509_parser::nom::Err<x509_parser::error::X509Error>),
+    #[error("the signing CA has expired")]
+    Expired,
+    #[error("time out of range: {0}")]
+    Time(#[from] time::error::ComponentRange),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+}
 
 /// Starts the controller; without any CA there is nothing to do.
 pub fn start(context: &Context) {
@@ -78,8 +97,8 @@ fn decide(
     let Some(files) = files.as_ref().filter(|_| is_due(&csr)) else {
         return Ok(Plan::nothing());
     };
-    let failed = |error: String| WorkError {
-        error,
+    let failed = |error: SignError| WorkError {
+        error: error.to_string(),
         expected: false,
     };
     let ca = read(files).map_err(failed)?;
@@ -98,10 +117,9 @@ struct Authority {
     key: String,
 }
 
-fn read(files: &SigningFiles) -> Result<Authority, String> {
-    let text = |path: &std::path::Path| {
-        std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
-    };
+fn read(files: &SigningFiles) -> Result<Authority, SignError> {
+    let text =
+        |path: &Path| std::fs::read_to_string(path).map_err(|error| SignError::Read(path.to_owned(), error));
     Ok(Authority {
         cert: text(&files.cert)?,
         key: text(&files.key)?,
@@ -113,7 +131,7 @@ fn reconcile(
     ca: &Authority,
     longest: Duration,
     now: Timestamp,
-) -> Result<Plan, String> {
+) -> Result<Plan, SignError> {
     let mut updated = csr.clone();
     let status = updated.status.get_or_insert_default();
     let checked = SigningRequest::from_pem(&csr.spec.request.0)
@@ -164,7 +182,7 @@ fn sign(
     ca: &Authority,
     longest: Duration,
     now: Timestamp,
-) -> Result<String, String> {
+) -> Result<String, SignError> {
     let wanted = csr
         .spec
         .expiration_seconds
@@ -179,11 +197,9 @@ fn sign(
     };
     let end = (counted_from + lifetime.as_secs() as i64).min(ca_end(&ca.cert)?);
     if end <= now.as_second() {
-        return Err("the signing CA has expired".to_owned());
+        return Err(SignError::Expired);
     }
-    let time = |second: i64| {
-        time::OffsetDateTime::from_unix_timestamp(second).map_err(|e| format!("time out of range: {e}"))
-    };
+    let time = time::OffsetDateTime::from_unix_timestamp;
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (time(start)?, time(end)?);
     params.is_ca = IsCa::ExplicitNoCa;
@@ -191,13 +207,12 @@ fn sign(
     let usages = csr.spec.usages.as_deref().unwrap_or_default();
     params.key_usages = usages.iter().filter_map(|u| key_usage(u)).collect();
     params.extended_key_usages = usages.iter().filter_map(|u| extended_key_usage(u)).collect();
-    super::issue::certificate(request, params, &ca.cert, &ca.key).map_err(|error| error.to_string())
+    Ok(super::issue::certificate(request, params, &ca.cert, &ca.key)?)
 }
 
-fn ca_end(cert: &str) -> Result<i64, String> {
-    let block = pem::parse(cert).map_err(|e| format!("cannot use the CA's certificate: {e}"))?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(block.contents())
-        .map_err(|e| format!("cannot use the CA's certificate: {e}"))?;
+fn ca_end(cert: &str) -> Result<i64, SignError> {
+    let block = pem::parse(cert)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(block.contents())?;
     Ok(parsed.validity().not_after.timestamp())
 }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::api_message;
+use super::error::{FetchError, RequestError};
 use super::usage::{Sample, Subject};
 use crate::{discovery, requests};
 
@@ -89,17 +89,17 @@ impl PodMetrics {
 }
 
 /// The resource usage of the selected pods.
-pub async fn resources(client: &Client, namespace: &str, selector: &str) -> Result<Vec<PodMetrics>, String> {
+pub async fn resources(
+    client: &Client,
+    namespace: &str,
+    selector: &str,
+) -> Result<Vec<PodMetrics>, FetchError> {
     let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
     let items = list(client, &path, &[("labelSelector", selector)]).await;
-    let items = items.map_err(|error| {
+    let items = items.map_err(|error| match error {
         // client-go names the request if the response is not a Status.
-        let error = if error == super::UNKNOWN_RESOURCE {
-            format!("{error} (get pods.metrics.k8s.io)")
-        } else {
-            error
-        };
-        format!("unable to fetch metrics from resource metrics API: {error}")
+        RequestError::UnknownResource => FetchError::Request("resource", RequestError::NoResourceApi),
+        error => FetchError::Request("resource", error),
     })?;
     some(items, "resource")
 }
@@ -110,7 +110,7 @@ pub async fn pods(
     namespace: &str,
     selector: &str,
     metric: &MetricIdentifier,
-) -> Result<BTreeMap<String, Sample>, String> {
+) -> Result<BTreeMap<String, Sample>, FetchError> {
     let items = custom(
         client,
         &format!("namespaces/{namespace}/pods/*"),
@@ -136,7 +136,7 @@ pub async fn object(
     namespace: &str,
     object: &CrossVersionObjectReference,
     metric: &MetricIdentifier,
-) -> Result<i64, String> {
+) -> Result<i64, FetchError> {
     let group = discovery::group_of(object.api_version.as_deref().unwrap_or_default());
     let place = if (group, object.kind.as_str()) == ("", "Namespace") {
         // Only the autoscaler's own namespace can be described.
@@ -148,21 +148,24 @@ pub async fn object(
     let items = custom(client, &place, None, metric).await?;
     match items.as_slice() {
         [one] => milli(&one.value),
-        several => Err(format!(
-            "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} \
-             results when we asked for exactly one",
-            several.len()
+        several => Err(FetchError::Request(
+            "custom",
+            RequestError::NotOneResult(several.len()),
         )),
     }
 }
 
 /// The sum of an external metric's values, in thousandths.
-pub async fn external(client: &Client, namespace: &str, metric: &MetricIdentifier) -> Result<i64, String> {
+pub async fn external(
+    client: &Client,
+    namespace: &str,
+    metric: &MetricIdentifier,
+) -> Result<i64, FetchError> {
     let path = format!("{EXTERNAL}/namespaces/{namespace}/{}", path_segment(&metric.name));
     let selector = selector_text(metric.selector.as_ref())?;
     let items: Vec<MetricValue> = list(client, &path, &[("labelSelector", &selector)])
         .await
-        .map_err(|error| format!("unable to fetch metrics from external metrics API: {error}"))?;
+        .map_err(|error| FetchError::Request("external", error))?;
     let mut sum = 0i64;
     for item in some(items, "external")? {
         sum = sum.saturating_add(milli(&item.value)?);
@@ -175,7 +178,7 @@ async fn custom(
     place: &str,
     selector: Option<&str>,
     metric: &MetricIdentifier,
-) -> Result<Vec<MetricValue>, String> {
+) -> Result<Vec<MetricValue>, FetchError> {
     let metrics = selector_text(metric.selector.as_ref())?;
     let mut query = vec![("metricLabelSelector", metrics.as_str())];
     query.extend(selector.map(|selector| ("labelSelector", selector)));
@@ -186,29 +189,27 @@ async fn custom(
     };
     request
         .await
-        .map_err(|error| format!("unable to fetch metrics from custom metrics API: {error}"))
+        .map_err(|error| FetchError::Request("custom", error))
 }
 
 /// The server's preferred version if it is supported, or else another supported one.
-async fn custom_version(client: &Client) -> Result<String, String> {
+async fn custom_version(client: &Client) -> Result<String, RequestError> {
     let group: APIGroup = match requests::get(client, &format!("/apis/{CUSTOM}"), requests::JSON).await {
         Ok(group) => group,
-        Err(kube::Error::Api(status)) if status.code == 404 => {
-            return Err(format!("no custom metrics API ({CUSTOM}) registered"));
-        }
-        Err(error) => return Err(api_message(&error)),
+        Err(kube::Error::Api(status)) if status.code == 404 => return Err(RequestError::NoCustomApi),
+        Err(error) => return Err(error.into()),
     };
     let offered = group.preferred_version.into_iter().chain(group.versions);
     let mut understood = offered.filter(|one| CUSTOM_VERSIONS.contains(&one.version.as_str()));
     let version = understood.next().map(|one| one.version);
-    version.ok_or_else(|| format!("no known available metric versions found for {CUSTOM}"))
+    version.ok_or(RequestError::NoCustomVersion)
 }
 
 /// Caches the results of `resource` by group and kind. It is bounded by the number of kinds in the cluster.
 static RESOURCES: Mutex<BTreeMap<(String, String), String>> = Mutex::new(BTreeMap::new());
 
 /// "ingresses.networking.k8s.io" for its kind.
-async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, String> {
+async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, FetchError> {
     let key = (group.to_owned(), kind.to_owned());
     let known = RESOURCES.lock().get(&key).cloned();
     if let Some(known) = known {
@@ -216,15 +217,13 @@ async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, St
     }
     let found = discovery::fetch(client)
         .await
-        .map_err(|error| api_message(&error))?;
+        .map_err(|error| FetchError::Discovery(error.into()))?;
     let mut resources = found.resources.into_iter();
     let resource = resources.find(|resource| resource.group == group && resource.has_kind(kind));
     let plural = resource.map(|resource| resource.plural);
     let plural = plural.ok_or_else(|| {
-        format!(
-            "unable to fetch metrics from custom metrics API: unable to map kind {kind}.{group} to \
-             resource: no matches for kind \"{kind}\" in group \"{group}\""
-        )
+        let (kind, group) = (kind.to_owned(), group.to_owned());
+        FetchError::Request("custom", RequestError::UnmappedKind { kind, group })
     })?;
     let resource = match group {
         "" => plural,
@@ -238,31 +237,33 @@ async fn list<T: DeserializeOwned>(
     client: &Client,
     path: &str,
     query: &[(&str, &str)],
-) -> Result<Vec<T>, String> {
+) -> Result<Vec<T>, RequestError> {
     let given = query.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(given)
         .finish();
-    let list = requests::get::<List<T>>(client, &format!("{path}?{query}"), requests::JSON).await;
-    list.map(|list| list.items).map_err(|error| api_message(&error))
+    let list = requests::get::<List<T>>(client, &format!("{path}?{query}"), requests::JSON).await?;
+    Ok(list.items)
 }
 
-fn some<T>(items: Vec<T>, api: &str) -> Result<Vec<T>, String> {
+fn some<T>(items: Vec<T>, api: &'static str) -> Result<Vec<T>, FetchError> {
     match items.is_empty() {
-        true => Err(format!("no metrics returned from {api} metrics API")),
+        true => Err(FetchError::Empty(api)),
         false => Ok(items),
     }
 }
 
-fn milli(ApiQuantity(value): &ApiQuantity) -> Result<i64, String> {
-    let quantity = Quantity::parse(value).map_err(|why| format!("invalid metric value {value:?}: {why}"))?;
+fn milli(ApiQuantity(value): &ApiQuantity) -> Result<i64, FetchError> {
+    let quantity = Quantity::parse(value).map_err(|why| FetchError::Value(value.clone(), why))?;
     Ok(quantity.milli_value())
 }
 
-fn selector_text(selector: Option<&LabelSelector>) -> Result<String, String> {
+fn selector_text(selector: Option<&LabelSelector>) -> Result<String, FetchError> {
     let Some(selector) = selector else {
         return Ok(String::new());
     };
-    let selector = serde_json::to_value(selector).map_err(|error| error.to_string())?;
-    Selector::from_label_selector(&selector).map(|selector| selector.to_string())
+    let selector = serde_json::to_value(selector).map_err(|error| FetchError::Selector(error.to_string()))?;
+    Ok(Selector::from_label_selector(&selector)
+        .map_err(FetchError::Selector)?
+        .to_string())
 }

@@ -5,6 +5,7 @@
 
 mod behavior;
 mod cached;
+mod error;
 mod metrics_api;
 mod read;
 mod reading;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 
 use self::behavior::History;
 use self::cached::CachedAutoscaler;
+use self::error::RequestError;
 use self::read::ScaleTarget;
 use self::reading::Reading;
 use self::selectors::Selectors;
@@ -41,8 +43,6 @@ use crate::{discovery, requests};
 const NAME: &str = "horizontal-pod-autoscaler-controller";
 /// The source of events.
 const SOURCE: &str = "horizontal-pod-autoscaler";
-
-const UNKNOWN_RESOURCE: &str = "the server could not find the requested resource";
 
 /// Built-in kinds with a scale, which need no discovery: group, kind, path of the group version, resource.
 const SCALED: [(&str, &str, &str, &str); 4] = [
@@ -114,7 +114,7 @@ impl Autoscaler {
             Ok((scale, path)) => self.evaluate(scaler, key, scale, path).await,
             Err(error) => {
                 self.selectors.lock().remove(key);
-                let note = Note::warning(scaler, "FailedGetScale", &error);
+                let note = Note::warning(scaler, "FailedGetScale", error.to_string());
                 (Outcome::no_scale(error), vec![note])
             }
         };
@@ -145,11 +145,10 @@ impl Autoscaler {
         &self,
         target: &CrossVersionObjectReference,
         namespace: &str,
-    ) -> Result<(Scale, String), String> {
+    ) -> Result<(Scale, String), RequestError> {
         let collection = self.collection(target, namespace).await?;
         let path = format!("{collection}/{}/scale", path_segment(&target.name));
-        let scale = requests::get(&self.client, &path, requests::JSON).await;
-        Ok((scale.map_err(|error| api_message(&error))?, path))
+        Ok((requests::get(&self.client, &path, requests::JSON).await?, path))
     }
 
     /// The path of the target's collection. The reference's version is ignored, because it may no longer be served.
@@ -157,7 +156,7 @@ impl Autoscaler {
         &self,
         target: &CrossVersionObjectReference,
         namespace: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, RequestError> {
         let group = discovery::group_of(target.api_version.as_deref().unwrap_or_default());
         if let Some((.., root, plural)) = SCALED
             .iter()
@@ -167,11 +166,13 @@ impl Autoscaler {
         }
         let is_target =
             |resource: &discovery::Resource| resource.namespaced && resource.has_kind(&target.kind);
-        let found = self.discovery.find(&self.client, group, is_target).await;
+        let found = self.discovery.find(&self.client, group, is_target).await?;
         found
-            .map_err(|error| api_message(&error))?
             .map(|resource| resource.path(Some(namespace)))
-            .ok_or_else(|| format!("no matches for kind \"{}\" in group \"{group}\"", target.kind))
+            .ok_or_else(|| RequestError::UnknownKind {
+                kind: target.kind.clone(),
+                group: group.to_owned(),
+            })
     }
 
     /// Reads, decides, and sets the scale.
@@ -207,8 +208,7 @@ impl Autoscaler {
         if wanted == current || (outcome.wants_zero && !status::is_scaled_to_zero(scaler)) {
             return (outcome, notes);
         }
-        let result = self.set(scale, &path, wanted).await;
-        let result = result.map_err(|error| api_message(&error));
+        let result = self.set(scale, &path, wanted).await.map_err(RequestError::from);
         let message = format!("New size: {wanted}; reason: {why}");
         notes.push(match &result {
             Ok(()) => {
@@ -246,7 +246,7 @@ impl Autoscaler {
                 };
                 outcome.readings = read::all(&self.client, &scaler.spec, &scale_target).await;
                 notes.extend(failures(scaler, &outcome.readings));
-                status::highest(&outcome.readings, current)
+                status::highest(&outcome.readings, current).map_err(|error| error.to_string())
             }
             Err(error) => {
                 notes.push(Note::warning(scaler, error.event_reason(), error.to_string()));
@@ -306,16 +306,4 @@ fn failures(scaler: &HorizontalPodAutoscaler, readings: &[Reading]) -> Vec<Note>
     failed
         .map(|failure| Note::warning(scaler, failure.reason, &failure.message))
         .collect()
-}
-
-/// The server's message, or any other error with its causes.
-fn api_message(error: &kube::Error) -> String {
-    match error {
-        // An unknown API group gives plain text, which client-go words this way.
-        kube::Error::Api(status) if status.code == 404 && status.reason != "NotFound" => {
-            UNKNOWN_RESOURCE.to_owned()
-        }
-        kube::Error::Api(status) => status.message.clone(),
-        other => keelson_base::error::chain(other),
-    }
 }

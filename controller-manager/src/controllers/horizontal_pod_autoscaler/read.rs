@@ -8,6 +8,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use kube::Client;
 
+use super::error::{FetchError, MetricError};
 use super::metrics_api::{self, PodMetrics};
 use super::reading::{self, Reading};
 use super::totals;
@@ -62,21 +63,16 @@ pub async fn all(
     }
     // As after any failed metric, the target can still grow, but not shrink.
     let unread = metrics.get(METRICS_MAX);
-    readings.extend(unread.map(|metric| {
-        Reading::of(
-            metric,
-            Err(format!("only the first {METRICS_MAX} metrics are read")),
-        )
-    }));
+    readings.extend(unread.map(|metric| Reading::of(metric, Err(MetricError::TooMany(METRICS_MAX)))));
     readings
 }
 
 async fn proposal(
     client: &Client,
     metric: &MetricSpec,
-    resources: &Result<Vec<PodMetrics>, String>,
+    resources: &Result<Vec<PodMetrics>, FetchError>,
     scale_target: &ScaleTarget<'_>,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, MetricError> {
     let use_of = |subject, target, samples| {
         propose(
             scale_target.replicas.0,
@@ -94,12 +90,15 @@ async fn proposal(
         } else {
             "utilization"
         };
-        let found = resources
-            .as_ref()
-            .map_err(|error| format!("unable to get metrics for resource {}: {error}", subject.resource));
+        let found = resources.as_ref().map_err(|error| {
+            MetricError::Fetch(
+                format!("metrics for resource {}", subject.resource),
+                error.clone(),
+            )
+        });
         let samples = |all: &Vec<PodMetrics>| all.iter().filter_map(|one| one.sample(subject)).collect();
         let found = found.and_then(|all| use_of(subject, target, samples(all)));
-        found.map_err(|error| format!("failed to get {} {what}: {error}", subject.resource))
+        found.map_err(|error| MetricError::Resource(subject.resource.to_owned(), what, Box::new(error)))
     } else if let Some(source) = &metric.pods {
         let samples = metrics_api::pods(
             client,
@@ -109,7 +108,7 @@ async fn proposal(
         )
         .await;
         let samples =
-            samples.map_err(|error| format!("unable to get metric {}: {error}", source.metric.name))?;
+            samples.map_err(|error| MetricError::Fetch(format!("metric {}", source.metric.name), error))?;
         let subject = Subject {
             resource: "",
             container: None,
@@ -120,7 +119,7 @@ async fn proposal(
     } else if let Some(source) = &metric.external {
         of_external(client, source, scale_target).await
     } else {
-        Err(format!("unknown metric source type {:?}", metric.type_))
+        Err(MetricError::UnknownType(metric.type_.clone()))
     }
 }
 
@@ -128,13 +127,13 @@ async fn of_object(
     client: &Client,
     source: &ObjectMetricSource,
     scale_target: &ScaleTarget<'_>,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, MetricError> {
     let (object, metric, namespace) = (&source.described_object, &source.metric, scale_target.namespace);
     let value = metrics_api::object(client, namespace, object, metric).await;
     // Upstream's order of words, which users search for.
     let value = value.map_err(|error| {
         let (metric, kind, name) = (&metric.name, &object.kind, &object.name);
-        format!("unable to get metric {metric}: {kind} on {namespace} {name}/{error}")
+        MetricError::FetchOfObject(format!("{metric}: {kind} on {namespace} {name}"), error)
     })?;
     totals::propose(
         "object",
@@ -149,15 +148,13 @@ async fn of_external(
     client: &Client,
     source: &ExternalMetricSource,
     scale_target: &ScaleTarget<'_>,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, MetricError> {
     let (metric, namespace) = (&source.metric, scale_target.namespace);
     let value = metrics_api::external(client, namespace, metric).await;
     let value = value.map_err(|error| {
         let selector = selector_text(metric.selector.as_ref());
-        format!(
-            "unable to get external metric {namespace}/{}/{selector}: {error}",
-            metric.name
-        )
+        let what = format!("external metric {namespace}/{}/{selector}", metric.name);
+        MetricError::Fetch(what, error)
     })?;
     totals::propose(
         "external",

@@ -6,6 +6,7 @@ use k8s_openapi::api::autoscaling::v2::{
     ResourceMetricStatus,
 };
 
+use super::error::MetricError;
 use super::usage::{Proposal, Subject};
 use crate::selector_text::selector_text;
 
@@ -28,13 +29,13 @@ pub struct Reading {
 }
 
 impl Reading {
-    pub fn of(metric: &MetricSpec, result: Result<Proposal, String>) -> Self {
+    pub fn of(metric: &MetricSpec, result: Result<Proposal, MetricError>) -> Self {
         let status = result.as_ref().ok();
         let (reason, what) = failing(metric);
-        let failed = |message: String| Failure {
+        let failed = |error: MetricError| Failure {
             reason,
-            prefixed_message: format!("{what}{message}"),
-            message,
+            prefixed_message: format!("{what}{error}"),
+            message: error.to_string(),
         };
         Self {
             name: name(metric),

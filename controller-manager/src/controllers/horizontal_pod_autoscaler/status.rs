@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_machinery::quantity::Quantity;
 
 use super::behavior::Allowed;
+use super::error::{MetricError, RequestError};
 use super::reading::Reading;
 use super::selectors::SelectorError;
 use super::usage::Tolerances;
@@ -82,7 +83,7 @@ fn best(readings: &[Reading]) -> Option<(i32, &str)> {
 }
 
 /// The highest proposal and its reason. While a metric fails, the target is not scaled down.
-pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), String> {
+pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), MetricError> {
     let mut failed = readings
         .iter()
         .filter_map(|reading| reading.result.as_ref().err());
@@ -92,13 +93,12 @@ pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), Stri
         (Some((replicas, name)), Some(_)) if replicas >= current => {
             Ok((replicas, reason(replicas, name, current)))
         }
-        (_, Some(failure)) => Err(format!(
-            "invalid metrics ({} invalid out of {}), first error is: {}",
-            1 + failed.count(),
-            readings.len(),
-            failure.prefixed_message
-        )),
-        (None, None) => Err("no metrics are specified".to_owned()),
+        (_, Some(failure)) => Err(MetricError::Invalid {
+            failed: 1 + failed.count(),
+            all: readings.len(),
+            first: failure.prefixed_message.clone(),
+        }),
+        (None, None) => Err(MetricError::NoMetrics),
     }
 }
 
@@ -112,7 +112,7 @@ fn reason(replicas: i32, name: &str, current: i32) -> String {
 
 /// The result of one sync.
 pub struct Outcome {
-    no_scale: Option<String>,
+    no_scale: Option<RequestError>,
     /// The target's `spec.replicas` before this sync.
     replicas: i32,
     pub is_off: bool,
@@ -122,7 +122,7 @@ pub struct Outcome {
     pub readings: Vec<Reading>,
     pub allowed: Option<Allowed>,
     /// The scale that was set, or why it could not be.
-    pub set: Option<Result<i32, String>>,
+    pub set: Option<Result<i32, RequestError>>,
 }
 
 impl Outcome {
@@ -141,7 +141,7 @@ impl Outcome {
     }
 
     /// For a target whose scale could not be read.
-    pub fn no_scale(error: String) -> Self {
+    pub fn no_scale(error: RequestError) -> Self {
         Self {
             no_scale: Some(error),
             ..Self::new(0)

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::error::{FetchError, MetricError};
 use super::usage::{Sample, Subject, propose};
 use super::*;
 use crate::testing::cached;
@@ -49,7 +50,9 @@ fn proposed(uses: &[Option<i64>], target: Value) -> Result<i32, String> {
         (0.1, 0.1),
         now,
     );
-    found.map(|proposal| proposal.replicas)
+    found
+        .map(|proposal| proposal.replicas)
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -132,10 +135,14 @@ fn scaler() -> HorizontalPodAutoscaler {
 fn missing_metrics_are_reported_without_scaling() {
     let scaler = scaler();
     let metric = &scaler.spec.metrics.as_ref().unwrap()[0];
-    let error = "failed to get cpu utilization: no metrics returned from resource metrics API";
+    let empty = MetricError::Fetch(
+        "metrics for resource cpu".to_owned(),
+        FetchError::Empty("resource"),
+    );
+    let error = MetricError::Resource("cpu".to_owned(), "utilization", Box::new(empty));
     let mut outcome = Outcome::new(2);
-    outcome.readings = vec![Reading::of(metric, Err(error.to_owned()))];
-    let why = status::highest(&outcome.readings, 2).unwrap_err();
+    outcome.readings = vec![Reading::of(metric, Err(error))];
+    let why = status::highest(&outcome.readings, 2).unwrap_err().to_string();
     assert!(
         why.starts_with("invalid metrics (1 invalid out of 1), first error is: failed to get cpu"),
         "{why}"
@@ -255,12 +262,12 @@ fn utilization_is_relative_to_pod_level_requests() {
     assert_eq!(replicas(memory.clone(), "cpu", None), Ok(4));
     assert_eq!(replicas(memory, "memory", None), Ok(8));
     assert_eq!(
-        replicas(cpu, "memory", None).unwrap_err(),
+        replicas(cpu, "memory", None).unwrap_err().to_string(),
         "missing pod-level request for memory in Pod a"
     );
     let limits_only = replicas(json!({"limits": {"cpu": "1"}}), "memory", None);
     assert_eq!(
-        limits_only.unwrap_err(),
+        limits_only.unwrap_err().to_string(),
         "missing request for memory in container c of Pod a"
     );
 }
@@ -307,7 +314,7 @@ fn conditions_keep_the_generation_at_which_they_were_evaluated() {
     let limited = json!({"type": "ScalingLimited", "status": "False", "observedGeneration": 1});
     let cached: CachedAutoscaler =
         crate::testing::object(json!({"metadata": {"generation": 2}, "status": {"conditions": [limited]}}));
-    let outcome = Outcome::no_scale("gone".to_owned());
+    let outcome = Outcome::no_scale(RequestError::UnknownResource);
     let evaluated = outcome.condition_types(&cached.object);
     let next = status::next(&cached.object, outcome, Timestamp::UNIX_EPOCH);
     let status = cached.write_status(next, &evaluated).unwrap().body["status"].take();

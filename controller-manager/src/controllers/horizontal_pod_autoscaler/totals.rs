@@ -4,6 +4,7 @@ use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_machinery::quantity::Quantity;
 
+use super::error::MetricError;
 use super::usage::{Proposal, Tolerances, is_within};
 
 /// The target's replica counts.
@@ -21,12 +22,12 @@ pub struct Pods {
 ///
 /// `kind` is that of the metric, for messages.
 pub fn propose(
-    kind: &str,
+    kind: &'static str,
     value: i64,
     target: &MetricTarget,
     pods: Pods,
     tolerances: Tolerances,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, MetricError> {
     let goal = |quantity: &Option<ApiQuantity>| {
         let quantity = Quantity::parse(&quantity.as_ref()?.0).ok()?;
         (quantity.sign() > 0).then(|| quantity.milli_value() as f64)
@@ -45,18 +46,14 @@ pub fn propose(
         };
         return Ok(Proposal { replicas, current });
     }
-    let goal = goal(&target.value).ok_or_else(|| {
-        format!("invalid {kind} metric source: neither a value target nor an average value target was set")
-    })?;
+    let goal = goal(&target.value).ok_or(MetricError::NoValueTarget(kind))?;
     let ratio = value as f64 / goal;
     let replicas = if pods.desired_by_spec == 0 {
         ratio.ceil() as i32
     } else if is_within(ratio, tolerances) {
         pods.desired_by_spec
     } else {
-        let ready = pods.ready.ok_or(
-            "unable to calculate ready pods: no pods returned by selector while calculating replica count",
-        )?;
+        let ready = pods.ready.ok_or(MetricError::NoPodsToCount)?;
         (ratio * ready as f64).ceil() as i32
     };
     let current = MetricValueStatus {
@@ -114,6 +111,7 @@ mod tests {
         assert!(
             propose("object", 50_000, &target, none, (0.1, 0.1))
                 .unwrap_err()
+                .to_string()
                 .contains("no pods returned")
         );
     }

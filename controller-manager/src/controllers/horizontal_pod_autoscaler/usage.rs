@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_machinery::quantity::Quantity;
 use keelson_rules::resources::{PodResources, is_pod_level};
 
+use super::error::MetricError;
 use crate::pod_cache::CachedPod;
 
 /// For this long after a pod's start, its CPU samples count only if they were taken while it was ready.
@@ -120,7 +121,7 @@ fn is_starting(pod: &CachedPod, sample: &Sample, now: Timestamp) -> bool {
 }
 
 /// What a pod requests of the subject, in thousandths. Pod-level requests count unless the subject is one container.
-fn request(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, String> {
+fn request(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, MetricError> {
     let has_pod_level_requests = |spec: &&PodSpec| {
         let requests = spec
             .resources
@@ -133,18 +134,15 @@ fn request(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, String> {
             .requests()
             .get(subject.resource)
             .map(Quantity::milli_value)
-            .ok_or_else(|| {
-                format!(
-                    "missing pod-level request for {} in Pod {}",
-                    subject.resource,
-                    name_of(pod)
-                )
+            .ok_or_else(|| MetricError::NoPodRequest {
+                resource: subject.resource.to_owned(),
+                pod: name_of(pod).to_owned(),
             }),
         _ => container_requests(pod, subject),
     }
 }
 
-fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, String> {
+fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, MetricError> {
     let spec = pod.spec.decoded();
     let sidecars = spec.init_containers.iter().flatten();
     let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
@@ -159,35 +157,31 @@ fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, Stri
         let quantity = requests.and_then(|requests| requests.get(subject.resource));
         let quantity = quantity
             .and_then(|quantity| Quantity::parse(&quantity.0).ok())
-            .ok_or_else(|| {
-                format!(
-                    "missing request for {} in container {} of Pod {}",
-                    subject.resource,
-                    container.name,
-                    name_of(pod)
-                )
+            .ok_or_else(|| MetricError::NoContainerRequest {
+                resource: subject.resource.to_owned(),
+                container: container.name.clone(),
+                pod: name_of(pod).to_owned(),
             })?;
         sum = sum.saturating_add(quantity.milli_value());
         found = true;
     }
     match subject.container {
-        Some(container) if !found => Err(format!("container {container} not found in Pod {}", name_of(pod))),
+        Some(container) if !found => Err(MetricError::NoContainer {
+            container: container.to_owned(),
+            pod: name_of(pod).to_owned(),
+        }),
         _ => Ok(sum),
     }
 }
 
 impl UsageTarget {
-    fn of(target: &MetricTarget) -> Result<Self, String> {
+    fn of(target: &MetricTarget) -> Result<Self, MetricError> {
         let average = target.average_value.as_ref();
         let average = average.and_then(|value| Quantity::parse(&value.0).ok());
         match (average, target.average_utilization) {
             (Some(value), _) if value.sign() > 0 => Ok(Self::Average(value.milli_value())),
             (_, Some(percent)) if percent > 0 => Ok(Self::Utilization(percent.into())),
-            _ => Err(
-                "invalid resource metric source: neither an average utilization target nor an average \
-                 value (usage) target was set"
-                    .to_owned(),
-            ),
+            _ => Err(MetricError::NoUsageTarget),
         }
     }
 
@@ -197,7 +191,7 @@ impl UsageTarget {
         self,
         values: &ValuesByPod<'_>,
         requests: &ValuesByPod<'_>,
-    ) -> Result<(f64, i64, Option<i32>), String> {
+    ) -> Result<(f64, i64, Option<i32>), MetricError> {
         let counted = values
             .iter()
             .filter(|(name, _)| matches!(self, Self::Average(_)) || requests.contains_key(*name));
@@ -213,7 +207,7 @@ impl UsageTarget {
                     .filter_map(|name| requests.get(name).copied())
                     .fold(0, i64::saturating_add);
                 if requested == 0 {
-                    return Err("no metrics returned matched known pods".to_owned());
+                    return Err(MetricError::NoKnownPods);
                 }
                 let percent = total.saturating_mul(100) / requested;
                 let to_status = i32::try_from(percent).unwrap_or(i32::MAX);
@@ -248,14 +242,14 @@ pub fn propose(
     samples: &BTreeMap<String, Sample>,
     tolerances: Tolerances,
     now: Timestamp,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, MetricError> {
     if pods.is_empty() {
-        return Err("no pods returned by selector while calculating replica count".to_owned());
+        return Err(MetricError::NoPods);
     }
     let target_value = UsageTarget::of(target)?;
     let groups = group(pods, samples, subject.resource, now);
     if groups.values.is_empty() {
-        return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
+        return Err(MetricError::NoSamples);
     }
     let mut requests = ValuesByPod::new();
     if let UsageTarget::Utilization(_) = target_value {
@@ -293,7 +287,7 @@ fn replicas(
     groups: Groups<'_>,
     requests: &ValuesByPod<'_>,
     tolerances: Tolerances,
-) -> Result<i32, String> {
+) -> Result<i32, MetricError> {
     let within = |ratio: f64| is_within(ratio, tolerances);
     let needed = |ratio: f64, pods: usize| (ratio * pods as f64).ceil() as i32;
     let grows = ratio > 1.0;
