@@ -254,8 +254,33 @@ pub fn damaged_bytes(bytes: &[u8]) -> usize {
     Header::decode(bytes).map_or(UNIT_BYTES, |header| header.frame_bytes())
 }
 
+/// Why the records of a checked frame are malformed, or do not continue the log.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecordError {
+    #[error("a record header is incomplete")]
+    IncompleteHeader,
+    #[error("a record is incomplete")]
+    Incomplete,
+    #[error("a record is too short")]
+    TooShort,
+    #[error("a record has the unknown kind {0}")]
+    UnknownKind(u8),
+    #[error("a frame is too long")]
+    FrameTooLong,
+    #[error("unexpected segment header")]
+    UnexpectedHead,
+    #[error("missing segment header")]
+    MissingHead,
+    #[error("the segment belongs to another member or cluster")]
+    ForeignSegment,
+    #[error("entry {0} follows entry {1}")]
+    EntryGap(u64, u64),
+    #[error("the segment follows entry {0}, but the previous segment ends at {1}")]
+    SegmentGap(u64, u64),
+}
+
 /// The records of a checked frame.
-pub fn records(records: &Bytes) -> impl Iterator<Item = Result<Record, String>> + '_ {
+pub fn records(records: &Bytes) -> impl Iterator<Item = Result<Record, RecordError>> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
         if at == records.len() {
@@ -275,14 +300,14 @@ pub fn records(records: &Bytes) -> impl Iterator<Item = Result<Record, String>> 
     })
 }
 
-fn one(bytes: &Bytes) -> Result<(Record, usize), String> {
+fn one(bytes: &Bytes) -> Result<(Record, usize), RecordError> {
     if bytes.len() < RECORD_HEADER_BYTES {
-        return Err("a record header is incomplete".to_owned());
+        return Err(RecordError::IncompleteHeader);
     }
     let length = u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize;
     let end = RECORD_HEADER_BYTES + length;
     if end > bytes.len() {
-        return Err("a record is incomplete".to_owned());
+        return Err(RecordError::Incomplete);
     }
     let payload = bytes.slice(RECORD_HEADER_BYTES..end);
     let number = |at: usize| {
@@ -290,7 +315,7 @@ fn one(bytes: &Bytes) -> Result<(Record, usize), String> {
             .get(at..at + 8)
             .and_then(|part| <[u8; 8]>::try_from(part).ok())
             .map(u64::from_le_bytes)
-            .ok_or("a record is too short")
+            .ok_or(RecordError::TooShort)
     };
     let record = match bytes[0] {
         KIND_HEAD => Record::Head {
@@ -303,7 +328,7 @@ fn one(bytes: &Bytes) -> Result<(Record, usize), String> {
             index: number(0)?,
             data: payload.slice(8..),
         },
-        kind => return Err(format!("a record has the unknown kind {kind}")),
+        kind => return Err(RecordError::UnknownKind(kind)),
     };
     Ok((record, end))
 }

@@ -454,7 +454,7 @@ impl Wal {
             .map_err(|broken| DiskError::corrupt(&path, place.offset, broken.what()))?;
         let mut entries = Vec::new();
         for record in frame::records(&found.records) {
-            match record.map_err(|what| DiskError::corrupt(&path, place.offset, what))? {
+            match record.map_err(|error| DiskError::corrupt(&path, place.offset, error.to_string()))? {
                 Record::Entry { index, data } => entries.push((index, data)),
                 Record::State(_) | Record::Head { .. } => {}
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::frame::{self, Broken, Record};
+use super::frame::{self, Broken, Record, RecordError};
 use super::{FrameRef, SEGMENT_BYTES_MAX, Segment, Wal, segment_path};
 use crate::fs::read_all;
 use crate::{Disk, DiskError};
@@ -188,7 +188,7 @@ impl Scan {
             }
             let place = (number, offset as u64, found.length);
             self.frame(&found, place, offset == 0)
-                .map_err(|what| DiskError::corrupt(&path, offset as u64, what))?;
+                .map_err(|error| DiskError::corrupt(&path, offset as u64, error.to_string()))?;
             offset += found.length;
             saved += found.saved as u64;
         }
@@ -197,7 +197,12 @@ impl Scan {
         Ok(())
     }
 
-    fn frame(&mut self, found: &frame::Frame, place: (u64, u64, usize), head: bool) -> Result<(), String> {
+    fn frame(
+        &mut self,
+        found: &frame::Frame,
+        place: (u64, u64, usize),
+        head: bool,
+    ) -> Result<(), RecordError> {
         self.next_frame = Some(found.number + 1);
         self.report.frames += 1;
         let mut first = None;
@@ -208,12 +213,12 @@ impl Scan {
                     last_index,
                     genesis,
                 } if head && position == 0 => self.head(first_index, last_index, genesis)?,
-                Record::Head { .. } => return Err("unexpected segment header".to_owned()),
-                _ if head && position == 0 => return Err("missing segment header".to_owned()),
+                Record::Head { .. } => return Err(RecordError::UnexpectedHead),
+                _ if head && position == 0 => return Err(RecordError::MissingHead),
                 Record::State(state) => self.state = state,
                 Record::Entry { index, .. } => {
                     if index > self.last_index + 1 || index == 0 {
-                        return Err(format!("entry {index} follows entry {}", self.last_index));
+                        return Err(RecordError::EntryGap(index, self.last_index));
                     }
                     if index < self.first_index {
                         // Entries of a removed segment were replaced by this one and its successors.
@@ -234,15 +239,15 @@ impl Scan {
                 first_index: first,
                 segment: place.0,
                 offset: place.1,
-                length: u32::try_from(place.2).map_err(|_| "a frame is too long")?,
+                length: u32::try_from(place.2).map_err(|_| RecordError::FrameTooLong)?,
             });
         }
         Ok(())
     }
 
-    fn head(&mut self, first_index: u64, last_index: u64, genesis: Bytes) -> Result<(), String> {
+    fn head(&mut self, first_index: u64, last_index: u64, genesis: Bytes) -> Result<(), RecordError> {
         if self.segments.len() > 1 && genesis != self.genesis {
-            return Err("the segment belongs to another member or cluster".to_owned());
+            return Err(RecordError::ForeignSegment);
         }
         if self.segments.len() == 1 || last_index + 1 == first_index {
             // The oldest segment left, or one that follows a snapshot: the log starts here.
@@ -254,10 +259,7 @@ impl Scan {
             };
             self.last_index = last_index;
         } else if last_index != self.last_index {
-            return Err(format!(
-                "the segment follows entry {last_index}, but the previous segment ends at {}",
-                self.last_index
-            ));
+            return Err(RecordError::SegmentGap(last_index, self.last_index));
         }
         self.genesis = genesis;
         let last = self

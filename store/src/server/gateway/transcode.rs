@@ -23,16 +23,45 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// Why a message cannot be converted. Each variant names the message or field first.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{name}: expected {expected}, found {found}")]
+    Mismatch {
+        name: String,
+        expected: String,
+        found: String,
+    },
+    #[error("{0} is nested too deeply")]
+    TooDeep(String),
+    #[error("{0}: {1}")]
+    Undecodable(String, prost::DecodeError),
+    #[error("{0} is truncated")]
+    Truncated(String),
+    #[error("{0}: unsupported wire type {1:?}")]
+    UnsupportedWireType(String, WireType),
+    #[error("{0} has an unexpected wire type")]
+    UnexpectedWireType(String),
+}
+
+fn mismatch(name: &str, expected: &str, found: &Value) -> Error {
+    Error::Mismatch {
+        name: name.to_owned(),
+        expected: expected.to_owned(),
+        found: found.to_string().chars().take(40).collect(),
+    }
+}
+
 /// Encodes a JSON object as a message.
 pub fn to_protobuf(schema: &Schema, message: &str, value: &Value) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    encode(schema, message, value, &mut out)?;
+    encode(schema, message, value, &mut out).map_err(|error| error.to_string())?;
     Ok(out)
 }
 
-fn encode(schema: &Schema, message: &str, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
+fn encode(schema: &Schema, message: &str, value: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
     let Value::Object(object) = value else {
-        return Err(format!("{message}: expected an object, found {}", shown(value)));
+        return Err(mismatch(message, "an object", value));
     };
     let fields = schema.fields(message);
     for (name, value) in object {
@@ -48,15 +77,15 @@ fn encode(schema: &Schema, message: &str, value: &Value, out: &mut Vec<u8>) -> R
                     encode_field(schema, field, item, out)?;
                 }
             }
-            _ if field.repeated => return Err(format!("{name}: expected a list, found {}", shown(value))),
+            _ if field.repeated => return Err(mismatch(name, "a list", value)),
             value => encode_field(schema, field, value, out)?,
         }
     }
     Ok(())
 }
 
-fn encode_field(schema: &Schema, field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
-    let wrong = |what: &str| format!("{}: expected {what}, found {}", field.name, shown(value));
+fn encode_field(schema: &Schema, field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
+    let wrong = |what: &str| mismatch(&field.name, what, value);
     let mut bytes = |content: &[u8]| {
         encode_key(field.number, WireType::LengthDelimited, out);
         encode_varint(content.len() as u64, out);
@@ -75,7 +104,9 @@ fn encode_field(schema: &Schema, field: &Field, value: &Value, out: &mut Vec<u8>
             return Ok(());
         }
         Kind::Message(name) => {
-            bytes(&to_protobuf(schema, name, value)?);
+            let mut inner = Vec::new();
+            encode(schema, name, value, &mut inner)?;
+            bytes(&inner);
             return Ok(());
         }
         Kind::Bool => u64::from(value.as_bool().ok_or_else(|| wrong("true or false"))?),
@@ -108,16 +139,10 @@ fn encode_field(schema: &Schema, field: &Field, value: &Value, out: &mut Vec<u8>
     Ok(())
 }
 
-/// A value in an error, cut.
-fn shown(value: &Value) -> String {
-    let text: String = value.to_string().chars().take(40).collect();
-    text
-}
-
 /// Decodes a message as JSON text, fields in the order of the message.
 pub fn to_json(schema: &Schema, message: &str, bytes: Bytes) -> Result<String, String> {
     let mut out = String::new();
-    decode(schema, message, bytes, 0, &mut out)?;
+    decode(schema, message, bytes, 0, &mut out).map_err(|error| error.to_string())?;
     Ok(out)
 }
 
@@ -127,15 +152,9 @@ enum Content {
     Bytes(Bytes),
 }
 
-fn decode(
-    schema: &Schema,
-    message: &str,
-    bytes: Bytes,
-    depth: usize,
-    out: &mut String,
-) -> Result<(), String> {
+fn decode(schema: &Schema, message: &str, bytes: Bytes, depth: usize, out: &mut String) -> Result<(), Error> {
     if depth > DEPTH_MAX {
-        return Err(format!("{message} is nested too deeply"));
+        return Err(Error::TooDeep(message.to_owned()));
     }
     let fields = schema.fields(message);
     // A repeated field's values may lie apart.
@@ -163,8 +182,8 @@ fn decode(
     Ok(())
 }
 
-fn wire_fields(message: &str, mut bytes: Bytes) -> Result<Vec<(u32, Content)>, String> {
-    let wrong = |error: prost::DecodeError| format!("{message}: {error}");
+fn wire_fields(message: &str, mut bytes: Bytes) -> Result<Vec<(u32, Content)>, Error> {
+    let wrong = |error| Error::Undecodable(message.to_owned(), error);
     let mut fields = Vec::new();
     while bytes.has_remaining() {
         let (number, wire) = decode_key(&mut bytes).map_err(wrong)?;
@@ -174,11 +193,11 @@ fn wire_fields(message: &str, mut bytes: Bytes) -> Result<Vec<(u32, Content)>, S
                 let length = decode_varint(&mut bytes).map_err(wrong)?;
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 if length > bytes.len() {
-                    return Err(format!("{message} is truncated"));
+                    return Err(Error::Truncated(message.to_owned()));
                 }
                 Content::Bytes(bytes.split_to(length))
             }
-            other => return Err(format!("{message}: unsupported wire type {other:?}")),
+            other => return Err(Error::UnsupportedWireType(message.to_owned(), other)),
         };
         fields.push((number, content));
     }
@@ -191,7 +210,7 @@ fn list(
     contents: Vec<Content>,
     depth: usize,
     out: &mut String,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let scalar = !matches!(field.kind, Kind::Text | Kind::Bytes | Kind::Message(_));
     let mut items = Vec::new();
     for content in contents {
@@ -199,7 +218,7 @@ fn list(
             Content::Bytes(mut packed) if scalar => {
                 while packed.has_remaining() {
                     let number = decode_varint(&mut packed);
-                    let number = number.map_err(|error| format!("{}: {error}", field.name))?;
+                    let number = number.map_err(|error| Error::Undecodable(field.name.clone(), error))?;
                     items.push(Content::Number(number));
                 }
             }
@@ -223,7 +242,7 @@ fn value(
     content: Content,
     depth: usize,
     out: &mut String,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     match (&field.kind, content) {
         (Kind::Bool, Content::Number(number)) => out.push_str(if number == 0 { "false" } else { "true" }),
         (Kind::Int32, Content::Number(number)) => out.push_str(&number.cast_signed().to_string()),
@@ -249,7 +268,7 @@ fn value(
             out.push('"');
         }
         (Kind::Message(name), Content::Bytes(bytes)) => decode(schema, name, bytes, depth + 1, out)?,
-        _ => return Err(format!("{} has an unexpected wire type", field.name)),
+        _ => return Err(Error::UnexpectedWireType(field.name.clone())),
     }
     Ok(())
 }
