@@ -40,7 +40,8 @@ impl Queues {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Returns after the worker's other tasks have run. The caller keeps the places until it has a seat.
+    /// A watch that had to wait returns after the worker's other tasks have run. The caller keeps the places until it
+    /// has a seat.
     pub(super) async fn enter(&self, schema: &str, user: &str) -> [Place<'_>; 2] {
         let tenant = (schema.to_owned(), Some(tenant_of(user).to_owned()));
         let own = self.take(tenant, WATCH_STARTS_PER_TENANT).await;
