@@ -68,11 +68,10 @@ impl Identity {
         let Kubeconfig { user, .. } =
             Kubeconfig::parse(single.to_string().as_bytes(), &path.with_file_name(""))?;
         // A bad certificate should fail the start, not the first request.
-        present_certificate(&mut keelson_base::any_server_config(None)?, &user)
-            .map_err(anyhow::Error::msg)?;
+        present_certificate(&mut keelson_base::any_server_config(None)?, &user)?;
         Ok(Self {
             key: format!("{} {name}", path.display()),
-            credentials: Credentials::of(&user).map_err(anyhow::Error::msg)?,
+            credentials: Credentials::of(&user)?,
             user,
         })
     }

@@ -13,7 +13,7 @@ use keelson_base::kubeconfig::{Cluster, Kubeconfig, User};
 use keelson_base::{any_server_config, tls};
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::proxy::ExternalDial;
@@ -36,6 +36,31 @@ pub(super) enum Credentials {
     TokenFile(PathBuf),
 }
 
+/// Why the trust or the credentials of a webhook cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnusableConfig {
+    #[error("{0}")]
+    Kubeconfig(keelson_base::kubeconfig::Error),
+    #[error("{0}")]
+    Tls(tls::TlsError),
+    #[error("{0}")]
+    Trust(String),
+    #[error("{0}: {1}")]
+    Pem(&'static str, rustls::pki_types::pem::Error),
+    #[error("client-certificate and client-key: {0}")]
+    KeyPair(rustls::Error),
+    #[error("tls-server-name: {0}")]
+    ServerName(InvalidDnsNameError),
+    #[error("{0}")]
+    ServiceName(InvalidDnsNameError),
+    #[error("exec credentials are not supported: use a token or a certificate")]
+    Exec,
+    #[error("{}: {}", .0.display(), .1)]
+    TokenFile(PathBuf, std::io::Error),
+    #[error("the token or login cannot be sent in a header")]
+    Header,
+}
+
 impl Remote {
     /// # Errors
     /// What keeps the file from being used.
@@ -52,8 +77,8 @@ impl Remote {
         let address = rest::with_clean_path(&cluster.server).parse::<Uri>();
         Ok(Self {
             address: address.map_err(|error| format!("server {:?}: {error}", cluster.server))?,
-            client: Client::external(connector(&cluster, &user)?),
-            credentials: Credentials::of(&user)?,
+            client: Client::external(connector(&cluster, &user).map_err(|error| error.to_string())?),
+            credentials: Credentials::of(&user).map_err(|error| error.to_string())?,
         })
     }
 
@@ -85,14 +110,17 @@ impl Remote {
     /// # Errors
     /// A token's file that cannot be read.
     pub async fn authorization(&self) -> Result<Option<HeaderValue>, String> {
-        self.credentials.authorization().await
+        self.credentials
+            .authorization()
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
 impl Credentials {
-    pub(super) fn of(user: &User) -> Result<Self, String> {
+    pub(super) fn of(user: &User) -> Result<Self, UnusableConfig> {
         if user.exec.is_some() {
-            return Err("exec credentials are not supported: use a token or a certificate".to_owned());
+            return Err(UnusableConfig::Exec);
         }
         let header = match (&user.token, &user.token_file, &user.username) {
             (Some(token), ..) => format!("Bearer {token}"),
@@ -106,13 +134,13 @@ impl Credentials {
         secret(&header).map(Self::Header)
     }
 
-    pub(super) async fn authorization(&self) -> Result<Option<HeaderValue>, String> {
+    pub(super) async fn authorization(&self) -> Result<Option<HeaderValue>, UnusableConfig> {
         match self {
             Credentials::None => Ok(None),
             Credentials::Header(header) => Ok(Some(header.clone())),
             Credentials::TokenFile(path) => {
                 let token = tokio::fs::read_to_string(path).await;
-                let token = token.map_err(|error| format!("{}: {error}", path.display()))?;
+                let token = token.map_err(|error| UnusableConfig::TokenFile(path.clone(), error))?;
                 secret(&format!("Bearer {}", token.trim())).map(Some)
             }
         }
@@ -120,36 +148,36 @@ impl Credentials {
 }
 
 /// Makes `config` present the user's client certificate, if there is one. Certificate files are reloaded.
-pub(super) fn present_certificate(config: &mut ClientConfig, user: &User) -> Result<(), String> {
-    let certificate = user.certificate_pem().map_err(|error| error.to_string())?;
-    let key = user.key_pem().map_err(|error| error.to_string())?;
+pub(super) fn present_certificate(config: &mut ClientConfig, user: &User) -> Result<(), UnusableConfig> {
+    let certificate = user.certificate_pem().map_err(UnusableConfig::Kubeconfig)?;
+    let key = user.key_pem().map_err(UnusableConfig::Kubeconfig)?;
     let in_files = user.client_certificate_data.is_none() && user.client_key_data.is_none();
     if in_files && let (Some(cert), Some(key)) = (&user.client_certificate, &user.client_key) {
         let following = tls::following_client_certificate(cert, key);
-        config.client_auth_cert_resolver = following.map_err(|error| error.to_string())?;
+        config.client_auth_cert_resolver = following.map_err(UnusableConfig::Tls)?;
     } else if let Some((certificate, key)) = certificate.zip(key) {
         let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>();
-        let chain = chain.map_err(|error| format!("client-certificate: {error}"))?;
-        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| format!("client-key: {error}"))?;
+        let chain = chain.map_err(|error| UnusableConfig::Pem("client-certificate", error))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(&key).map_err(|error| UnusableConfig::Pem("client-key", error))?;
         let pair = CertifiedKey::from_der(chain, key, &tls::provider());
-        let pair = pair.map_err(|error| format!("client-certificate and client-key: {error}"))?;
+        let pair = pair.map_err(UnusableConfig::KeyPair)?;
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
     }
     Ok(())
 }
 
-fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<ExternalDial>, String> {
-    let ca = cluster.ca_pem().map_err(|error| error.to_string())?;
+fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<ExternalDial>, UnusableConfig> {
+    let ca = cluster.ca_pem().map_err(UnusableConfig::Kubeconfig)?;
     let mut config = match cluster.insecure_skip_tls_verify {
-        true => any_server_config(None).map_err(|error| error.to_string())?,
-        false => trust::config(&ca.unwrap_or_default())?,
+        true => any_server_config(None).map_err(UnusableConfig::Tls)?,
+        false => trust::config(&ca.unwrap_or_default()).map_err(UnusableConfig::Trust)?,
     };
     present_certificate(&mut config, user)?;
     let resolver: Arc<dyn ResolveServerName + Send + Sync> = match &cluster.tls_server_name {
         None => Arc::new(DefaultServerNameResolver::default()),
         Some(name) => {
-            let name =
-                ServerName::try_from(name.clone()).map_err(|error| format!("tls-server-name: {error}"))?;
+            let name = ServerName::try_from(name.clone()).map_err(UnusableConfig::ServerName)?;
             Arc::new(FixedServerNameResolver::new(name))
         }
     };
@@ -157,9 +185,8 @@ fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<ExternalDi
     Ok(HttpsConnector::new(dial, Arc::new(config), false, resolver))
 }
 
-fn secret(header: &str) -> Result<HeaderValue, String> {
-    let header = HeaderValue::from_str(header);
-    let mut header = header.map_err(|_| "the token or login cannot be sent in a header".to_owned())?;
+fn secret(header: &str) -> Result<HeaderValue, UnusableConfig> {
+    let mut header = HeaderValue::from_str(header).map_err(|_| UnusableConfig::Header)?;
     header.set_sensitive(true);
     Ok(header)
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::dial::{Dial, Services};
 use super::identities::{Identities, Identity};
-use super::kubeconfig::present_certificate;
+use super::kubeconfig::{UnusableConfig, present_certificate};
 use super::own_slices::OwnSlices;
 use super::proxy::{self, ExternalDial};
 use super::{Client, OVERSIZED, rest, service, trust};
@@ -104,7 +104,12 @@ impl Clients {
         Ok((Route::Endpoint(server_name), request))
     }
 
-    fn client(&self, call: Call<'_>, route: Route, identity: Option<&Identity>) -> Result<Client, String> {
+    fn client(
+        &self,
+        call: Call<'_>,
+        route: Route,
+        identity: Option<&Identity>,
+    ) -> Result<Client, UnusableConfig> {
         let key = (
             route,
             call.ca_bundle.to_vec(),
@@ -118,7 +123,7 @@ impl Clients {
             // CA bundles rotate, and nothing signals that an old one is unused.
             clients.clear();
         }
-        let mut tls = trust::config(call.ca_bundle).map_err(|error| error.to_string())?;
+        let mut tls = trust::config(call.ca_bundle).map_err(UnusableConfig::Trust)?;
         if let Some(identity) = identity {
             present_certificate(&mut tls, &identity.user)?;
         }
@@ -133,7 +138,7 @@ impl Clients {
                 Client::new(HttpsConnector::from((Dial { services }, tls)))
             }
             Route::Endpoint(name) => {
-                let name = ServerName::try_from(name.clone()).map_err(|error| error.to_string())?;
+                let name = ServerName::try_from(name.clone()).map_err(UnusableConfig::ServiceName)?;
                 let name = Arc::new(FixedServerNameResolver::new(name));
                 Client::new(HttpsConnector::new(Dial { services: None }, tls, true, name))
             }
@@ -164,7 +169,9 @@ impl Clients {
         let (route, request) = self
             .route(call.place, &address)
             .map_err(|why| broken(&why.told))?;
-        let client = self.client(call, route, identity).map_err(|why| failed(&why))?;
+        let client = self
+            .client(call, route, identity)
+            .map_err(|error| failed(&error.to_string()))?;
         let body = serde_json::to_vec(review).map_err(|error| failed(&error.to_string()))?;
         let mut request = request
             .header(header::CONTENT_TYPE, "application/json")

@@ -119,7 +119,9 @@ impl TokenAuthenticator for LegacyTokens {
     ) -> Result<Option<TokenUser>, AuthError> {
         let Some(jws) = parse(token) else { return Ok(None) };
         let rejected = |why: &str| AuthError::Token(why.to_owned());
-        self.verifier.check_signature(&jws).map_err(AuthError::Token)?;
+        self.verifier
+            .check_signature(&jws)
+            .map_err(|error| AuthError::Token(error.to_string()))?;
         let claims = Claims::read(&jws.payload)
             .ok_or_else(|| rejected("service account claims are missing or invalid"))?;
         if self.lookup {

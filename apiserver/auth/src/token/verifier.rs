@@ -23,6 +23,30 @@ use crate::user::{
 /// How long an object may be marked deleted before its tokens stop counting, and clocks may differ.
 const LEEWAY_S: i64 = 60;
 
+/// Why a token of our own issuers is refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Invalid {
+    #[error("no key verifies the token's signature")]
+    Signature,
+    #[error("not a bound service account token")]
+    Unbound,
+    #[error("service account token has expired")]
+    Expired,
+    #[error("service account token is not valid yet")]
+    NotYetValid,
+    #[error("{0} {1:?} not found")]
+    ObjectMissing(&'static str, String),
+    #[error("{0} {1:?} has been deleted")]
+    ObjectDeleted(&'static str, String),
+    #[error("{resource} {name:?}: UID ({uid}) does not match claim ({claimed})")]
+    ObjectReplaced {
+        resource: &'static str,
+        name: String,
+        uid: String,
+        claimed: String,
+    },
+}
+
 /// Verifies the tokens of some issuers.
 pub struct Verifier {
     /// The first is the one new tokens carry.
@@ -67,7 +91,7 @@ impl Verifier {
         audiences: &[String],
         now: Timestamp,
     ) -> Result<Option<(UserInfo, Vec<String>)>, String> {
-        let Some(claims) = self.claims(token)? else {
+        let Some(claims) = self.claims(token).map_err(|error| error.to_string())? else {
             return Ok(None);
         };
         let accepted: Vec<String> = claims
@@ -82,8 +106,9 @@ impl Verifier {
                 claims.audiences
             ));
         }
-        check_times(&claims, now)?;
-        self.check_objects(&claims, now)?;
+        check_times(&claims, now).map_err(|error| error.to_string())?;
+        self.check_objects(&claims, now)
+            .map_err(|error| error.to_string())?;
         Ok(Some((user_of(&claims), accepted)))
     }
 
@@ -95,7 +120,7 @@ impl Verifier {
         })
     }
 
-    fn claims(&self, token: &str) -> Result<Option<Arc<Claims>>, String> {
+    fn claims(&self, token: &str) -> Result<Option<Arc<Claims>>, Invalid> {
         let hash: [u8; 32] = Sha256::digest(token).into();
         if let Some(claims) = self.verified.lock().get(&hash) {
             return Ok(Some(claims.clone()));
@@ -111,7 +136,7 @@ impl Verifier {
             return Ok(None);
         }
         self.check_signature(&jws)?;
-        let claims = Claims::from_value(&jws.payload).ok_or("not a bound service account token")?;
+        let claims = Claims::from_value(&jws.payload).ok_or(Invalid::Unbound)?;
         let claims = Arc::new(claims);
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_TOKENS_MAX {
@@ -121,7 +146,7 @@ impl Verifier {
         Ok(Some(claims))
     }
 
-    pub(super) fn check_signature(&self, jws: &Jws<'_>) -> Result<(), String> {
+    pub(super) fn check_signature(&self, jws: &Jws<'_>) -> Result<(), Invalid> {
         let keys = self.keys();
         let id = jws.header["kid"].as_str().unwrap_or("");
         let named = keys.iter().filter(|key| key.id == id);
@@ -129,10 +154,10 @@ impl Verifier {
         if named.chain(rest).any(|key| jws.is_signed_by(key)) {
             return Ok(());
         }
-        Err("no key verifies the token's signature".to_owned())
+        Err(Invalid::Signature)
     }
 
-    fn check_objects(&self, claims: &Claims, now: Timestamp) -> Result<(), String> {
+    fn check_objects(&self, claims: &Claims, now: Timestamp) -> Result<(), Invalid> {
         let namespace = Some(claims.namespace.as_str());
         let binding = &claims.binding;
         self.check_object("serviceaccounts", namespace, &claims.service_account, now)?;
@@ -152,37 +177,38 @@ impl Verifier {
         namespace: Option<&str>,
         reference: &Reference,
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), Invalid> {
         let name = &reference.name;
         let members = [("metadata", "uid"), ("metadata", "deletionTimestamp")];
         let object = self
             .reader
             .get_members(&GroupResource::new("", resource), namespace, name, &members);
-        let object = object.ok_or_else(|| format!("{resource} {name:?} not found"))?;
+        let object = object.ok_or_else(|| Invalid::ObjectMissing(resource, name.clone()))?;
         let metadata = &object["metadata"];
         let deleted = metadata["deletionTimestamp"].as_str();
         let deleted: Option<Timestamp> = deleted.and_then(|text| text.parse().ok());
         if deleted.is_some_and(|at| at.as_second() < now.as_second() - LEEWAY_S) {
-            return Err(format!("{resource} {name:?} has been deleted"));
+            return Err(Invalid::ObjectDeleted(resource, name.clone()));
         }
         match metadata["uid"].as_str() {
             Some(uid) if uid == reference.uid => Ok(()),
-            uid => Err(format!(
-                "{resource} {name:?}: UID ({}) does not match claim ({})",
-                uid.unwrap_or(""),
-                reference.uid
-            )),
+            uid => Err(Invalid::ObjectReplaced {
+                resource,
+                name: name.clone(),
+                uid: uid.unwrap_or("").to_owned(),
+                claimed: reference.uid.clone(),
+            }),
         }
     }
 }
 
-fn check_times(claims: &Claims, now: Timestamp) -> Result<(), String> {
+fn check_times(claims: &Claims, now: Timestamp) -> Result<(), Invalid> {
     let now_s = now.as_second();
     if now_s - LEEWAY_S > claims.expires_at_s {
-        return Err("service account token has expired".to_owned());
+        return Err(Invalid::Expired);
     }
     if now_s + LEEWAY_S < claims.not_before_s {
-        return Err("service account token is not valid yet".to_owned());
+        return Err(Invalid::NotYetValid);
     }
     Ok(())
 }

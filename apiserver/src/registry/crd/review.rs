@@ -39,6 +39,10 @@ impl Failure {
         Self::new("invalid_converted_object", format!("returned invalid {why}"))
     }
 
+    fn metadata(why: &str) -> Self {
+        Self::invalid(&format!("metadata: {why}"))
+    }
+
     fn new(kind: &'static str, why: String) -> Self {
         Self {
             why,
@@ -98,7 +102,7 @@ impl Webhook {
         let mut review = keelson_schema::decode::untyped(body).map_err(|error| {
             Failure::call(&format!("couldn't get version/kind; json parse error: {error}"))
         })?;
-        self.check(&review, uid).map_err(|why| Failure::malformed(&why))?;
+        self.check(&review, uid)?;
         let converted = match review["response"]["convertedObjects"].take() {
             Value::Array(converted) => converted,
             _ => Vec::new(),
@@ -113,33 +117,35 @@ impl Webhook {
             .collect()
     }
 
-    fn check(&self, review: &Value, uid: &str) -> Result<(), String> {
+    fn check(&self, review: &Value, uid: &str) -> Result<(), Failure> {
         const KIND: GroupVersionKind =
             GroupVersionKind::new("apiextensions.k8s.io", "v1", "ConversionReview");
         // Upstream checks neither kind nor uid in `v1beta1` responses.
         let is_strict = self.version == Some("v1");
         let got = kind_of(review);
         if is_strict && got != KIND {
-            return Err(format!("expected webhook response of {KIND}, got {got}"));
+            return Err(Failure::malformed(&format!(
+                "expected webhook response of {KIND}, got {got}"
+            )));
         }
         let response = &review["response"];
         if !response.is_object() {
-            return Err("no response provided".to_owned());
+            return Err(Failure::malformed("no response provided"));
         }
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         if is_strict && response["uid"] != uid {
-            return Err(format!(
+            return Err(Failure::malformed(&format!(
                 "expected response.uid={uid:?}, got {:?}",
                 text(&response["uid"])
-            ));
+            )));
         }
         let result = &response["result"];
         match (text(&result["status"]), text(&result["message"])) {
             (status, _) if status == "Success" => Ok(()),
-            (status, message) if message.is_empty() => {
-                Err(format!("response.result.status was '{status}', not 'Success'"))
-            }
-            (_, message) => Err(message),
+            (status, message) if message.is_empty() => Err(Failure::malformed(&format!(
+                "response.result.status was '{status}', not 'Success'"
+            ))),
+            (_, message) => Err(Failure::malformed(&message)),
         }
     }
 }
@@ -185,17 +191,16 @@ fn taken(original: &Value, mut converted: Value, desired: &str) -> Result<Value,
             )));
         }
     }
-    restore_metadata(original, &mut converted)
-        .map_err(|why| Failure::invalid(&format!("metadata: {why}")))?;
+    restore_metadata(original, &mut converted)?;
     Ok(converted)
 }
 
 /// The original's metadata, with the labels and annotations of the converted object.
-fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
+fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Failure> {
     let mut own = match converted.get_mut("metadata").map(Value::take) {
-        None => return Err("missing metadata in converted object".to_owned()),
+        None => return Err(Failure::metadata("missing metadata in converted object")),
         Some(Value::Object(own)) => own,
-        Some(_) => return Err("invalid metadata in converted object".to_owned()),
+        Some(_) => return Err(Failure::metadata("invalid metadata in converted object")),
     };
     let mut restored = match &original["metadata"] {
         Value::Object(metadata) => metadata.clone(),
@@ -206,12 +211,16 @@ fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Strin
         let after = match own.remove(name) {
             None | Some(Value::Null) => continue,
             Some(Value::Object(after)) => after,
-            Some(_) => return Err(format!("invalid metadata.{name} in converted object")),
+            Some(_) => {
+                return Err(Failure::metadata(&format!(
+                    "invalid metadata.{name} in converted object"
+                )));
+            }
         };
         if let Some((key, _)) = after.iter().find(|(_, value)| !value.is_string()) {
-            return Err(format!(
+            return Err(Failure::metadata(&format!(
                 "metadata.{name}[{key}] must be a string in converted object"
-            ));
+            )));
         }
         if before.as_ref().and_then(Value::as_object) != Some(&after) {
             judge(name, &after)?;
@@ -223,7 +232,7 @@ fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Strin
 }
 
 /// Labels and annotations that the webhook made or changed.
-fn judge(name: &str, map: &Map<String, Value>) -> Result<(), String> {
+fn judge(name: &str, map: &Map<String, Value>) -> Result<(), Failure> {
     let mut errors = FieldErrors::default();
     let is_labels = name == "labels";
     // Upstream's path of annotations has no `s`.
@@ -243,7 +252,7 @@ fn judge(name: &str, map: &Map<String, Value>) -> Result<(), String> {
     }
     match errors.is_empty() {
         true => Ok(()),
-        false => Err(errors.to_string()),
+        false => Err(Failure::metadata(&errors.to_string())),
     }
 }
 

@@ -108,6 +108,28 @@ enum Failure {
     Undecodable(Status),
 }
 
+/// Why the result of a mutation's expression cannot be applied.
+#[derive(Debug, thiserror::Error)]
+enum MutationError {
+    #[error("type mismatch: the configuration is too large or contains values that are not JSON")]
+    ConfigurationNotJson,
+    #[error("type mismatch: JSONPatchType.expression should evaluate to array")]
+    NotAList,
+    #[error("JSONPath valueExpression evaluated to a type that could not marshal to JSON")]
+    PatchNotJson,
+    #[error(
+        "type mismatch: unexpected type name {name:?}, expected {path:?}, which matches field name path from \
+         root Object type"
+    )]
+    Misplaced { name: String, path: String },
+    #[error("error applying patch: the object has no schema")]
+    NoSchema,
+    #[error("error applying patch: {0}")]
+    Merge(String),
+    #[error("JSON Patch: {0}")]
+    Patch(String),
+}
+
 /// `None`: the policy's conditions do not hold.
 fn invoke(
     invocation: &Invocation<'_>,
@@ -132,7 +154,7 @@ fn invoke(
         let (program, text) = (&mutation.expression.program, &mutation.expression.text);
         let def = seen.versions.definition(form);
         let made = run(program, text, &variables, &mut Budget::new(BUDGET_UNITS))
-            .and_then(|value| apply(mutation, &shown, &value, def));
+            .and_then(|value| apply(mutation, &shown, &value, def).map_err(|error| error.to_string()));
         if let (true, Ok(made), Some(def)) = (mutation.patches, &made, def) {
             decode_strictly(made, &shown, def).map_err(Failure::Undecodable)?;
         }
@@ -170,58 +192,59 @@ fn decode_strictly(patched: &Value, before: &Value, def: &TypeDef) -> Result<(),
     }
 }
 
-fn apply(mutation: &Mutation, shown: &Value, value: &Cel, def: Option<&TypeDef>) -> Result<Value, String> {
+fn apply(
+    mutation: &Mutation,
+    shown: &Value,
+    value: &Cel,
+    def: Option<&TypeDef>,
+) -> Result<Value, MutationError> {
     if mutation.patches {
         return patched(shown, &operations(value)?);
     }
     // First: it bounds how much there is to look at.
-    let mut configuration = value
-        .to_json()
-        .ok_or("type mismatch: the configuration is too large or contains values that are not JSON")?;
-    well_named(value, "Object").map_err(|why| format!("type mismatch: {why}"))?;
+    let mut configuration = value.to_json().ok_or(MutationError::ConfigurationNotJson)?;
+    well_named(value, "Object")?;
     configuration["apiVersion"] = shown["apiVersion"].clone();
     configuration["kind"] = shown["kind"].clone();
-    let def = def.ok_or("error applying patch: the object has no schema")?;
-    managed::merge(shown, &configuration, def).map_err(|why| format!("error applying patch: {why}"))
+    let def = def.ok_or(MutationError::NoSchema)?;
+    managed::merge(shown, &configuration, def).map_err(MutationError::Merge)
 }
 
 /// Converts `JSONPatch` values to patch operations.
-fn operations(value: &Cel) -> Result<Value, String> {
+fn operations(value: &Cel) -> Result<Value, MutationError> {
     let Cel::List(list) = value else {
-        return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
+        return Err(MutationError::NotAList);
     };
     // The list is converted as a whole, so that the limit on its size covers all operations.
-    let json = value
-        .to_json()
-        .ok_or("JSONPath valueExpression evaluated to a type that could not marshal to JSON")?;
+    let json = value.to_json().ok_or(MutationError::PatchNotJson)?;
     for operation in list.iter() {
         if let Cel::Struct(operation) = operation
             && let Some(value) = operation.fields.get("value")
         {
-            well_named_anywhere(value).map_err(|why| format!("type mismatch: {why}"))?;
+            well_named_anywhere(value)?;
         }
     }
     Ok(json)
 }
 
 /// The patched object, or the original if a `test` operation fails.
-fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
+fn patched(object: &Value, operations: &Value) -> Result<Value, MutationError> {
     match patch::try_json_patch(object, operations) {
         Ok(Ok(patched)) => Ok(patched),
         Ok(Err(operation)) if operation["op"] == "test" => Ok(object.clone()),
-        Ok(Err(operation)) => Err(format!("JSON Patch: {}", patch::does_not_apply(operation))),
-        Err(error) => Err(format!("JSON Patch: {}", error.message)),
+        Ok(Err(operation)) => Err(MutationError::Patch(patch::does_not_apply(operation))),
+        Err(error) => Err(MutationError::Patch(error.message)),
     }
 }
 
 /// `Object.spec{...}` is valid only at the object's `spec`.
-fn well_named(value: &Cel, path: &str) -> Result<(), String> {
+fn well_named(value: &Cel, path: &str) -> Result<(), MutationError> {
     match value {
         Cel::Struct(_) if value.type_name() == "google.protobuf.Timestamp" => Ok(()),
-        Cel::Struct(object) if &*object.name != path => Err(format!(
-            "unexpected type name {:?}, expected {path:?}, which matches field name path from root Object type",
-            object.name
-        )),
+        Cel::Struct(object) if &*object.name != path => Err(MutationError::Misplaced {
+            name: object.name.to_string(),
+            path: path.to_owned(),
+        }),
         Cel::Struct(object) => {
             (object.fields.iter()).try_for_each(|(name, field)| well_named(field, &format!("{path}.{name}")))
         }
@@ -231,7 +254,7 @@ fn well_named(value: &Cel, path: &str) -> Result<(), String> {
 }
 
 /// The same for a part of the object: its own name says where it is.
-fn well_named_anywhere(value: &Cel) -> Result<(), String> {
+fn well_named_anywhere(value: &Cel) -> Result<(), MutationError> {
     match value {
         Cel::Struct(object) => well_named(value, &object.name),
         Cel::List(items) => items.iter().try_for_each(well_named_anywhere),
