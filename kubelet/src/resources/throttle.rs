@@ -65,10 +65,7 @@ impl Throttle {
     /// Takes the pod's room in the runtime's lists, which it keeps for as long as the runtime has its sandbox.
     pub(crate) fn room_in_lists(&self, pod: &Pod) -> Result<Share, Exceeded> {
         let bytes = labels::listed_bytes(pod).saturating_sub(pools::LISTED_BYTES_FREE);
-        match bytes {
-            0 => Ok(self.listed_bytes.empty(Owner::of(pod))),
-            _ => self.listed_bytes.take(Owner::of(pod), bytes),
-        }
+        self.listed_bytes.take(Owner::of(pod), bytes)
     }
 
     /// Stopping a pod never waits, but delays removals.
