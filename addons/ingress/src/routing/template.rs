@@ -50,6 +50,17 @@ impl Facts<'_> {
         if self.https { "https" } else { "http" }
     }
 
+    /// The URL of `target` with the request's scheme and authority; `None` if it cannot be sent in a header.
+    pub(crate) fn url_of(&self, target: &[u8]) -> Option<HeaderValue> {
+        let url = [
+            self.scheme().as_bytes(),
+            b"://",
+            self.authority.as_bytes(),
+            target,
+        ];
+        url.concat().try_into().ok()
+    }
+
     pub fn header(&self, name: &HeaderName) -> Option<&[u8]> {
         self.head.headers.get(name).map(HeaderValue::as_bytes)
     }

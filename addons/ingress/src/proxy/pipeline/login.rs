@@ -297,19 +297,12 @@ fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
         headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
     }
     let target = HeaderValue::try_from(facts.target()).ok()?;
-    let url = [
-        facts.scheme().as_bytes(),
-        b"://",
-        facts.authority.as_bytes(),
-        target.as_bytes(),
-    ]
-    .concat();
     let redirect = login
         .request_redirect
         .as_ref()
         .map_or(Some(target.clone()), |text| text.header(facts))?;
     for (name, value) in [
-        ("x-original-url", url.try_into().ok()?),
+        ("x-original-url", facts.url_of(target.as_bytes())?),
         ("x-original-uri", target),
         ("x-original-method", facts.head.method.as_str().try_into().ok()?),
         ("x-auth-request-redirect", redirect),

@@ -86,17 +86,8 @@ fn ingress_rule<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, E
     if facts.path == b"/"
         && let Some(root) = table.site(facts.host).and_then(|site| site.app_root.as_ref())
     {
-        let location = [
-            facts.scheme().as_bytes(),
-            b"://",
-            facts.authority.as_bytes(),
-            root.as_bytes(),
-        ]
-        .concat();
-        return Err(Error::Redirect(
-            StatusCode::FOUND,
-            location.try_into().map_err(|_| Error::BadRequest)?,
-        ));
+        let location = facts.url_of(root.as_bytes()).ok_or(Error::BadRequest)?;
+        return Err(Error::Redirect(StatusCode::FOUND, location));
     }
     Ok(table.route(facts.host, facts.path)?)
 }
