@@ -4,9 +4,7 @@
 #   deploy/node.sh [--dir DIR] stop NAME                 like a power cut
 #   deploy/node.sh [--dir DIR] start NAME
 #   deploy/node.sh [--dir DIR] exec NAME [COMMAND...]    default: a shell
-# shellcheck source=deploy/lib/local.sh
 . "$(dirname "$0")/lib/local.sh"
-# shellcheck source=deploy/lib/workers.sh
 . "$repo/deploy/lib/workers.sh"
 
 dir=$(readlink "$current_link" || echo "$dir")

@@ -20,9 +20,7 @@
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
-# shellcheck source=deploy/lib/build.sh
 . "$repo/deploy/lib/build.sh"
-# shellcheck source=deploy/lib/needs.sh
 . "$repo/deploy/lib/needs.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 

@@ -9,7 +9,6 @@
 set -euo pipefail
 umask 022
 repo=$(cd "$(dirname "$0")/../.." && pwd)
-# shellcheck source=deploy/lib/needs.sh
 . "$repo/deploy/lib/needs.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 

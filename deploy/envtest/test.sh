@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 [ "${2:-}" = --inside ] || exec "$here/../../tests/harness/isolated.sh" "$here/test.sh" "${1:?usage: test.sh ARCHIVE | BIN_DIR}" --inside
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../../tests/system/machines/assert.sh"
 work=$(mktemp -d -p /tmp)
 trap 'rm -rf "$work"' EXIT

@@ -2,7 +2,6 @@
 # Tests that the sample image starts with whichever busybox the host has. Needs root, and no network.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../../tests/system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

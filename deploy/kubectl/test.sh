@@ -2,7 +2,6 @@
 # Tests which kubectl is downloaded and which ends up on the PATH. Needs no network.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../../tests/system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

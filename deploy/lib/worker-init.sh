@@ -2,7 +2,6 @@
 # Process 1 of a worker of the local cluster, in new network, mount, UTS and PID namespaces. The worker ends with it.
 #   worker-init.sh WORKER_DIR
 set -euo pipefail
-# shellcheck source=deploy/lib/cgroups.sh
 . "$(dirname "$0")/cgroups.sh"
 name=${1##*/}
 

@@ -4,7 +4,6 @@
 # Each worker has its own namespaces, cgroups and containerd, and its files in DIR/nodes/worker-N. In the /24 of
 # DIR/nodes/subnet, this machine is .1 and worker N is .(N+1). The switch is a bridge in a namespace of its own, so that
 # traffic between workers does not pass this machine's packet filters.
-# shellcheck source=deploy/lib/cgroups.sh
 . "$repo/deploy/lib/cgroups.sh"
 lan=keelson-lan
 

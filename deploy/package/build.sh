@@ -17,11 +17,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 repo=$(cd "$here/../.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 export CARGO_TARGET_DIR=$target
-# shellcheck source=deploy/lib/build.sh
 . "$repo/deploy/lib/build.sh"
-# shellcheck source=deploy/lib/pgo.sh
 . "$repo/deploy/lib/pgo.sh"
-# shellcheck source=deploy/lib/needs.sh
 . "$repo/deploy/lib/needs.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 

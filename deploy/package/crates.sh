@@ -4,7 +4,6 @@
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 triple=${1:?usage: crates.sh TARGET_TRIPLE}
-# shellcheck source=deploy/lib/build.sh
 . "$repo/deploy/lib/build.sh"
 for program in cargo jq; do command -v $program > /dev/null || { echo "error: $program is missing" >&2; exit 1; }; done
 cd "$repo"

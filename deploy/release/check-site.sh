@@ -3,7 +3,6 @@
 # shellcheck disable=SC2154
 set -euo pipefail
 shopt -s nullglob
-# shellcheck source=deploy/release/site.sh
 . "$(dirname "$0")/site.sh"
 
 [ -e "$site/keelson.asc" ] || [ -z "$(ls -A "$site")" ] || fail "$site is neither empty nor a download site"

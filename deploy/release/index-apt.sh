@@ -3,7 +3,6 @@
 # apt fetches the lists by their hashes, so replacing InRelease alone switches it to the new ones.
 # shellcheck disable=SC2154
 set -euo pipefail
-# shellcheck source=deploy/release/site.sh
 . "$(dirname "$0")/site.sh"
 cd "$site"
 

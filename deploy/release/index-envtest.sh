@@ -4,7 +4,6 @@
 # shellcheck disable=SC2154
 set -euo pipefail
 shopt -s nullglob
-# shellcheck source=deploy/release/site.sh
 . "$(dirname "$0")/site.sh"
 indexes=$work/envtest
 

@@ -3,7 +3,6 @@
 # shellcheck disable=SC2154
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=deploy/release/site.sh
 . "$here/site.sh"
 
 {

@@ -3,7 +3,6 @@
 # The lists have their hashes in their names, and earlier ones stay for clients that have the earlier repomd.xml.
 # shellcheck disable=SC2154
 set -euo pipefail
-# shellcheck source=deploy/release/site.sh
 . "$(dirname "$0")/site.sh"
 
 mkdir "$work/rpm"

@@ -11,9 +11,7 @@
 # Needs gnupg, gpgv, apt-utils, rpm and createrepo-c.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=deploy/release/site.sh
 . "$here/site.sh"
-# shellcheck source=deploy/lib/needs.sh
 . "$here/../lib/needs.sh"
 
 site='' url='' key='' valid_days=30 check=no packages=()

@@ -2,7 +2,6 @@
 # Tests which tests release.sh runs and when it calls the result a release, in a copy whose build and tests are mocks.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../../tests/system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

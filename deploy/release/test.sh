@@ -7,9 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d -p /run)
 site=$work/site url=http://127.0.0.1:8080 host=$(dpkg --print-architecture)
 export GNUPGHOME=$work/gnupg no_proxy='*'
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../../tests/system/machines/assert.sh"
-# shellcheck source=deploy/release/testing.sh
 . "$here/testing.sh"
 
 publish() { "$here/publish.sh" --site "$site" --url $url --key ours "$@"; }

@@ -6,7 +6,6 @@ set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 upstream=$(realpath -e "${1:?usage: envtest.sh UPSTREAM_DIR [ROUNDS]}") rounds=${2:-9}
 bin=$(realpath -e "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}")
-# shellcheck source=tests/bench/medians.sh
 . "$repo/tests/bench/medians.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

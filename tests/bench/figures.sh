@@ -13,9 +13,7 @@ cd "$(dirname "$0")/../.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [ -n "${PGO:-}" ]; then built=$target/optimized; else built=$target/release; fi
 export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$built}
-# shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
-# shellcheck source=deploy/lib/pgo.sh
 . deploy/lib/pgo.sh
 parts=(requests http1 selectors watchers crds idle store compare capacity growth footprint fairness pod-start proxy kubelet ingress envtest kind)
 

@@ -12,7 +12,6 @@ if [ "${1:-}" != --inside ]; then
     [ $# != 0 ] || set -- nginx keelson
     PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside "$@"
 fi
-# shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 counter=(taskset -c 0 valgrind -q --tool=callgrind --callgrind-out-file="$dir/profile")
 

@@ -17,7 +17,6 @@ if [ "${1:-}" != --inside ]; then
     if has_traefik; then PATH=$("$repo/tests/harness/reference/fetch.sh" traefik):$PATH; fi
     exec "$repo/tests/harness/isolated.sh" "$0" --inside
 fi
-# shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 port+=([traefik-http]=7080 [traefik-https]=7443)
 proxies=(keelson "${rivals[@]}")

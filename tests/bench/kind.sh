@@ -9,15 +9,10 @@ here=$repo/tests/system/kind
 bin=$(realpath -e "${1:?usage: kind.sh BIN_DIR [ROUNDS]}") rounds=${2:-3}
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 kept=$state/kind work=$state/kind/bench engine=podman poll=0.1 image=keelson.local/node
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/../machines/upstream.sh"
-# shellcheck source=tests/system/kind/engine.sh
-. "$here/engine.sh"
-# shellcheck source=tests/system/kind/steps.sh
-. "$here/steps.sh"
-# shellcheck source=tests/bench/medians.sh
+. "$repo/tests/system/kind/engine.sh"
+. "$repo/tests/system/kind/steps.sh"
 . "$repo/tests/bench/medians.sh"
 
 # The test host has no registry, and no network pod is counted against upstream.

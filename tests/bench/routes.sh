@@ -14,7 +14,6 @@ if [ "${1:-}" != --inside ]; then
     for kind; do "$repo/tests/harness/isolated.sh" "$0" --inside "$kind" || status=1; done
     exit $status
 fi
-# shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 
 start_api_server

@@ -4,7 +4,6 @@
 # Several clusters can run side by side this way. All processes, mounts, rules and cgroups end with the command.
 set -euo pipefail
 
-# shellcheck source=deploy/lib/cgroups.sh
 . "$(dirname "$(realpath "$0")")/../../deploy/lib/cgroups.sh"
 
 # shadow FILE TEXT: replaces a file on this test host only.

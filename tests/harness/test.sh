@@ -2,7 +2,6 @@
 # Tests that the shared assertions can fail, and how run.sh keeps its table, in a copy whose suites are mocks.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 deploy=$here/../../deploy poll=1
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/machines/assert.sh"
 
 up() { "$deploy/up.sh" --dir "$dir" --no-build --no-sample "$@"; }

@@ -3,7 +3,6 @@
 #   tests/cluster.sh tests/system/manifests.sh
 # shellcheck disable=SC2317
 set -euo pipefail
-# shellcheck source=tests/system/machines/assert.sh
 . "$(dirname "$(realpath "$0")")/machines/assert.sh"
 dir=${KEELSON_DIR:?run this through tests/cluster.sh}/cluster-manifests poll=0.5
 mkdir -p "$dir"

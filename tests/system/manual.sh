@@ -22,9 +22,7 @@ if [ "${1:-}" != --inside ]; then
     exit
 fi
 
-# shellcheck source=tests/system/machines/assert.sh
 . "$repo/tests/system/machines/assert.sh"
-# shellcheck source=tests/system/machines/manual.sh
 . "$repo/tests/system/machines/manual.sh"
 mount --make-rprivate /
 mount --bind "$2" /var/lib/keelson

@@ -3,7 +3,6 @@
 #   tests/tidy/semver.sh [COMMIT]      default: the last release
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
-# shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
 release=$(git rev-parse --short "${1:-$last_release}")
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/semver")

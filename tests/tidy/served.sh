@@ -4,9 +4,7 @@
 # --record prints what they serve instead, for served/VERSION.txt. Keep the lines that two recordings share.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") poll=5
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../system/machines/assert.sh"
-# shellcheck source=tests/harness/scrape.sh
 . "$here/../harness/scrape.sh"
 export LC_ALL=C
 : "${KEELSON_DIR:?run this through tests/cluster.sh}"

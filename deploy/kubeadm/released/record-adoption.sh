@@ -6,9 +6,7 @@ set -euo pipefail
 out=$(dirname "$(realpath "$0")")/${1:?usage: record-adoption.sh VERSION RELEASE_BINARIES}
 here=$out/../../../../tests/system/machines suite=record-adoption bin=${2:?name the programs}
 mkdir -p "$out"
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
 # shellcheck source=deploy/kubeadm/released/journaled.sh
 . "$out/../journaled.sh"

@@ -6,7 +6,6 @@ set -euo pipefail
 out=$(dirname "$(realpath "$0")")/${1:?usage: record-edits.sh VERSION RELEASE_BINARIES}/edits
 here=$(dirname "$(realpath "$0")")/../../../tests/system/machines suite=record-edits bin=${2:?name the programs}
 mkdir -p "$out"/{holds,units}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 etc=$work/one/etc
 

@@ -6,7 +6,6 @@ set -euo pipefail
 out=$(dirname "$(realpath "$0")")/${1:?usage: record-order.sh VERSION RELEASE_BINARIES}
 here=$out/../../../../tests/system/machines suite=record-order bin=${2:?name the programs}
 mkdir -p "$out"
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 orders=$work/one/var/lib/kubelet/keelson-orders
 

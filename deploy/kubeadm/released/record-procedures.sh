@@ -7,7 +7,6 @@ out=$(dirname "$(realpath "$0")")/${1:?usage: record-procedures.sh VERSION RELEA
 here=$out/../../../../tests/system/machines suite=record-procedures bin=${2:?name the programs}
 export KEELSON_PROFILES=ufw
 mkdir -p "$out"
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 # shellcheck source=deploy/kubeadm/released/journaled.sh
 . "$out/../journaled.sh"

@@ -6,7 +6,6 @@ set -euo pipefail
 version=${1:?usage: record.sh VERSION} here=$(dirname "$(realpath "$0")") work=$(mktemp -d)
 export GNUPGHOME=$work/gnupg
 trap 'gpgconf --kill all; rm -r "$work"' EXIT
-# shellcheck source=deploy/release/testing.sh
 . "$here/../testing.sh"
 
 install -d -m 700 "$GNUPGHOME"

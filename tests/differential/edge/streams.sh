@@ -11,7 +11,6 @@ if [ "${1:-}" != --inside ]; then
     PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
     PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside
 fi
-# shellcheck source=tests/differential/edge/proxies.sh
 . "$repo/tests/differential/edge/proxies.sh"
 
 ulimit -n "$(ulimit -Hn)"

@@ -6,7 +6,6 @@
 # KEELSON_BIN names the directory of the programs, INGRESS another keelson-ingress, and KUBECTL another kubectl.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
-# shellcheck source=tests/system/machines/assert.sh
 . tests/system/machines/assert.sh
 if [ "${1:-}" != --inside ]; then
     export KUBECTL=${KUBECTL:-$(tests/harness/reference/fetch.sh kubernetes)/kubectl}

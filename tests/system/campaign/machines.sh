@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(cd "$(dirname "$(realpath "$0")")/../machines" && pwd)
 suite=$1
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 campaign=$here/../campaign
 

@@ -3,7 +3,6 @@
 #   tests/cluster.sh --addons all tests/system/endurance/run.sh BENCH [OPTION...]      see BENCH scale endurance --help
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") bench=${1:?usage: run.sh BENCH [OPTION...]}
-# shellcheck source=tests/harness/scrape.sh
 . "$here/../../harness/scrape.sh"
 : "${KEELSON_DIR:?run this through tests/cluster.sh}"
 

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Prints what must level off in run.sh's cluster: on each line a name and a number.
 set -euo pipefail
-# shellcheck source=tests/harness/scrape.sh
 . "$(dirname "$(realpath "$0")")/../../harness/scrape.sh"
 
 # count NAME COMMAND...: the lines of its output.

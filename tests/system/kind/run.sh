@@ -13,13 +13,9 @@ state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=${POLL:-0.5}
 image=keelson.local/node
 suite=kind steps=(one_node three_nodes configured without_network restart lone_container)
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
-# shellcheck source=tests/system/machines/steps.sh
 . "$here/../machines/steps.sh"
-# shellcheck source=tests/system/kind/engine.sh
 . "$here/engine.sh"
-# shellcheck source=tests/system/kind/steps.sh
 . "$here/steps.sh"
 
 build_image() {

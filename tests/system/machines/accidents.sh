@@ -7,9 +7,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=accidents bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
 # Links on the disk take no memory.
 programs=$work.programs

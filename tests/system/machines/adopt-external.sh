@@ -7,11 +7,8 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite="adopt-external"
 bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
-# shellcheck source=tests/system/machines/adopt/etcd.sh
 . "$here/adopt/etcd.sh"
 
 adopt() { machine "$1" $ours adopt "${@:2}"; }

@@ -12,9 +12,7 @@ if [ "${1:-}" = --small ]; then
     shift
 fi
 bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
 write_server=10.96.0.1
 controls=(c1 "${joining[@]}") nodes=(c1 "${joining[@]}" w1)

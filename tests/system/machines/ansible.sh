@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=ansible bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 ansible=$("$repo/tests/harness/reference/fetch.sh" programs)
 base=$state/base-ansible play=$work/play nodes=(c1 c2 c3 w1)

@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=changes bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 shared=/usr/local/bin
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1

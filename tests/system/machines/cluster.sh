@@ -6,13 +6,9 @@ state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 base=$state/base work=$state/$suite programs=$state/$suite/programs poll=1
 token=abcdef.0123456789abcdef
 key=$(printf '%064d' 7)
-# shellcheck source=tests/system/machines/machine.sh
 . "$here/machine.sh"
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/assert.sh"
-# shellcheck source=tests/system/machines/steps.sh
 . "$here/steps.sh"
-# shellcheck source=deploy/images/programs.sh
 . "$repo/deploy/images/programs.sh"
 
 # configure_systemd_cgroups NAME: takes effect at containerd's next start.

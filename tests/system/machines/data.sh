@@ -7,7 +7,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=data bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 manifests=/etc/kubernetes/cluster-manifests shared=/usr/local/bin vip=10.98.7.100
 audit_log=/var/log/kubernetes/audit/audit.log

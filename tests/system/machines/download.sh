@@ -7,9 +7,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=download bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=deploy/release/testing.sh
 . "$repo/deploy/release/testing.sh"
 site=$work/site address=10.98.7.9:8080
 export GNUPGHOME=$work/gnupg

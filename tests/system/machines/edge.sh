@@ -7,7 +7,6 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 old=${1:?usage: edge.sh OLD_BIN_DIR [BIN_DIR]}
 suite=edge bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 crds=${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api
 node=10.98.7.1 ingress=10.98.7.200 gateway=10.98.7.201

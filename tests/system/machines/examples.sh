@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=examples bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 shared=/usr/local/bin
 

@@ -7,9 +7,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite="file-access"
 bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
 ours=/usr/local/bin/ours/kubeadm pki=/etc/kubernetes/pki
 

@@ -5,9 +5,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=first-steps bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/manual.sh
 . "$here/manual.sh"
 
 first_steps() {

@@ -7,7 +7,6 @@ here=$(dirname "$(realpath "$0")")
 suite=footprint bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} idle_seconds=${2:-90}
 # As on a real host. The code of programs in a memory file system would count as shared memory.
 on_disk=yes
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 
 install_cluster() {

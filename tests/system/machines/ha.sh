@@ -8,7 +8,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=ha bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 vip=10.98.7.100
 

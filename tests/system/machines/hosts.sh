@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=hosts bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 
 shell() { machine "$1" bash -ec "$2"; }

@@ -6,9 +6,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=images bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/manual.sh
 . "$here/manual.sh"
 mirror=10.98.7.254:5000 password=correct-horse archives=/var/lib/keelson/image-archives
 password_hash='$2b$04$mbR7peVCzy3DHarGh04/sO5ZIkI89746cZGZX2J4unUx.Qlev.GZm'

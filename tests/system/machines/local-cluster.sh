@@ -5,7 +5,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=local-cluster bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 cluster=/var/lib/keelson/local unit=/etc/systemd/system/keelson-local.service checkout='/root/100% keelson'
 

@@ -6,9 +6,7 @@
 # Another KEELSON_MACHINES gives a suite other names for its network and cgroups, so that it can run twice at once.
 machines_prefix=keelson${KEELSON_MACHINES:+-$(realpath -ms "$KEELSON_MACHINES" | cksum | cut -d' ' -f1)}
 machines_netns=$machines_prefix-${work##*/} machines_bridge=machines0
-# shellcheck source=tests/system/machines/profile.sh
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/profile.sh"
-# shellcheck source=deploy/lib/cgroups.sh
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../../deploy/lib/cgroups.sh"
 
 # outside COMMAND...: runs a command in the machines' network, on no machine.

@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=offsite bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 age=$("$repo/tests/harness/reference/fetch.sh" age)/age
 weed=$("$repo/tests/harness/reference/fetch.sh" seaweedfs)/weed

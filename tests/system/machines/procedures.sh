@@ -6,9 +6,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 old_bin=${1:?usage: procedures.sh OLD_BIN_DIR [BIN_DIR]}
 suite=procedures bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
 old=/usr/local/bin/old/kubeadm
 init=(init --addons none --token "$token" --upload-certs --certificate-key "$key")

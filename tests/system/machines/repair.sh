@@ -7,9 +7,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=repair bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
 
 store_log_has() { until_true 60 "the store on $1 says '$2'" shows "$2" machine "$1" journalctl -u kube-store -n 20; }

@@ -8,7 +8,6 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 old=${1:?usage: rollouts.sh OLD_BIN_DIR [BIN_DIR]}
 suite=rollouts bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
 journal=etc/kubernetes/keelson-rollback.json

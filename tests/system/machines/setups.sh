@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=setups bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 first=10.98.7.1
 

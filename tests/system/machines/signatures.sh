@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=signatures bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} old=${2:-}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 
 on_one() { machine one kubeadm "$@"; }

@@ -6,7 +6,6 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=simulated-worker bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 # The simulated worker connects from the machines' bridge.
 real=10.98.7.2 simulated=10.98.7.254

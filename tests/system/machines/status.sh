@@ -6,9 +6,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=status bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/operator.sh
 . "$here/operator.sh"
 endpoint=10.98.7.100
 

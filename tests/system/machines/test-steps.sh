@@ -3,11 +3,9 @@
 # shellcheck disable=SC2317,SC2034
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/assert.sh"
 
 if [ $# != 0 ]; then
-    # shellcheck source=tests/system/machines/steps.sh
     . "$here/steps.sh"
     suite=mock poll=0
     show_state() { seq 50 && false; }

@@ -10,7 +10,6 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 suite=two bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 # Links on the disk take no memory.
 programs=$work.programs

@@ -8,9 +8,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/isolation.sh
 . "$here/isolation.sh"
 first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
 pki=$work/u1/etc/kubernetes/pki

@@ -1,8 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2016
 # Makes machines into a cluster of upstream's kubeadm, without a registry; sourced after cluster.sh, not run.
-# shellcheck source=deploy/images/archive.sh
 . "$repo/deploy/images/archive.sh"
-# shellcheck source=deploy/images/programs.sh
 . "$repo/deploy/images/programs.sh"
 reference=$("$repo/tests/harness/reference/fetch.sh" kubernetes)
 

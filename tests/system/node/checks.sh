@@ -6,11 +6,8 @@
 # shellcheck disable=SC2317
 set -uo pipefail
 here=$(dirname "$(realpath "$0")")
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
-# shellcheck source=tests/system/node/steps.sh
 . "$here/steps.sh"
-# shellcheck source=tests/system/node/certificates.sh
 . "$here/certificates.sh"
 drivers=${DRIVERS:-$here/../../../target/debug}
 dir=$KEELSON_DIR out=$KEELSON_DIR/out limit=${LIMIT_S:-180} poll=2 host_network=true

@@ -7,16 +7,12 @@ set -uo pipefail
 here=$(dirname "$(realpath "$0")")
 [ "${1:-}" = --inside ] || exec "$here/../../harness/isolated.sh" "$0" --inside "$@"
 shift
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
-# shellcheck source=tests/system/node/steps.sh
 . "$here/steps.sh"
-# shellcheck source=tests/system/node/eviction.sh
 . "$here/eviction.sh"
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$here/../../../target}/debug}
 dir=/run/cluster out=/run/out disk=/run/disk limit=${LIMIT_S:-180} poll=2
 export KUBECONFIG=$dir/admin.conf
-# shellcheck source=tests/system/node/local.sh
 . "$here/local.sh"
 restarts='{.status.containerStatuses[0].restartCount}'
 

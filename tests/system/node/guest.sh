@@ -3,10 +3,8 @@
 # shellcheck disable=SC2317
 set -uo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/node/vm.sh" >&2; exit 2; }
-# shellcheck source=tests/system/machines/assert.sh
-. /test/assert.sh
-# shellcheck source=tests/system/node/steps.sh
-. /test/steps.sh
+. "${0%/*}/assert.sh"
+. "${0%/*}/steps.sh"
 # Go programs are slow to emulate, so this script avoids kubectl and the CNI plugins.
 host_network=true
 out=/srv/out limit=300 poll=4 server=192.0.2.10 second=192.0.2.11 iqn=iqn.2026-01.com.example

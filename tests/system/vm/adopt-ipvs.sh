@@ -9,13 +9,9 @@ set -euo pipefail
 vm=$(dirname "$(realpath "$0")")
 here=$vm/../machines
 suite="adopt-ipvs" bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
-# shellcheck source=tests/system/machines/adopt/etcd.sh
 . "$here/adopt/etcd.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
 poll=5 remote=10.96.0.81 local=10.96.0.82 foreign=192.0.2.1:6443 patient=(--yes --health-timeout 10m)
 

@@ -9,9 +9,7 @@ here=$vm/../machines
 suite=arm64-control bin=${1:-} on_disk=yes guest_arch=arm64
 # The guest's clock follows the instructions that it executes, so slow emulation causes no timeouts.
 qemu_options=(-icount shift=0)
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
 poll=10
 

@@ -3,10 +3,8 @@
 # shellcheck disable=SC2317
 set -euo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/arm64.sh" >&2; exit 2; }
-# shellcheck source=tests/system/machines/assert.sh
-. /test/assert.sh
-# shellcheck source=tests/system/machines/steps.sh
-. /test/steps.sh
+. "${0%/*}/assert.sh"
+. "${0%/*}/steps.sh"
 export KUBECONFIG=/test/admin.conf
 suite=arm64-worker poll=5
 

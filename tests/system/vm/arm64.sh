@@ -7,7 +7,6 @@ set -euo pipefail
 here=$(cd "$(dirname "$(realpath "$0")")/../machines" && pwd)
 arm64_bin=${1:?usage: arm64.sh ARM64_BIN_DIR [BIN_DIR]}
 suite=arm64 bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
 
 make_control_node() {

@@ -6,11 +6,8 @@
 set -euo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/run.sh --blank" >&2; exit 2; }
 cd /test
-# shellcheck source=tests/system/machines/assert.sh
 . ./assert.sh
-# shellcheck source=tests/system/machines/manual.sh
 . ./manual.sh
-# shellcheck source=tests/system/machines/steps.sh
 . ./steps.sh
 suite='first steps' report_file=/test/report
 

@@ -8,9 +8,7 @@ set -euo pipefail
 vm=$(dirname "$(realpath "$0")") kind=${1:?usage: hosts.sh PROFILE [BIN_DIR]}
 here=$vm/../machines
 suite=vm-$kind bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
 
 trait() { profiles_dir=$vm KEELSON_PROFILES=$kind profile "$1"; }

@@ -5,7 +5,6 @@
 # Needs qemu-system-x86, busybox and kmod. The kernel is cached in $KEELSON_KERNEL.
 # While it computes, its clock counts a nanosecond per instruction, so slow emulation causes no timeouts.
 set -euo pipefail
-# shellcheck source=deploy/images/programs.sh
 . "$(dirname "$(realpath "$0")")/../../../deploy/images/programs.sh"
 kernel=${KEELSON_KERNEL:-/var/lib/keelson/kernel}
 work=$(mktemp -d)

@@ -8,11 +8,8 @@ set -euo pipefail
 vm=$(dirname "$(realpath "$0")")
 here=$vm/../machines
 suite=memory-qos bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
-# shellcheck source=tests/system/vm/kubelets.sh
 . "$vm/kubelets.sh"
 seed=${KEELSON_SEED:-1} mib=$((1 << 20))
 common=$'cgroupDriver: systemd\nsystemReserved: {memory: 300Mi}'

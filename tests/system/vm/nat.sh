@@ -8,9 +8,7 @@ set -euo pipefail
 vm=$(dirname "$(realpath "$0")")
 here=$vm/../machines
 suite=vm-nat bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
 poll=5
 

@@ -14,11 +14,8 @@ qemu_options=(-smp '12,sockets=2,cores=3,threads=2')
 for node in 0 1; do
     qemu_options+=(-object "memory-backend-ram,id=m$node,size=1280M" -numa "node,memdev=m$node,cpus=$((node * 6))-$((node * 6 + 5))")
 done
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/vm/guest.sh
 . "$vm/guest.sh"
-# shellcheck source=tests/system/vm/kubelets.sh
 . "$vm/kubelets.sh"
 seed=${KEELSON_SEED:-1} pods=${KEELSON_PODS:-15}
 policies=(none/container {best-effort,restricted,single-numa-node}/{container,pod})

@@ -2,8 +2,7 @@
 # Runs inside the virtual machine of power-cuts.sh: executes each line of input and prints its exit status.
 # shellcheck disable=SC2317
 [ "$0" = /test/power-cuts-guest.sh ] || { echo "start this through tests/system/vm/power-cuts.sh" >&2; exit 2; }
-# shellcheck source=tests/system/machines/assert.sh
-. /test/assert.sh
+. "${0%/*}/assert.sh"
 poll=1
 config_maps=https://192.0.2.10:6443/api/v1/namespaces/default/configmaps
 

@@ -16,9 +16,7 @@ silence_max=1800
 # noauto_da_alloc turns off ext4's protection for programs that rename a file without syncing it.
 ext4_options=noauto_da_alloc,noinit_itable
 RANDOM=$seed
-# shellcheck source=tests/system/machines/assert.sh
 . "$here/../machines/assert.sh"
-# shellcheck source=tests/system/machines/steps.sh
 . "$here/../machines/steps.sh"
 
 fail() { report_failure "error: $*"; exit 1; }

@@ -38,7 +38,6 @@ cp -al "$base" "$root"
 "$repo/deploy/package/build.sh" --arch "$arch" --bin-dir "$bin" --out "$root/test" --format deb --no-compress > /dev/null
 "$repo/deploy/images/build.sh" "$root/test"
 if [ $blank = yes ]; then
-    # shellcheck source=tests/system/machines/manual.sh
     . "$here/../machines/manual.sh"
     own_image "$root/test/web.tar" app:1 > "$root/test/app.tar"
     install -m 644 "$here/../machines/manual.sh" "$repo/README.md" "$root/test/"

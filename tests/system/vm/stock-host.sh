@@ -5,10 +5,8 @@
 # shellcheck disable=SC2317
 set -uo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/run.sh" >&2; exit 2; }
-# shellcheck source=tests/system/machines/assert.sh
-. /test/assert.sh
-# shellcheck source=tests/system/machines/steps.sh
-. /test/steps.sh
+. "${0%/*}/assert.sh"
+. "${0%/*}/steps.sh"
 export KUBECONFIG=/etc/kubernetes/admin.conf
 poll=3 config=/etc/containerd/config.toml
 

@@ -14,9 +14,7 @@ lost=()
 # Set while the operator may have to follow the product's advice. Otherwise the cluster must heal by itself.
 needs_operator=''
 report_file=${history%.*}.report
-# shellcheck source=tests/system/machines/cluster.sh
 . "$here/cluster.sh"
-# shellcheck source=tests/system/machines/upstream.sh
 . "$here/upstream.sh"
 for part in nodes start commands accidents holds checks operator; do
     # shellcheck source=/dev/null
