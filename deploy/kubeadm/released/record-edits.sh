@@ -2,12 +2,9 @@
 # Records a release's holds, withdrawals and local settings, from a throwaway machine. Run it on the release's tree.
 #   record-edits.sh VERSION RELEASE_BINARIES
 # shellcheck disable=SC2317
-set -euo pipefail
-out=$(dirname "$(realpath "$0")")/${1:?usage: record-edits.sh VERSION RELEASE_BINARIES}/edits
-here=$(dirname "$(realpath "$0")")/../../../tests/system/machines suite=record-edits bin=${2:?name the programs}
+. "$(dirname "$(realpath "$0")")/recording.sh"
+out=$out/edits etc=$work/one/etc
 mkdir -p "$out"/{holds,units}
-. "$here/cluster.sh"
-etc=$work/one/etc
 
 init() {
     prepare_machines

@@ -2,11 +2,7 @@
 # Records a release's signed order, the node's state before and during it, and the throwaway CA's certificate.
 #   record-order.sh VERSION RELEASE_BINARIES
 # shellcheck disable=SC2317
-set -euo pipefail
-out=$(dirname "$(realpath "$0")")/${1:?usage: record-order.sh VERSION RELEASE_BINARIES}
-here=$out/../../../../tests/system/machines suite=record-order bin=${2:?name the programs}
-mkdir -p "$out"
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/recording.sh"
 orders=$work/one/var/lib/kubelet/keelson-orders
 
 init() {

@@ -2,14 +2,8 @@
 # Records the journals of a release's procedures and its firewall permission, from two throwaway machines.
 #   record-procedures.sh VERSION RELEASE_BINARIES
 # shellcheck disable=SC2317
-set -euo pipefail
-out=$(dirname "$(realpath "$0")")/${1:?usage: record-procedures.sh VERSION RELEASE_BINARIES}
-here=$out/../../../../tests/system/machines suite=record-procedures bin=${2:?name the programs}
 export KEELSON_PROFILES=ufw
-mkdir -p "$out"
-. "$here/cluster.sh"
-# shellcheck source=deploy/kubeadm/released/journaled.sh
-. "$out/../journaled.sh"
+. "$(dirname "$(realpath "$0")")/recording.sh"
 
 create() {
     prepare_machines

@@ -3,9 +3,8 @@
 #   machines.sh CLUSTER FUNCTION [ARGUMENT...]
 # shellcheck disable=SC2317
 set -euo pipefail
-here=$(cd "$(dirname "$(realpath "$0")")/../machines" && pwd)
 suite=$1
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/../machines/cluster.sh"
 campaign=$here/../campaign
 
 work_directory() { echo "$work"; }

@@ -4,11 +4,7 @@
 # certificates, lost units, a frozen agent, a dead node, and a control node with an external etcd.
 #   accidents.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=accidents bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
-. "$here/operator.sh"
+. "$(dirname "$(realpath "$0")")/operator.sh"
 # Links on the disk take no memory.
 programs=$work.programs
 

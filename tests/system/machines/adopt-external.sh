@@ -3,11 +3,7 @@
 # /etc/kubernetes, additions to the kubelet's unit, and objects that are stored as v1beta1.
 #   adopt-external.sh [BIN_DIR]      default target/release
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite="adopt-external"
-bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/upstream.sh"
 . "$here/adopt/etcd.sh"
 

@@ -4,15 +4,12 @@
 #   adopt.sh [--small] [BIN_DIR]      default target/release
 # --small has one control node and the systemd cgroup driver. Its second adoption starts from kube-proxy's nftables mode.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 suite=adopt joining=(c2 c3) driver=cgroupfs
 if [ "${1:-}" = --small ]; then
     suite=adopt-small joining=() driver=systemd
     shift
 fi
-bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/upstream.sh"
 write_server=10.96.0.1
 controls=(c1 "${joining[@]}") nodes=(c1 "${joining[@]}" w1)

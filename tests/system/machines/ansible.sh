@@ -2,10 +2,7 @@
 # Ansible runs the manual's playbook twice, over SSH, and then starts kubeadm's commands on all nodes at once.
 #   ansible.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=ansible bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 ansible=$("$repo/tests/harness/reference/fetch.sh" programs)
 base=$state/base-ansible play=$work/play nodes=(c1 c2 c3 w1)
 export KEELSON_BASE_PACKAGES=openssh-server,python3,python3-apt

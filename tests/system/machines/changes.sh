@@ -3,10 +3,7 @@
 # first node, and a harmless change must pass beside a crashing pod. A replicated application answers throughout.
 #   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=changes bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 shared=/usr/local/bin
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
     [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1)

@@ -2,10 +2,7 @@
 # The calls of Cluster API's control plane provider, made with kubectl and etcdctl: it grows to three control nodes and replaces one.
 #   cluster-api.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=cluster-api bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 vip=10.98.7.100 pki=$work/c1/etc/kubernetes/pki
 
 system() { k -n kube-system "$@"; }

@@ -1,7 +1,12 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# Builds the machines and the cluster of a test, and removes them; sourced, not run. Expects: here, suite, bin.
+# Builds the machines and the cluster of a test, and removes them; sourced, not run.
+# Optional: suite (by default the script's name) and bin (by default its first argument; if empty, target/release).
 # STEPS="a b" runs only those steps and leaves the machines running; STEPS=machines_down removes them.
+set -euo pipefail
+here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 repo=$here/../../..
+suite=${suite:-$(basename "$(realpath "$0")" .sh)} bin=${bin-${1:-}}
+bin=${bin:-${CARGO_TARGET_DIR:-$repo/target}/release}
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 base=$state/base work=$state/$suite programs=$state/$suite/programs poll=1
 token=abcdef.0123456789abcdef

@@ -4,10 +4,7 @@
 #   data.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # OLD_BIN names the programs of 0.3.0, to make the backup without files; otherwise they are cut out of a new one.
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=data bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 manifests=/etc/kubernetes/cluster-manifests shared=/usr/local/bin vip=10.98.7.100
 audit_log=/var/log/kubernetes/audit/audit.log
 

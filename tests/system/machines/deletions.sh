@@ -2,12 +2,8 @@
 # Two nodes. The store returns to a disk snapshot, kubeadm's API objects are deleted, and a worker misses an interrupted CA rotation.
 #   deletions.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); the old kubeadm begins the rotation
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=deletions bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-old=${2:-$bin}
-. "$here/cluster.sh"
-first=10.98.7.1
+. "$(dirname "$(realpath "$0")")/cluster.sh"
+old=${2:-$bin} first=10.98.7.1
 
 system() { k -n kube-system "$@"; }
 agent() { machine "$1" systemctl "$2" keelson-agent; }

@@ -4,10 +4,7 @@
 #   download.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # Needs what deploy/release/publish.sh needs.
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=download bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$repo/deploy/release/testing.sh"
 site=$work/site address=10.98.7.9:8080
 export GNUPGHOME=$work/gnupg

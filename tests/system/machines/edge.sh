@@ -3,11 +3,9 @@
 # certificate, the proxy cannot use the controller's rights, and a restart under load refuses no connection.
 #   edge.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 old=${1:?usage: edge.sh OLD_BIN_DIR [BIN_DIR]}
-suite=edge bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 crds=${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api
 node=10.98.7.1 ingress=10.98.7.200 gateway=10.98.7.201
 

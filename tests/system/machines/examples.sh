@@ -2,10 +2,7 @@
 # Applies each of the manual's examples for kubeadm to a cluster with other settings. Only what it names may change.
 #   examples.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=examples bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 shared=/usr/local/bin
 
 as_json() { outside kubectl patch --local -f - --type merge -p '{}' -o json | jq '{(.kind): .}'; }

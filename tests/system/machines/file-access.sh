@@ -3,11 +3,7 @@
 # and on a node of Keelson's own through renewals and reboots.
 #   file-access.sh [BIN_DIR]      default target/release
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite="file-access"
-bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/upstream.sh"
 ours=/usr/local/bin/ours/kubeadm pki=/etc/kubernetes/pki
 

@@ -2,10 +2,7 @@
 # The README's installation and the manual's first steps on a blank machine; see tests/system/vm/first-steps.sh.
 #   first-steps.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=first-steps bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/manual.sh"
 
 first_steps() {

@@ -2,12 +2,10 @@
 # Measures the proportional set size of an idle one-node cluster from the package, with the default add-ons and containerd.
 #   footprint.sh [BIN_DIR [IDLE_SECONDS]]      default target/release and 90
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=footprint bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} idle_seconds=${2:-90}
+idle_seconds=${2:-90}
 # As on a real host. The code of programs in a memory file system would count as shared memory.
 on_disk=yes
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 
 install_cluster() {
     machines_with_package idle

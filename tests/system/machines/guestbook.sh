@@ -3,10 +3,7 @@
 # balancer address: autoscaling, a rolling update under load, persistence, and power cuts of the announcing node.
 #   guestbook.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=guestbook bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 address=10.98.7.200
 entry='<li>Hello &lt;b> &amp; café</li>'
 

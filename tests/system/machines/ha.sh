@@ -5,10 +5,7 @@
 # Times are printed, not asserted. The failover of the other components is part of tests/system/campaign.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=ha bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 vip=10.98.7.100
 
 install_machines() {

@@ -3,10 +3,7 @@
 #   hosts.sh [BIN_DIR [PROFILE[,PROFILE...]...]]      default: target/release, and each profile
 # The profile rpm needs rpmbuild. KEELSON_PACKAGES names a directory of packages that are already built.
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=hosts bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 
 shell() { machine "$1" bash -ec "$2"; }
 on_both() { quietly shell one "$1" && quietly shell two "$1"; }

@@ -3,10 +3,7 @@
 # Debian's docker-registry as a mirror with a private CA and a login, through which a node that joins later pulls.
 #   images.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317,SC2016,SC2119,SC2120
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=images bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/manual.sh"
 mirror=10.98.7.254:5000 password=correct-horse archives=/var/lib/keelson/image-archives
 password_hash='$2b$04$mbR7peVCzy3DHarGh04/sO5ZIkI89746cZGZX2J4unUx.Qlev.GZm'

@@ -2,10 +2,7 @@
 # deploy/up.sh on a machine with systemd: the cluster and its worker come back by themselves after a reboot.
 #   local-cluster.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=local-cluster bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 cluster=/var/lib/keelson/local unit=/etc/systemd/system/keelson-local.service checkout='/root/100% keelson'
 
 local_kubectl() { machine host kubectl --kubeconfig $cluster/admin.conf "$@"; }

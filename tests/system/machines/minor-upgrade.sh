@@ -3,11 +3,9 @@
 # `kubeadm upgrade cluster`. The first attempt stops halfway and is rolled back. The machines' files take up to 14 GiB of memory.
 #   minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 old=${1:?usage: minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]}
-suite=minor-upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
 new_api=/apis/storagemigration.k8s.io/v1
 

@@ -3,10 +3,7 @@
 # refused restore beside the running cluster, and a restore on a blank machine.
 #   offsite.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=offsite bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 age=$("$repo/tests/harness/reference/fetch.sh" age)/age
 weed=$("$repo/tests/harness/reference/fetch.sh" seaweedfs)/weed
 # The operator's files, and where machines see them.

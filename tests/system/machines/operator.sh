@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# What repair.sh and accidents.sh share: reading the status and interrupting commands; sourced, not run.
+# Reads the status and interrupts commands; sourced in place of cluster.sh, not run.
+. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/cluster.sh"
 
 # row NAME PATTERN: kubeadm status fails on that machine, and prints a matching row.
 row() {

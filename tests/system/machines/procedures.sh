@@ -2,12 +2,9 @@
 # Interrupted procedures on two machines: upgrades that one release begins and the other rolls back, init, join and the repairs.
 #   procedures.sh OLD_BIN_DIR [BIN_DIR]      0.3.0 from OLD_BIN_DIR, the new programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 old_bin=${1:?usage: procedures.sh OLD_BIN_DIR [BIN_DIR]}
-suite=procedures bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
-. "$here/operator.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/operator.sh"
 old=/usr/local/bin/old/kubeadm
 init=(init --addons none --token "$token" --upload-certs --certificate-key "$key")
 

@@ -4,11 +4,7 @@
 # `reset --keep-data` and a restore. Each repair is killed midway before it runs to its end.
 #   repair.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=repair bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
-. "$here/operator.sh"
+. "$(dirname "$(realpath "$0")")/operator.sh"
 
 store_log_has() { until_true 60 "the store on $1 says '$2'" shows "$2" machine "$1" journalctl -u kube-store -n 20; }
 address_of() { awk -v name="$1" '$2 == name { print $1 }' "$work/$1/etc/hosts"; }

@@ -2,10 +2,7 @@
 # Three control nodes behind a virtual IP, and a worker. Runs the commands of docs/tasks/revoke-admin.md under load.
 #   revocation.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317,SC2034
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=revocation bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 vip=10.98.7.100
 write_server=$vip:6443
 

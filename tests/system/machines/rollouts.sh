@@ -4,11 +4,9 @@
 # change, a CA rotation and rolling reboots. The machines' files take up to 14 GiB of memory.
 #   rollouts.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 old=${1:?usage: rollouts.sh OLD_BIN_DIR [BIN_DIR]}
-suite=rollouts bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
 journal=etc/kubernetes/keelson-rollback.json
 

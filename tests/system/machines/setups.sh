@@ -3,10 +3,7 @@
 # killed init, join, upgrade and restore, a restore without a virtual IP, etcd over TLS, and the tarball's installer.
 #   setups.sh [BIN_DIR]      programs from BIN_DIR (default target/release); needs libfaketime
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=setups bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 first=10.98.7.1
 
 # v1 and v6 run containerd 2 with its default sandbox image, which they cannot pull.

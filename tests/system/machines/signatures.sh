@@ -3,10 +3,8 @@
 # Sign-ins have their own namespace, and the status names a tenant's expired certificate.
 #   signatures.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); 0.3's add a step with mixed versions
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=signatures bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} old=${2:-}
-. "$here/cluster.sh"
+old=${2:-}
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 
 on_one() { machine one kubeadm "$@"; }
 status() { on_one status || true; }

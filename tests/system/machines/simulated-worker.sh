@@ -3,10 +3,7 @@
 # connections and watches, and make the same requests while idle.
 #   simulated-worker.sh [BIN_DIR]      default target/release; it must have bench
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=simulated-worker bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 # The simulated worker connects from the machines' bridge.
 real=10.98.7.2 simulated=10.98.7.254
 # Longer than the slowest period, that of a kubelet's status.

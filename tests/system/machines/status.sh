@@ -3,11 +3,7 @@
 # kubeadm status with its cause.
 #   status.sh [BIN_DIR]      default target/release
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=status bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
-. "$here/operator.sh"
+. "$(dirname "$(realpath "$0")")/operator.sh"
 endpoint=10.98.7.100
 
 reports() { until_true 60 "the status shows: $1" row one "$1"; }

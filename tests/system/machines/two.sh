@@ -6,11 +6,8 @@
 #   two.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # The machines have a firewall, and their bridge drops pod addresses, unless KEELSON_PROFILES names other profiles.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
-suite=two bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 # Links on the disk take no memory.
 programs=$work.programs
 poll=0.2

@@ -4,11 +4,9 @@
 # tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
-suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/isolation.sh"
 first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
 pki=$work/u1/etc/kubernetes/pki

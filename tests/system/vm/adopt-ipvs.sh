@@ -5,14 +5,9 @@
 #   adopt-ipvs.sh [BIN_DIR]      default target/release
 # Needs ipset, and what guest.sh needs.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")")
-here=$vm/../machines
-suite="adopt-ipvs" bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-. "$here/cluster.sh"
+. "$(dirname "$(realpath "$0")")/guest.sh"
 . "$here/upstream.sh"
 . "$here/adopt/etcd.sh"
-. "$vm/guest.sh"
 poll=5 remote=10.96.0.81 local=10.96.0.82 foreign=192.0.2.1:6443 patient=(--yes --health-timeout 10m)
 
 make_machines() {

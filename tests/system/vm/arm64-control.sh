@@ -3,14 +3,10 @@
 #   arm64-control.sh [ARM64_BIN_DIR]      without it, the programs are cross-compiled
 # Needs qemu-user and crossbuild-essential-arm64, and what guest.sh needs.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")")
-here=$vm/../machines
-suite=arm64-control bin=${1:-} on_disk=yes guest_arch=arm64
+arm64_bin=${1:-} guest_arch=arm64
 # The guest's clock follows the instructions that it executes, so slow emulation causes no timeouts.
 qemu_options=(-icount shift=0)
-. "$here/cluster.sh"
-. "$vm/guest.sh"
+. "$(dirname "$(realpath "$0")")/guest.sh"
 poll=10
 
 # Unpacks each installed package's arm64 build over it, which saves running the installation scripts under emulation.
@@ -33,7 +29,7 @@ make_machine() {
 }
 
 add_package() {
-    quietly "$repo/deploy/package/build.sh" --arch arm64 ${bin:+--bin-dir "$bin"} --out "$work/vm/root" --format deb \
+    quietly "$repo/deploy/package/build.sh" --arch arm64 ${arm64_bin:+--bin-dir "$arm64_bin"} --out "$work/vm/root" --format deb \
         --no-compress --no-kubectl --portable
 }
 

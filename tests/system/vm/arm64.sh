@@ -3,11 +3,9 @@
 #   arm64.sh ARM64_BIN_DIR [BIN_DIR]      the control node's programs come from BIN_DIR (default target/release)
 # Needs qemu-system-arm, qemu-user, qemu-user-static (registered in binfmt_misc) and crossbuild-essential-arm64.
 # shellcheck disable=SC2317
-set -euo pipefail
-here=$(cd "$(dirname "$(realpath "$0")")/../machines" && pwd)
 arm64_bin=${1:?usage: arm64.sh ARM64_BIN_DIR [BIN_DIR]}
-suite=arm64 bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
-. "$here/cluster.sh"
+bin=${2:-}
+. "$(dirname "$(realpath "$0")")/../machines/cluster.sh"
 
 make_control_node() {
     machines_with_package c1

@@ -1,7 +1,9 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# Emulated machines beside those of systemd-nspawn; sourced after cluster.sh, not run.
+# Emulated machines beside those of systemd-nspawn; sourced in place of cluster.sh, not run.
 # Each has Debian's kernel, cgroup v2 and one CPU. Optional: guest_arch, kernel_options, qemu_options.
 # Needs qemu-system-x86 or qemu-system-arm, openssh-client, e2fsprogs and kmod.
+vm=$(dirname "$(realpath "${BASH_SOURCE[0]}")") on_disk=yes
+. "$vm/../machines/cluster.sh"
 : "${guest_arch:=amd64}"
 guest_cache=$state/guest-$guest_arch overlay_options=volatile
 # The machine that these functions act on. Set both for a call to act on another one.

@@ -4,12 +4,9 @@
 #   hosts.sh PROFILE [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")") kind=${1:?usage: hosts.sh PROFILE [BIN_DIR]}
-here=$vm/../machines
-suite=vm-$kind bin=${2:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-. "$here/cluster.sh"
-. "$vm/guest.sh"
+kind=${1:?usage: hosts.sh PROFILE [BIN_DIR]}
+suite=vm-$kind bin=${2:-}
+. "$(dirname "$(realpath "$0")")/guest.sh"
 
 trait() { profiles_dir=$vm KEELSON_PROFILES=$kind profile "$1"; }
 kernel_options=$(trait kernel) poll=5

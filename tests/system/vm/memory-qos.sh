@@ -4,13 +4,7 @@
 #   memory-qos.sh [BIN_DIR]      default target/release
 # KEELSON_SEED chooses the containers. Needs what guest.sh needs.
 # shellcheck disable=SC2317,SC2016
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")")
-here=$vm/../machines
-suite=memory-qos bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-. "$here/cluster.sh"
-. "$vm/guest.sh"
-. "$vm/kubelets.sh"
+. "$(dirname "$(realpath "$0")")/kubelets.sh"
 seed=${KEELSON_SEED:-1} mib=$((1 << 20))
 common=$'cgroupDriver: systemd\nsystemReserved: {memory: 300Mi}'
 

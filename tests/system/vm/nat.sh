@@ -4,12 +4,8 @@
 #   nat.sh [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
 # shellcheck disable=SC2317,SC2119
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")")
-here=$vm/../machines
-suite=vm-nat bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
-. "$here/cluster.sh"
-. "$vm/guest.sh"
+suite=vm-nat
+. "$(dirname "$(realpath "$0")")/guest.sh"
 poll=5
 
 # on_worker COMMAND...: the functions of guest.sh act on the worker instead of the control node.

@@ -6,17 +6,11 @@
 # Containers are slow to emulate, so only each policy's first pod runs, and reports what the kernel allows it. The others
 # wait for a volume; their assignments are read from the kubelet's state files.
 # shellcheck disable=SC2317,SC2016,SC2119
-set -euo pipefail
-vm=$(dirname "$(realpath "$0")")
-here=$vm/../machines
-suite=numa bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release} on_disk=yes
 qemu_options=(-smp '12,sockets=2,cores=3,threads=2')
 for node in 0 1; do
     qemu_options+=(-object "memory-backend-ram,id=m$node,size=1280M" -numa "node,memdev=m$node,cpus=$((node * 6))-$((node * 6 + 5))")
 done
-. "$here/cluster.sh"
-. "$vm/guest.sh"
-. "$vm/kubelets.sh"
+. "$(dirname "$(realpath "$0")")/kubelets.sh"
 seed=${KEELSON_SEED:-1} pods=${KEELSON_PODS:-15}
 policies=(none/container {best-effort,restricted,single-numa-node}/{container,pod})
 

@@ -5,7 +5,7 @@
 set -euo pipefail
 shopt -s nullglob
 own=$(dirname "$(realpath "$0")")
-here=$own/../../machines layer=$(realpath "$1") history=${2:?usage: replay.sh LAYER HISTORY}
+layer=$(realpath "$1") history=${2:?usage: replay.sh LAYER HISTORY}
 suite=history-$(basename "$history" .history) installed=/usr/lib/keelson/bin conf=etc/kubernetes
 # The address of each node that is not lost, and the nodes that are switched off.
 declare -A address=() off=()
@@ -14,7 +14,7 @@ lost=()
 # Set while the operator may have to follow the product's advice. Otherwise the cluster must heal by itself.
 needs_operator=''
 report_file=${history%.*}.report
-. "$here/cluster.sh"
+. "$own/../../machines/cluster.sh"
 . "$here/upstream.sh"
 for part in nodes start commands accidents holds checks operator; do
     # shellcheck source=/dev/null

@@ -1,5 +1,8 @@
-# shellcheck shell=bash disable=SC2154
-# Copies the journals of running procedures from the machines; sourced after cluster.sh, not run. Expects: out.
+# shellcheck shell=bash
+# What the scripts that record from machines share; sourced in place of cluster.sh, not run.
+out=$(dirname "$(realpath "$0")")/${1:?usage: ${0##*/} VERSION RELEASE_BINARIES} bin=${2:?name the programs}
+. "$(dirname "$(realpath "$0")")/../../../tests/system/machines/cluster.sh"
+mkdir -p "$out"
 
 # journaled COMMAND...: runs a command, and keeps the last state that was seen of each journal.
 journaled() {
