@@ -36,7 +36,6 @@ finish() {
 }
 trap finish EXIT
 
-step() { printf '%3d s  %s\n' $SECONDS "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 kubectl() { "$KUBECTL" --kubeconfig admin.conf --cache-dir cache "$@"; }
 api() { curl -sSf --cacert tls.crt -H 'Authorization: Bearer admin' "https://127.0.0.1:6443$1"; }
@@ -54,13 +53,7 @@ stop() { # SIGNAL NAME
     unset "pids[$2]"
 }
 
-await() {
-    local end=$((SECONDS + 60))
-    until "$@" > await.log 2>&1; do
-        [ $SECONDS -lt $end ] || fail "timed out: $*"
-        sleep 0.25
-    done
-}
+await() { poll=0.25 until_true 60 "$*" "$@" > /dev/null; }
 
 events() { api /api/v1/events | jq -r '.items[] | "\(.involvedObject.name) \(.type) \(.reason) \(.message)"'; }
 has_event() { events | grep -E "^$1"; }
@@ -129,7 +122,7 @@ verify_until_stopped() {
     done
 }
 
-step 'Start the API server, the nodes and the CA'
+say 'Start the API server, the nodes and the CA'
 ip link set lo up
 for host in 11 12 13 20; do ip address add $net.$host/32 dev lo; done
 echo "$worker shop.test" > hosts
@@ -171,7 +164,7 @@ await api /apis/coordination.k8s.io/v1/namespaces/keelson-ingress/leases/keelson
 start_node second $net.12 control --controller
 start_node worker $worker worker
 
-step 'An invalid setting is reported and blocks no site'
+say 'An invalid setting is reported and blocks no site'
 settings 'directory: http://plain.test'
 site default shop shop.test
 await has_event 'keelson-ingress Warning InvalidSetting acme-issuer .*it is ignored'
@@ -179,13 +172,13 @@ await has_event 'shop Warning AcmeSkipped .*no valid setting'
 await curl -ksf https://shop.test/
 not_found secret kube-system keelson-ingress-acme || fail 'an account was made without a setting'
 
-step 'Issuance'
+say 'Issuance'
 settings "$(jq -n --arg directory "https://$ca:14000/dir" --rawfile bundle tls.crt '{$directory, email: "a@example.com", "ca-bundle": $bundle}')"
 for node in 11 12 13; do await fetch shop.test $net.$node; done
 await has_event 'shop Normal AcmeIssued'
 kubectl label secret shop kept=yes > /dev/null
 
-step 'Begin the load, and replace the CA by one with long-lived certificates'
+say 'Begin the load, and replace the CA by one with long-lived certificates'
 ip address del $ca/32 dev lo
 stop KILL pebble
 start_ca 7776000
@@ -193,7 +186,7 @@ echo 'function delay() return 20 end' > delay.lua
 start wrk wrk --threads 1 --connections 4 --duration 1h --timeout 20s --script delay.lua https://shop.test/
 start verify verify_until_stopped
 
-step 'What is not ours is left alone'
+say 'What is not ours is left alone'
 kubectl create secret tls own --cert tls.crt --key tls.key > /dev/null
 own=$(secret default own)
 site default own own.test
@@ -216,18 +209,18 @@ await refused 'may only create' control POST default/secrets \
 await refused 'may only change' control PATCH default/secrets/own '{"metadata": {'"$mark"'}}'
 await refused 'cannot list' worker GET kube-system/secrets
 
-step 'A host that fails validation backs off'
+say 'A host that fails validation backs off'
 curl -sf -d '{"host": "lost.test", "addresses": ["'$backend'"]}' http://127.0.0.1:8055/add-a
 site other lost lost.test
 await has_event 'lost Warning AcmeFailed .* in 120s: the CA could not validate lost.test'
 kubectl delete ingress -n other lost > /dev/null
 site other renamed lost.test
 
-step 'Renewal under load'
+say 'Renewal under load'
 for node in 11 12 13; do await fetch shop.test $net.$node root.pem; done
 [ "$(secret default shop | jq -r .metadata.labels.kept)" = yes ] || fail 'the renewal dropped a label'
 
-step 'A failing CA'
+say 'A failing CA'
 ip address del $ca/32 dev lo
 site default shop 'shop.test www.shop.test'
 await has_event 'shop Warning AcmeFailed .* in 2s'
@@ -237,7 +230,7 @@ await fetch www.shop.test $worker
 omits '^renamed .* Acme' events || fail 'a new name reset the back-off'
 kubectl delete ingress -n other renamed > /dev/null
 
-step 'A leader change in the middle of an order'
+say 'A leader change in the middle of an order'
 await not_found challenges
 # The leader waits for the stopped node to give the answer, which keeps the order open.
 kill -STOP "${pids[second]}"
@@ -251,7 +244,7 @@ await fetch new.shop.test $worker
 await not_found challenges
 grep -q 'stored a certificate' second.log || fail 'the new leader stored no certificate'
 
-step 'No request failed'
+say 'No request failed'
 touch stopped
 wait "${pids[verify]}"
 stop INT wrk
@@ -266,7 +259,7 @@ for name in default/managed default/wild other/thief; do
     not_found secret "${name%/*}" "${name#*/}" || fail "Secret $name was made"
 done
 
-step 'External account binding and profiles'
+say 'External account binding and profiles'
 ip address del $ca/32 dev lo
 stop KILL pebble
 hmac=$(openssl rand -hex 32)
@@ -288,7 +281,7 @@ has_metric() { curl -sf "http://$worker:10254/metrics" | grep -xF "keelson_ingre
 await has_metric lifetime_seconds 2591999
 await has_metric expiration_timestamp_seconds "$(date +%s -d "$(leaf -noout -enddate | cut -d = -f 2)")"
 
-step 'The CA asks for an early renewal'
+say 'The CA asks for an early renewal'
 old=$(leaf)
 jq -n --arg Certificate "$old" '{$Certificate,
     ARIResponse: ({suggestedWindow: {start: "2020-01-01T00:00:00Z", end: "2020-01-02T00:00:00Z"}} | tojson)}' |
@@ -300,7 +293,7 @@ start_node second $net.12 control --controller
 is_renewed() { [ "$(leaf)" != "$old" ]; }
 await is_renewed
 await grep 'marked as replaced' pebble.log
-step 'A Gateway gets a certificate, but not for a name that leads elsewhere'
+say 'A Gateway gets a certificate, but not for a name that leads elsewhere'
 kubectl create --validate=false -f "$crds"/*_gatewayclasses.yaml -f "$crds"/*_gateways.yaml > /dev/null
 await api /apis/gateway.networking.k8s.io/v1/namespaces/other/gateways
 kubectl create --validate=false -f - > /dev/null << END
@@ -325,4 +318,4 @@ kubectl annotate gateway -n other door ingress.keelson.io/acme=true > /dev/null
 await curl -sS --cacert root.pem --resolve "door.test:443:$net.40" https://door.test/
 await has_event 'door Warning AcmeFailed .*could not validate bound.test'
 not_found secret other foreign || fail "a Gateway got the certificate of an Ingress's host"
-step 'Passed'
+say 'Passed'
