@@ -7,9 +7,7 @@ out=$out/edits etc=$work/one/etc
 mkdir -p "$out"/{holds,units}
 
 init() {
-    prepare_machines
-    add_programs "$bin" "$programs"
-    new_machine one 1
+    machines_with_programs one
     import_image one pause
     form_cluster one --addons none
     healthy one

@@ -7,11 +7,9 @@ orders=$work/one/var/lib/kubelet/keelson-orders
 
 init() {
     prepare_machines
-    mkdir -p "$programs"
     cp -a "$bin/." "$programs/"
     new_machine one 1
-    quietly machine one kubeadm init --addons none
-    use_admin_of one
+    form_cluster one --addons none
     healthy one
 }
 

@@ -7,10 +7,8 @@ export KEELSON_PROFILES=ufw
 
 create() {
     prepare_machines
-    mkdir -p "$programs"
     cp -a "$bin/." "$programs/"
-    new_machine one 1
-    new_machine two 2
+    new_machines one two
     journaled machine one kubeadm init --addons none --token $token
     use_admin_of one
     journaled join two 10.98.7.1

@@ -267,9 +267,7 @@ external_etcd_is_reported_and_survives_a_move() {
 }
 
 create_machines() {
-    prepare_machines
-    add_programs "$bin" "$programs" keelson-{local-storage,ingress}
-    new_machines one two
+    machines_with_programs 'one two' keelson-{local-storage,ingress}
     import_image two pause
 }
 

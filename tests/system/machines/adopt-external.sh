@@ -7,7 +7,6 @@
 . "$here/upstream.sh"
 . "$here/adopt/etcd.sh"
 
-adopt() { machine "$1" $ours adopt "${@:2}"; }
 old_objects() { k get ingress/old pdb/old endpointslice/old -o json | jq -S '.items[] | .spec // .endpoints'; }
 web_containers() { k get pods -o jsonpath='{..containerID}'; }
 
@@ -20,8 +19,7 @@ store_old_objects() {
 
 make_upstream_cluster() {
     local name dir=/etc/ssl/etcd
-    build_upstream_images
-    build_upstream_package
+    build_upstream
     for name in c1 c2; do
         upstream_machine $name "${name#c}"
         bridge_network $name "${name#c}"

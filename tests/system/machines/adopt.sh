@@ -15,7 +15,6 @@ write_server=10.96.0.1
 controls=(c1 "${joining[@]}") nodes=(c1 "${joining[@]}" w1)
 ours=/usr/local/bin/unpacked/usr/lib/keelson/bin/kubeadm manifests=etc/kubernetes/manifests
 
-adopt() { machine "$1" $ours adopt "${@:2}"; }
 helm() { HOME=$work outside "$reference/helm" --kubeconfig "$work/admin.conf" "$@"; }
 all_ready() { until_true 300 "all pods are ready" k wait --for=condition=Ready pods --all -A --field-selector status.phase!=Succeeded --timeout=10s; }
 
@@ -37,8 +36,7 @@ make_machines() {
     prepare all
     mount -o remount,size=12g "$work"
     unpack_tarball
-    build_upstream_images
-    build_upstream_package
+    build_upstream
     for name in "${nodes[@]}"; do
         upstream_machine "$name" $((++number))
         bridge_network "$name" $number
@@ -249,8 +247,7 @@ works_as_a_keelson_cluster() {
     quietly k delete pod db-w1-0
     until_true 120 "an adopted pod's directory and cgroups are removed" equals "" machine w1 find /var/lib/kubelet/pods /sys/fs/cgroup -name "*${uid//-/?}*"
     until_true 120 "its successor has the data" equals kept k exec db-w1-0 -c main -- cat /data/file
-    machine_off "${controls[-1]}"
-    machine_boot "${controls[-1]}"
+    machine_power_cycle "${controls[-1]}"
     healthy "${controls[-1]}"
     new_pod_works
 }

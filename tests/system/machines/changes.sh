@@ -4,7 +4,6 @@
 #   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
 # shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-shared=/usr/local/bin
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
     [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1)
 

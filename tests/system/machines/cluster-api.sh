@@ -3,9 +3,8 @@
 #   cluster-api.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-vip=10.98.7.100 pki=$work/c1/etc/kubernetes/pki
+pki=$work/c1/etc/kubernetes/pki
 
-system() { k -n kube-system "$@"; }
 
 # forwarded POD PORT COMMAND...: runs the command while port 12345 leads to the pod.
 forwarded() {
@@ -98,8 +97,7 @@ replace_a_machine() {
     until_true 60 "its Node is deleted" k delete node c3 --ignore-not-found
     until_true 30 "it is no longer listed" omits 10.98.7.3 system get configmap keelson-control-nodes -o jsonpath='{.data}'
     healthy c1
-    new_machine c4 3
-    install_deb c4
+    new_machine_with_package c4 3
     add_machine c4 c3
     inspect c1 c2 c3
     healthy c1

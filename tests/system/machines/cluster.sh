@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2034
+# shellcheck shell=bash disable=SC2034
 # Builds the machines and the cluster of a test, and removes them; sourced, not run.
 # Optional: suite (by default the script's name) and bin (by default its first argument; if empty, target/release).
 # STEPS="a b" runs only those steps and leaves the machines running; STEPS=machines_down removes them.
@@ -9,7 +9,7 @@ suite=${suite:-$(basename "$(realpath "$0")" .sh)} bin=${bin-${1:-}}
 bin=${bin:-${CARGO_TARGET_DIR:-$repo/target}/release}
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 base=$state/base work=$state/$suite programs=$state/$suite/programs poll=1
-token=abcdef.0123456789abcdef
+token=abcdef.0123456789abcdef vip=10.98.7.100 shared=/usr/local/bin
 key=$(printf '%064d' 7)
 . "$here/machine.sh"
 . "$here/assert.sh"
@@ -72,6 +72,7 @@ timed() {
 prepare_machines() {
     "$here/base.sh" "$base"
     machines_up
+    mkdir -p "$programs"
     "$repo/deploy/images/build.sh" "$work/images"
 }
 
@@ -88,6 +89,10 @@ new_machine() {
     import_image "$1" web
 }
 
+# The package brings the pause image. A machine without the package needs it imported.
+new_machine_with_package() { new_machine "$@"; install_deb "$1"; }
+new_machine_with_pause() { new_machine "$@"; import_image "$1" pause; }
+
 # new_machines NAME...: machines 1, 2 and so on.
 new_machines() {
     local name number=0
@@ -100,6 +105,15 @@ machines_with_package() {
     prepare deb
     new_machines "$@"
     for name; do install_deb "$name"; done
+}
+
+# machines_with_programs "NAME..." [PROGRAM...]: the same without a package. The machines share the programs of $bin.
+machines_with_programs() {
+    local names
+    read -ra names <<< "$1"
+    prepare_machines
+    add_programs "$bin" "$programs" "${@:2}"
+    new_machines "${names[@]}"
 }
 
 # add_programs FROM TO [NAME...]: the programs that every cluster needs, and those named.
@@ -122,12 +136,15 @@ write_broken_program() {
 import_image() { machine "$1" ctr -n k8s.io images import - < "$work/images/$2.tar" > /dev/null; }
 install_deb() { quietly machine "$1" sh -c 'dpkg -i /usr/local/bin/packages/*.deb'; }
 install_tarball() { quietly machine "$1" sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'; }
+system() { k -n kube-system "$@"; }
 use_admin_of() { cp "$work/$1/etc/kubernetes/admin.conf" "$work/admin.conf"; }
 
 # join NAME ADDRESS [FLAG...]
 join() { machine "$1" "${kubeadm_path:-kubeadm}" join "$2:6443" --token $token --discovery-token-unsafe-skip-ca-verification "${@:3}"; }
 join_control() { join "$1" "$2" --control-plane --certificate-key "$key" "${@:3}"; }
 upload_keys() { quietly machine "$1" kubeadm init phase upload-certs --upload-certs --certificate-key "$key"; }
+# prepare_rejoin NAME CONTROL_NODE: afterwards the worker can join again as a control node.
+prepare_rejoin() { quietly machine "$1" kubeadm reset --force; quietly k delete node "$1"; upload_keys "$2"; }
 
 # form_cluster "NAME..." [FLAG...]: the first machine runs init with the flags. The others join it, as control nodes if
 # their names begin with c. Optional: join_address, kubeadm_path.
@@ -179,6 +196,7 @@ deploy_application() {
 unchanged() { inventory "$1" > "$work/$1.after" && same "$2" "$work/$1".{before,after}; }
 
 containers() { machine "$1" ctr -n k8s.io tasks list | sort; }
+no_container_restarted() { same "no container was restarted" "$work/containers" <(all_containers); }
 
 # Whether a new pod starts, resolves a name and reaches the Service.
 new_pod_works() {

@@ -5,7 +5,7 @@
 # OLD_BIN names the programs of 0.3.0, to make the backup without files; otherwise they are cut out of a new one.
 # shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-manifests=/etc/kubernetes/cluster-manifests shared=/usr/local/bin vip=10.98.7.100
+manifests=/etc/kubernetes/cluster-manifests
 audit_log=/var/log/kubernetes/audit/audit.log
 
 namespaces() { printf -- '---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n' "$@"; }
@@ -139,8 +139,7 @@ blank_machine_is_restored_without_files() {
     machine_off one
     umount "$work/one"
     rm -rf "$work/one.files"
-    new_machine one 1
-    install_deb one
+    new_machine_with_package one 1
     quietly machine one kubeadm restore $shared/old.tar
     until_true 120 "the agent starts" test -d "$work/one$manifests"
     only_requested_pruning second

@@ -5,7 +5,6 @@
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 old=${2:-$bin} first=10.98.7.1
 
-system() { k -n kube-system "$@"; }
 agent() { machine "$1" systemctl "$2" keelson-agent; }
 rotate() { machine one "$1" certs rotate-ca --yes --grace-period 1s "${@:2}"; }
 owned_rules() { system get clusterroles,clusterrolebindings,roles,rolebindings -o name | grep -E '/(kubeadm|keelson)' | grep -v autoapprove-bootstrap; }
@@ -17,11 +16,9 @@ objects() {
 all_objects_exist() { diff "$work/objects" <(objects); }
 
 create_cluster() {
-    prepare_machines
+    machines_with_programs 'one two' keelson-local-storage
     mkdir -p "$programs/old"
-    add_programs "$bin" "$programs" keelson-local-storage
     cp -L "$old"/{kubeadm,kube-store} "$programs/old/"
-    new_machines one two
     import_image two pause
     form_cluster one --token $token --addons local-storage
     fails_with --node-name join two $first --node-name one
@@ -182,9 +179,7 @@ absent_worker_is_told_how_to_return() {
 }
 
 store_decides_who_is_a_control_node() {
-    quietly machine two kubeadm reset --force
-    quietly k delete node two
-    upload_keys one
+    prepare_rejoin two one
     quietly join_control two $first
     healthy one
     quietly system annotate configmap keelson-control-nodes keelson.io/restore=false

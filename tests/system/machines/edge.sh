@@ -33,8 +33,7 @@ END
 make_old_cluster() {
     prepare_machines
     add_programs "$old" "$programs/old" cloud-controller-manager keelson-ingress
-    new_machine e1 1
-    import_image e1 pause
+    new_machine_with_pause e1 1
     kubeadm_path=/usr/local/bin/old/kubeadm form_cluster e1 --addons ingress,load-balancer
     quietly k taint nodes e1 node-role.kubernetes.io/control-plane-
     quietly k create configmap -n kube-system keelson-load-balancer --from-literal=default=$ingress-$gateway

@@ -3,7 +3,6 @@
 #   examples.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-shared=/usr/local/bin
 
 as_json() { outside kubectl patch --local -f - --type merge -p '{}' -o json | jq '{(.kind): .}'; }
 
@@ -38,10 +37,8 @@ extract_examples() {
 
 start_cluster() {
     prepare_machines
-    mkdir -p "$programs"
     cp -a "$bin"/{kube*,keelson-*,cluster-dns,cloud-controller-manager} "$here"/examples/*.yaml "$programs/"
-    new_machine one 1
-    import_image one pause
+    new_machine_with_pause one 1
     form_cluster one --config $shared/cluster.yaml
     extract_examples
     quietly machine one kubeadm registry apply --no-check $shared/registries.yaml

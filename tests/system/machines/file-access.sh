@@ -49,8 +49,7 @@ plain_cluster_is_adopted() {
 }
 
 make_own_cluster() {
-    new_machine own 2
-    import_image own pause
+    new_machine_with_pause own 2
     quietly machine own $ours init --addons metrics,local-storage
     is_healthy own
 }
@@ -63,8 +62,7 @@ strict_modes_survive_a_reboot() {
     # Without the agent, only each unit's own start can grant access.
     quietly machine own systemctl disable --now keelson-agent
     restrict
-    machine_off own
-    machine_boot own
+    machine_power_cycle own
     until_true 180 "all units have started" equals "" machine own systemctl list-units --no-legend --state activating,inactive,failed \
         'kube*' 'keelson-[blmn]*' 'cluster-dns*'
     quietly machine own $ours certs renew all

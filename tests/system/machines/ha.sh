@@ -6,7 +6,6 @@
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-vip=10.98.7.100
 
 install_machines() {
     local name
@@ -212,8 +211,7 @@ cluster_is_restored() {
     quietly machine c1 kubeadm backup /root/backup.tar
     machine_off c1
     machine_off c2
-    new_machine c4 9
-    install_deb c4
+    new_machine_with_package c4 9
     inventory c4 > "$work/c4.before"
     cp "$work/c1/root/backup.tar" "$work/c4/root/"
     head -c 100000 "$work/c1/root/backup.tar" > "$work/c4/root/damaged.tar"
@@ -232,9 +230,7 @@ cluster_is_restored() {
 }
 
 failed_join_is_undone() {
-    quietly machine w2 kubeadm reset --force
-    quietly k delete node w2
-    upload_keys c4
+    prepare_rejoin w2 c4
     mkdir -p "$work/w2/root/patches"
     echo '[{op: add, path: /spec/containers/0/command/-, value: --no-such-flag}]' > "$work/w2/root/patches/etcd+json.yaml"
     echo '{apiVersion: kubeadm.k8s.io/v1beta4, kind: JoinConfiguration, timeouts: {etcdAPICall: 10s}}' > "$work/w2/root/join.yaml"

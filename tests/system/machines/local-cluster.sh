@@ -32,8 +32,7 @@ start_cluster() {
 }
 
 cluster_returns_after_a_reboot() {
-    machine_off host
-    machine_boot host
+    machine_power_cycle host
     until_true 600 "the unit has started the cluster" machine host systemctl is-active keelson-local
     until_true 300 "the pod runs again" pod_answers
     quietly machine host kubeadm status --wait 3m

@@ -150,6 +150,8 @@ machine_off() {
     machine_ended "$1"
 }
 
+machine_power_cycle() { machine_off "$1"; machine_boot "$1"; }
+
 # set_freezer NAME V1_STATE V2_STATE
 set_freezer() {
     local dir

@@ -6,7 +6,7 @@
 old=${1:?usage: minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
+nodes=(c1 c2 c3 w1 w2)
 new_api=/apis/storagemigration.k8s.io/v1
 
 version_of() { "$1/kubeadm" version -o short | cut -d+ -f1; }
@@ -28,7 +28,6 @@ make_old_cluster() {
     local name
     prepare_machines
     mount -o remount,size=14g "$work"
-    mkdir -p "$programs"
     package old "$old"
     package new "$bin"
     new_machines "${nodes[@]}"
@@ -61,7 +60,7 @@ answers() { grep -xE '200|404' "$work/answers" | uniq | xargs; }
 end_clients() {
     end_load
     equals "$1" answers
-    same "no container was restarted" "$work/containers" <(all_containers)
+    no_container_restarted
     same "no object of the application was replaced" "$work/workload" <(workload)
 }
 

@@ -13,10 +13,8 @@ is_finished() { equals "" find "$work/$1/etc/kubernetes" -name 'keelson-journal-
 has_data() { use_admin_of "$1"; until_true 120 "$1 serves the data" k --server "https://$2:6443" get configmap kept; }
 
 create_old_cluster() {
-    prepare_machines
+    machines_with_programs 'c1 c2'
     add_programs "$old_bin" "$programs/old"
-    add_programs "$bin" "$programs"
-    new_machines c1 c2
     kubeadm_path=$old form_cluster c1 "${init[@]:1}"
     quietly k create configmap kept
 }
@@ -41,8 +39,7 @@ each_release_rolls_the_other_back() {
 
 upgrade_resumes_after_a_power_cut() {
     kill_at c1 'Restarting kube-apiserver' kubeadm upgrade apply --yes
-    machine_off c1
-    machine_boot c1
+    machine_power_cycle c1
     shows SUCCESS machine c1 kubeadm upgrade apply --yes
     is_finished c1
     has_data c1 10.98.7.1

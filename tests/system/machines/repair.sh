@@ -133,8 +133,7 @@ lost_majority() {
     machine_off c1
     machine_off c3
     until_true 60 "c2 has no quorum" shows '"hasQuorum": false' machine c2 kube-store status
-    machine_off c2
-    machine_boot c2
+    machine_power_cycle c2
     until_true 180 "c2 finishes booting without quorum" machine c2 systemctl is-active multi-user.target
     status_shows c2 '^c2 +kube-store +Unhealthy .*no quorum.*kubeadm repair quorum'
     shows 'This would' machine c2 kubeadm repair quorum --dry-run

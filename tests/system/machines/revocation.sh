@@ -3,7 +3,6 @@
 #   revocation.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317,SC2034
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-vip=10.98.7.100
 write_server=$vip:6443
 
 # follow NUMBER NODE...: runs that block of commands from the page.

@@ -7,14 +7,13 @@
 old=${1:?usage: rollouts.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-nodes=(c1 c2 c3 w1 w2) shared=/usr/local/bin
+nodes=(c1 c2 c3 w1 w2)
 journal=etc/kubernetes/keelson-rollback.json
 
 upgrade() { machine c1 kubeadm upgrade cluster --yes "$@"; }
 maintain() { machine c1 kubeadm maintain --yes "$@"; }
 rotate() { machine "$1" kubeadm certs rotate-ca --yes --grace-period 10s --batch-size 2 "${@:2}"; }
 all_containers() { local name; for name in c1 c2 c3 w1; do containers $name; done; }
-no_container_restarted() { same "no container was restarted" "$work/containers" <(all_containers); }
 units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]?/var/lib/kubelet/config.yaml | sha256sum; }
 status() { machine c1 kubeadm status || true; }
 cordoned() { k get nodes -o jsonpath='{.items[?(@.spec.unschedulable)].metadata.name}'; }
@@ -123,8 +122,7 @@ settings_roll_out_despite_interruptions() {
     # The remaining nodes must not use what someone writes to the API.
     k get configmap -n kube-system kubelet-config -o yaml | sed 's/maxPods: 33/maxPods: 44/' | quietly k replace -f -
     poll=0.2 until_true 300 "w2 is changing" test -e "$work/w2/$journal"
-    machine_off w2
-    machine_boot w2
+    machine_power_cycle w2
     wait $command
     until_true 60 "all nodes have the signed setting" equals "33 33 33 33 33" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
     fails_with "differ from this node's settings" upgrade
@@ -284,9 +282,7 @@ nodes_reboot_in_turn() {
 
 control_node_joins_with_the_new_ca() {
     local command
-    quietly machine w2 kubeadm reset --force
-    quietly k delete node w2
-    upload_keys c1
+    prepare_rejoin w2 c1
     read -ra command <<< "$(machine c1 kubeadm token create --print-join-command)"
     quietly machine w2 "${command[@]}" --control-plane --certificate-key "$key"
     healthy w2

@@ -120,8 +120,7 @@ interrupted_upgrade_resumes() {
     # Installing the package again makes a new release.
     install_deb v1
     interrupt 'Restarting kubelet' v1 upgrade apply --yes
-    machine_off v1
-    machine_boot v1
+    machine_power_cycle v1
     quietly machine v1 kubeadm upgrade rollback
     equals "$before" cat "$work"/v1/etc/systemd/system/k*.service
     for text in 'Restarting kube-apiserver' 'Rolling back' 'Restarting keelson-agent'; do

@@ -35,9 +35,7 @@ blank_node_gets() {
 }
 
 create_cluster() {
-    prepare_machines
-    add_programs "$bin" "$programs" keelson-{ingress,dashboard}
-    new_machines one two
+    machines_with_programs 'one two' keelson-{ingress,dashboard}
     form_cluster 'one two' --token $token --addons ingress,dashboard
     healthy one
 }

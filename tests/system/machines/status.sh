@@ -24,9 +24,7 @@ no_firewall() { machine two nft delete table inet fault; }
 
 make_cluster() {
     local name
-    prepare_machines
-    add_programs "$bin" "$programs" keelson-ingress
-    new_machines one two
+    machines_with_programs 'one two' keelson-ingress
     for name in one two; do
         import_image $name pause
         until_true 60 "$name has a default route" shows default machine $name ip route

@@ -14,9 +14,7 @@ poll=0.2
 
 create_machines() {
     local name
-    prepare_machines
-    add_programs "$bin" "$programs" keelson-local-storage
-    new_machines one two
+    machines_with_programs 'one two' keelson-local-storage
     for name in one two; do
         import_image $name pause
         inventory $name > "$work/$name.before"

@@ -26,10 +26,8 @@ make_old_cluster() {
     for name in keelson-{metrics,local-storage,ingress,dashboard} cloud-controller-manager; do
         is_from_first_release || cp "$old/$name" "$programs/old/"
     done
-    new_machine u1 1
-    new_machine worker 4
-    import_image u1 pause
-    import_image worker pause
+    new_machine_with_pause u1 1
+    new_machine_with_pause worker 4
     cp "$here/init.yaml" "$work/u1/root/"
     cp "$here/join.yaml" "$work/worker/root/"
     kubeadm_path=/usr/local/bin/old/kubeadm form_cluster u1 --config /root/init.yaml
@@ -50,7 +48,6 @@ make_old_cluster() {
 }
 
 all_containers() { containers u1 && containers worker; }
-no_container_restarted() { same "no container was restarted" "$work/containers" <(all_containers); }
 units() { cat "$work"/u1/etc/systemd/system/{k,cluster}*.service; }
 
 failed_upgrade_rolls_back() {
@@ -143,8 +140,7 @@ cluster_grows() {
     local number
     upload_keys u1
     for number in 2 3; do
-        new_machine u$number $number
-        install_deb u$number
+        new_machine_with_package u$number $number
         timed "join of u$number" join_control u$number $first
     done
     healthy u3
@@ -170,8 +166,7 @@ certificates_renew_under_load() {
     quietly machine u1 kubeadm upgrade apply --yes --config /root/short.yaml
     for name in u2 u3 worker; do quietly machine $name kubeadm upgrade node; done
     machine u1 kubeadm kubeconfig user --client-name test --org kubeadm:cluster-admins --validity-period 1h > "$work/admin.conf"
-    new_machine late 5
-    install_deb late
+    new_machine_with_package late 5
     quietly join late $first
     healthy u1
     machine late cat $kubelet_certificate > "$work/first-kubelet.crt"

@@ -51,6 +51,9 @@ build_upstream_package() {
     quietly dpkg-deb --build "$root" "$programs/upstream/kubelet.deb"
 }
 
+adopt() { machine "$1" "$ours" adopt "${@:2}"; }
+build_upstream() { build_upstream_images; build_upstream_package; }
+
 # install_upstream_images NAME node|control
 install_upstream_images() {
     local version name
@@ -107,8 +110,7 @@ bridge_network() {
 
 # One node, c1, without options. The remaining settings are those that a container without a registry needs.
 plain_upstream_cluster() {
-    build_upstream_images
-    build_upstream_package
+    build_upstream
     upstream_machine c1 1
     bridge_network c1 1
     init_upstream "/^apiServer:/,/extraVolumes/d; /$token\|$key\|^controlPlaneEndpoint/d"

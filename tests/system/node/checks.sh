@@ -17,11 +17,8 @@ in_use='volume uses the ReadWriteOncePod access mode and is already in use by an
 
 create() { { echo ---; cat; } | kubectl create --validate=false -f - > /dev/null; }
 force_delete() { kubectl delete pod --force "$@" > /dev/null 2>&1; }
-becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" kubectl get "$1" -o "jsonpath=$2"; }
-has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
 is_held_back() { has_event "$@" && [ ! -e "$out/$1" ]; }
 diagnose() { tail -n 10 "$dir/log/kubelet.log"; kubectl get pods; }
-signal() { kill "-$1" "$(cat "$dir/run/$2.pid")"; }
 stop_kubelet() { signal STOP supervisor; signal KILL kubelet; }
 start_kubelet() { signal CONT supervisor; }
 

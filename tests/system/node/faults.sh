@@ -20,18 +20,9 @@ create() { kubectl create --validate=false -f - > /dev/null; }
 
 delete() { kubectl delete --timeout="${limit}s" "$@" > /dev/null; }
 
-field() { kubectl get "$1" -o "jsonpath=$2"; }
-
-# becomes OBJECT JSONPATH VALUE
-becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" field "$1" "$2"; }
-
 node_condition() { becomes node/node1 "{.status.conditions[?(@.type==\"$1\")].status}" "$2"; }
 
-has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
-
 diagnose() { tail -n 25 "$dir/log/kubelet.log"; kubectl --kubeconfig "$KUBECONFIG" get pods,events; }
-
-signal() { kill "-$1" "$(cat "$dir/run/$2.pid")"; }
 
 # The kubelet and the runtime share a small file system; the store is on another.
 start_cluster() {

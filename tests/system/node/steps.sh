@@ -25,6 +25,15 @@ reports() {
     for text in "${@:2}"; do shows "$text" cat "$out/$1"; done
 }
 
+field() { kubectl get "$1" -o "jsonpath=$2"; }
+
+# becomes OBJECT JSONPATH VALUE
+becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" field "$1" "$2"; }
+
+has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
+
+signal() { kill "-$1" "$(cat "$dir/run/$2.pid")"; }
+
 # run_steps STEP...: runs them all, and fails if one did. The caller defines diagnose.
 run_steps() {
     local step code failed=0

@@ -17,17 +17,13 @@ if [ "${2:-}" != --inside ]; then
     PATH=$work:$PATH "$(dirname "$(realpath "$0")")/../../cluster.sh" "$(realpath "$0")" "$old" --inside "$work" "$device"
     exit
 fi
+. "$(dirname "$(realpath "$0")")/../machines/assert.sh"
 cd "$3"
 device=$4
 
+with_errors() { "$@" 2>&1; }
 # eventually EXPECTED COMMAND...
-eventually() {
-    local found deadline=$((SECONDS + 180))
-    until found=$("${@:2}" 2>&1) && [ "$found" = "$1" ]; do
-        [ $SECONDS -lt $deadline ] || { echo "FAILED: ${*:2}: expected '$1', found '$found'"; exit 1; }
-        sleep 0.5
-    done
-}
+eventually() { poll=0.5 until_true 180 "${*:2}" equals "$1" with_errors "${@:2}" > /dev/null; }
 
 # claim NAME SOURCE [MODE]: a claim and a volume of that name.
 claim() {

@@ -19,7 +19,6 @@ make_machines() {
     guest_create 2 "$layers" "$packages"/*.deb
     [ "$kind" != selinux ] || strip -o "$work/vm/usr/bin/csi-driver" "${CARGO_TARGET_DIR:-$repo/target}/debug/csi-driver"
     guest_make_disk "$(trait files)"
-    mkdir -p "$programs"
     machine_create c1 1
     machine_boot c1
     cp "$packages"/*.deb "$work/c1/keelson.deb"

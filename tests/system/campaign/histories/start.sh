@@ -6,14 +6,12 @@ start() {
     local name
     kind=$1 worker=w$(($2 + 1))
     prepare_machines
-    mkdir "$programs"
     touch "$work"/{load,objects,released,allowed,answered,failed}
     outside sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,"$machines_bridge"}.send_redirects=0
     # With metacopy, kubeadm's hard links do not copy the programs out of the shared layer.
     base=$layer:$base overlay_options=metacopy=on
     if [ "$kind" = Adopted ]; then
-        build_upstream_images
-        build_upstream_package
+        build_upstream
         is_upstream=yes
     fi
     for name in $(seq -f c%g "$2") "$worker"; do blank_machine "$name" "10.98.7.${name#?}"; done
