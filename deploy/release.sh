@@ -22,7 +22,6 @@ repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 . "$repo/deploy/lib/needs.sh"
-fail() { echo "error: $*" >&2; exit 1; }
 
 required=(download upgrade first-steps)
 mapfile -t all_tests < <(printf '%s\n' "${required[@]}" && awk -F '\t' '$7 ~ /(^| )release( |$)/ { print $1 }' "$repo/tests/suites.tsv")

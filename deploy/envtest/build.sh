@@ -10,7 +10,6 @@ set -euo pipefail
 umask 022
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 . "$repo/deploy/lib/needs.sh"
-fail() { echo "error: $*" >&2; exit 1; }
 
 package='' bin='' kubectl='' out=${CARGO_TARGET_DIR:-$repo/target}/packages
 while [ $# -gt 0 ]; do

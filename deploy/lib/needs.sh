@@ -1,5 +1,7 @@
 # shellcheck shell=bash
-# Checks for the programs that packaging and publishing need; sourced, not run. Expects: the function fail.
+# Checks for the programs that packaging and publishing need; sourced, not run.
+
+fail() { echo "error: $*" >&2; exit 1; }
 
 # need PROGRAM PACKAGE
 need() { command -v "$1" > /dev/null || fail "$1 is missing: install $2"; }

@@ -20,7 +20,6 @@ export CARGO_TARGET_DIR=$target
 . "$repo/deploy/lib/build.sh"
 . "$repo/deploy/lib/pgo.sh"
 . "$repo/deploy/lib/needs.sh"
-fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
 arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no pgo=no key=''

@@ -2,8 +2,6 @@
 # A step of publish.sh: copies packages to releases/VERSION/ARCH, with the SBOM, the licence texts and signed checksums,
 # and with the envtest archive and the node image if they were built.
 #   add.sh PACKAGE_DIR
-# shellcheck disable=SC2154
-set -euo pipefail
 shopt -s nullglob
 . "$(dirname "$0")/site.sh"
 from=$1

@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
 # A step of publish.sh: checks that the key can sign for as long as the indexes last. Writes key.gpg and prints its fingerprint.
-# shellcheck disable=SC2154
-set -euo pipefail
 . "$(dirname "$0")/site.sh"
 
 fingerprints() { awk -F: '$1 == "sec" || $1 == "pub" { getline; print $10 }'; }

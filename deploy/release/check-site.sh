@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
 # A step of publish.sh: checks that the published files are unchanged, so that no altered file is signed.
-# shellcheck disable=SC2154
-set -euo pipefail
 shopt -s nullglob
 . "$(dirname "$0")/site.sh"
 

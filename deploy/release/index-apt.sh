@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
 # A step of publish.sh: writes the apt repository's indexes to dists/stable.
 # apt fetches the lists by their hashes, so replacing InRelease alone switches it to the new ones.
-# shellcheck disable=SC2154
-set -euo pipefail
 . "$(dirname "$0")/site.sh"
 cd "$site"
 

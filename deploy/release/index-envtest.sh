@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
 # A step of publish.sh: writes the indexes for `setup-envtest --index`, which knows only Kubernetes' version numbers.
 # envtest/VERSION.yaml lists one release, and envtest/index.yaml the newest release for each Kubernetes version.
-# shellcheck disable=SC2154
-set -euo pipefail
 shopt -s nullglob
 . "$(dirname "$0")/site.sh"
 indexes=$work/envtest

@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
 # A step of publish.sh: writes install.sh with the address and the key, and the signed INDEX of tarballs that it reads.
-# shellcheck disable=SC2154
-set -euo pipefail
 here=$(dirname "$0")
 . "$here/site.sh"
 

@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
 # A step of publish.sh: writes the RPM repository's indexes to repodata.
 # The lists have their hashes in their names, and earlier ones stay for clients that have the earlier repomd.xml.
-# shellcheck disable=SC2154
-set -euo pipefail
 . "$(dirname "$0")/site.sh"
 
 mkdir "$work/rpm"

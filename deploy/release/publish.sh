@@ -49,7 +49,6 @@ trap 'rm -rf "$work"' EXIT
 
 signed_at=$(date +%s)
 expires_at=$((signed_at + valid_days * 86400))
-export site url key work signed_at expires_at
 # The steps do not inherit the lock, which a GnuPG agent that they start would keep.
 step() { "$here/$1.sh" "${@:2}" 9>&-; }
 key=$(step check-key)

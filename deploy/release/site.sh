@@ -1,8 +1,10 @@
-# shellcheck shell=bash disable=SC2154
-# What the steps that write the download site share; sourced, not run. They are started by publish.sh, which exports:
+# shellcheck shell=bash
+# What the steps that write the download site share; sourced, not run. They are started by publish.sh, which sets:
 # site (the directory), url, key (a fingerprint), signed_at and expires_at (Unix times), and work (an empty directory
 # on the site's file system that holds key.gpg).
+set -euo pipefail
 umask 022
+export site url key work signed_at expires_at
 export LC_ALL=C TZ=UTC
 
 fail() { echo "error: $*" >&2; exit 1; }
