@@ -42,9 +42,7 @@ build_upstream_node() {
     cp --remove-destination "$reference"/{kubeadm,kubelet} "$root/usr/bin/"
     write_upstream_units "$root/usr/lib/systemd/system"
     chroot "$root" systemctl --quiet enable kubelet
-    jq -n '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
-        ipam: {type: "host-local", subnet: "10.244.0.0/24", routes: [{dst: "0.0.0.0/0"}]}}]}' |
-        install -D -m 644 /dev/stdin "$root/etc/cni/net.d/20-other.conflist"
+    ptp_configuration | install -D -m 644 /dev/stdin "$root/etc/cni/net.d/20-other.conflist"
     mkdir -p "$root/opt/cni" && ln -s /usr/lib/cni "$root/opt/cni/bin"
     preload_images "$root"
     tar --numeric-owner -C "$root" -c . | podman import --quiet --change ENTRYPOINT='["/usr/lib/keelson-node/entrypoint"]' \
@@ -75,9 +73,7 @@ if [ "${3:-}" != --isolated ]; then
 fi
 
 shopt -s inherit_errexit
-rm -rf "$work" && mkdir -p "$work"
-export KUBECONFIG=$work/kubeconfig KIND_EXPERIMENTAL_PROVIDER=$engine PATH=$reference:$PATH
-unset {HTTP,HTTPS,NO}_PROXY {http,https,no}_proxy
+PATH=$reference:$PATH
 start_engine >&2
 trap finish EXIT
 build_upstream_node > /dev/null

@@ -30,6 +30,9 @@ start_docker() {
 }
 
 start_engine() {
+    rm -rf "$work" && mkdir -p "$work"
+    export KUBECONFIG=$work/kubeconfig KIND_EXPERIMENTAL_PROVIDER=$engine
+    unset {HTTP,HTTPS,NO}_PROXY {http,https,no}_proxy
     # kind mounts it, and a host with a monolithic kernel has none.
     mkdir -p /lib/modules
     # This is the isolated host's own file and address. The engines would replace a loopback resolver with public ones.

@@ -44,9 +44,6 @@ if [ "${2:-}" != --isolated ]; then
     KIND=${KIND:-$("$repo/tests/harness/reference/fetch.sh" kind)/kind} exec "$repo/tests/harness/isolated.sh" "$0" "$bin" --isolated
 fi
 
-rm -rf "$work" && mkdir -p "$work"
-export KUBECONFIG=$work/kubeconfig KIND_EXPERIMENTAL_PROVIDER=$engine
-unset {HTTP,HTTPS,NO}_PROXY {http,https,no}_proxy
 start_engine
 selected=()
 for step in ${STEPS:-${steps[*]}}; do [ "$step" = image ] || selected+=("$step" remove_containers); done

@@ -111,15 +111,17 @@ configured() {
     say "mounts and patches have their effect"
 }
 
-# The replacement is the ptp plugin.
+ptp_configuration() {
+    jq -n '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
+        ipam: {type: "host-local", subnet: "10.244.0.0/24", routes: [{dst: "0.0.0.0/0"}]}}]}'
+}
+
 without_network() {
     create_cluster 'networking: {disableDefaultCNI: true}'
     load_web
     equals False k get node $control -o jsonpath='{.status.conditions[-1].status}'
     on $control test ! -e /etc/systemd/system/keelson-network.service
-    jq -n '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
-        ipam: {type: "host-local", subnet: "10.244.0.0/24", routes: [{dst: "0.0.0.0/0"}]}}]}' |
-        $engine exec --interactive $control install -D -m 644 /dev/stdin /etc/cni/net.d/20-other.conflist
+    ptp_configuration | $engine exec --interactive $control install -D -m 644 /dev/stdin /etc/cni/net.d/20-other.conflist
     run_pod web
     k expose pod web --port 80 > /dev/null
     reaches web web
