@@ -5,14 +5,12 @@
 # Programs come from KEELSON_BIN (default target/release).
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
-export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
+. "$repo/tests/differential/edge/proxies.sh"
 if [ "${1:-}" != --inside ]; then
     hash valgrind h2load || { echo "install them with: apt-get install valgrind nghttp2-client" >&2; exit 1; }
-    PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
     [ $# != 0 ] || set -- nginx keelson
-    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside "$@"
+    restart_isolated release "$@"
 fi
-. "$repo/tests/differential/edge/proxies.sh"
 counter=(taskset -c 0 valgrind -q --tool=callgrind --callgrind-out-file="$dir/profile")
 
 # count PROXY CASE URL REQUESTS: prints the instructions since the last call.

@@ -7,17 +7,14 @@
 # RIVALS ("nginx traefik") names the proxies to compare with.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
-export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
+. "$repo/tests/differential/edge/proxies.sh"
 read -ra rivals <<< "${RIVALS:-nginx traefik}"
 has_traefik() { [[ " ${rivals[*]} " = *' traefik '* ]]; }
 if [ "${1:-}" != --inside ]; then
     hash wrk || { echo "install it with: apt-get install wrk" >&2; exit 1; }
-    PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
-    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH
     if has_traefik; then PATH=$("$repo/tests/harness/reference/fetch.sh" traefik):$PATH; fi
-    exec "$repo/tests/harness/isolated.sh" "$0" --inside
+    restart_isolated release
 fi
-. "$repo/tests/differential/edge/proxies.sh"
 port+=([traefik-http]=7080 [traefik-https]=7443)
 proxies=(keelson "${rivals[@]}")
 

@@ -1,9 +1,17 @@
 # shellcheck shell=bash disable=SC2034,SC2154
-# Runs keelson-ingress and nginx in front of one backend; sourced under tests/harness/isolated.sh. Expects: repo, KEELSON_BIN.
+# Runs keelson-ingress and nginx in front of one backend; sourced, not run. Expects: repo.
 
 dir=/run/proxies host=198.51.100.2
 export KUBECONFIG=$dir/admin.conf
 declare -A pid port=([backend]=8000 [h2c]=8001 [keelson-http]=8080 [keelson-https]=8443 [nginx-http]=9080 [nginx-https]=9443)
+
+# restart_isolated PROFILE [ARGUMENT...]: runs the script again with --inside, on the test host that the other functions need.
+restart_isolated() {
+    KEELSON_BIN=$(realpath "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/$1}")
+    export KEELSON_BIN
+    PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
+    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside "${@:2}"
+}
 
 start_api_server() {
     "$repo/tests/bench/api.sh" start $dir > /dev/null

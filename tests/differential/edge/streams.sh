@@ -4,14 +4,11 @@
 #   tests/differential/edge/streams.sh      programs come from KEELSON_BIN (default target/debug)
 set -euo pipefail
 repo=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
-KEELSON_BIN=$(realpath "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug}")
-export KEELSON_BIN
+. "$repo/tests/differential/edge/proxies.sh"
 if [ "${1:-}" != --inside ]; then
     PATH=$("$repo/tests/differential/edge/install.sh"):$PATH
-    PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
-    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside
+    restart_isolated debug
 fi
-. "$repo/tests/differential/edge/proxies.sh"
 
 ulimit -n "$(ulimit -Hn)"
 start_api_server
