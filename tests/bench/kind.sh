@@ -2,7 +2,6 @@
 # Measures the time from `kind create cluster` to a ready pod, with upstream's kubeadm and programs and Keelson's in turn.
 #   tests/bench/kind.sh BIN_DIR [ROUNDS]      needs root and podman; default: 3 rounds, after one that fills the page cache
 # Upstream's node image is Keelson's with other programs. KIND names kind's program.
-# shellcheck disable=SC2034,SC2016
 set -euo pipefail
 repo=$(realpath "$(dirname "$0")/../..")
 here=$repo/tests/system/kind

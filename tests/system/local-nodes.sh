@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # A local cluster with three nodes on an isolated test host: traffic and a policy between nodes, a worker's power cut,
 # a reboot of the host, removing a worker, and that down.sh leaves nothing. Needs kubectl and KEELSON_BIN's programs.
-# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 deploy=$here/../../deploy poll=1

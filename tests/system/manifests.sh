@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # The manifests directory of a running local cluster: order, pruning, broken files and a restart of the agent.
 #   tests/cluster.sh tests/system/manifests.sh
-# shellcheck disable=SC2317
 set -euo pipefail
 . "$(dirname "$(realpath "$0")")/machines/assert.sh"
 dir=${KEELSON_DIR:?run this through tests/cluster.sh}/cluster-manifests poll=0.5

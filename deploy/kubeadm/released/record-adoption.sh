@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Records the journal of a release's adoption, from a throwaway cluster of upstream's kubeadm.
 #   record-adoption.sh VERSION RELEASE_BINARIES
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/recording.sh"
 . "$here/upstream.sh"
 

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Records a release's holds, withdrawals and local settings, from a throwaway machine. Run it on the release's tree.
 #   record-edits.sh VERSION RELEASE_BINARIES
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/recording.sh"
 out=$out/edits etc=$work/one/etc
 mkdir -p "$out"/{holds,units}

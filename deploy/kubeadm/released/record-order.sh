@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Records a release's signed order, the node's state before and during it, and the throwaway CA's certificate.
 #   record-order.sh VERSION RELEASE_BINARIES
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/recording.sh"
 orders=$work/one/var/lib/kubelet/keelson-orders
 

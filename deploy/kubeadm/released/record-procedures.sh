@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Records the journals of a release's procedures and its firewall permission, from two throwaway machines.
 #   record-procedures.sh VERSION RELEASE_BINARIES
-# shellcheck disable=SC2317
 export KEELSON_PROFILES=ufw
 . "$(dirname "$(realpath "$0")")/recording.sh"
 

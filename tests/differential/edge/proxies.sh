@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2034,SC2154
+# shellcheck shell=bash disable=SC2034
 # Runs keelson-ingress and nginx in front of one backend; sourced, not run. Expects: repo.
 
 dir=/run/proxies host=198.51.100.2

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # The campaign's access to its machines: runs one function of this file or of tests/system/machines.
 #   machines.sh CLUSTER FUNCTION [ARGUMENT...]
-# shellcheck disable=SC2317
 set -euo pipefail
 suite=$1
 . "$(dirname "$(realpath "$0")")/../machines/cluster.sh"

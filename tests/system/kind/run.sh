@@ -4,7 +4,6 @@
 # STEPS="a b" runs only those steps; each makes its own cluster. They reuse the image of an earlier run: STEPS=image rebuilds it.
 # ENGINE=docker uses the dockerd on the PATH instead of podman; Docker 20.10 needs a host with every capability.
 # KIND names kind's program, and POLL the seconds between two looks at a condition.
-# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../../..")

@@ -3,7 +3,6 @@
 # a taken port, a full disk, an exceeded quota, a stopped store, a changed address, a deleted Node, expired and damaged
 # certificates, lost units, a frozen agent, a dead node, and a control node with an external etcd.
 #   accidents.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/operator.sh"
 # Links on the disk take no memory.
 programs=$work.programs

@@ -2,7 +2,6 @@
 # Adopts an old cluster in Kubespray's style: external etcd with a certificate for each node, a directory mounted over
 # /etc/kubernetes, additions to the kubelet's unit, and objects that are stored as v1beta1.
 #   adopt-external.sh [BIN_DIR]      default target/release
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/upstream.sh"
 . "$here/adopt/etcd.sh"

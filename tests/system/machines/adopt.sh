@@ -3,7 +3,7 @@
 # again and moved to kube-store. Commands are interrupted on the way. The machines' files take up to 12 GiB of memory.
 #   adopt.sh [--small] [BIN_DIR]      default target/release
 # --small has one control node and the systemd cgroup driver. Its second adoption starts from kube-proxy's nftables mode.
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 suite=adopt joining=(c2 c3) driver=cgroupfs
 if [ "${1:-}" = --small ]; then
     suite=adopt-small joining=() driver=systemd

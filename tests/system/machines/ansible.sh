@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Ansible runs the manual's playbook twice, over SSH, and then starts kubeadm's commands on all nodes at once.
 #   ansible.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 ansible=$("$repo/tests/harness/reference/fetch.sh" programs)
 base=$state/base-ansible play=$work/play nodes=(c1 c2 c3 w1)

@@ -2,7 +2,6 @@
 # Rolls out each change of changes.tsv on a control node and two workers. A mistake must be refused or stop at the
 # first node, and a harmless change must pass beside a crashing pod. A replicated application answers throughout.
 #   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
     [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1)

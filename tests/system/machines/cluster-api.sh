@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # The calls of Cluster API's control plane provider, made with kubectl and etcdctl: it grows to three control nodes and replaces one.
 #   cluster-api.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 pki=$work/c1/etc/kubernetes/pki
 

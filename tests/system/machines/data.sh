@@ -3,7 +3,6 @@
 # manifests directory, restores with and without the operator's files, or a reset under a pod network that needs the API.
 #   data.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # OLD_BIN names the programs of 0.3.0, to make the backup without files; otherwise they are cut out of a new one.
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 manifests=/etc/kubernetes/cluster-manifests
 audit_log=/var/log/kubernetes/audit/audit.log

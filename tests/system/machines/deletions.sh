@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Two nodes. The store returns to a disk snapshot, kubeadm's API objects are deleted, and a worker misses an interrupted CA rotation.
 #   deletions.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); the old kubeadm begins the rotation
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 old=${2:-$bin} first=10.98.7.1
 

@@ -3,7 +3,6 @@
 # healthy cluster. apt, dnf and the tarball's installer refuse altered packages and indexes.
 #   download.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # Needs what deploy/release/publish.sh needs.
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$repo/deploy/release/testing.sh"
 site=$work/site address=10.98.7.9:8080

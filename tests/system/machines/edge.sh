@@ -2,7 +2,6 @@
 # The ingress on one machine: an upgrade from the last release and its rollback keep every host's owner, address and
 # certificate, the proxy cannot use the controller's rights, and a restart under load refuses no connection.
 #   edge.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 old=${1:?usage: edge.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"

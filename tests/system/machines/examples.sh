@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Applies each of the manual's examples for kubeadm to a cluster with other settings. Only what it names may change.
 #   examples.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 
 as_json() { outside kubectl patch --local -f - --type merge -p '{}' -o json | jq '{(.kind): .}'; }
@@ -21,7 +20,6 @@ extract_examples() {
     local recipient
     recipient=$(grep -om1 'age1\w*' "$repo/deploy/kubeadm/testdata/age-key.txt")
     mkdir -p "$programs/examples"
-    # shellcheck disable=SC2016
     find "$repo"/{docs,README.md} -name '*.md' -exec awk -v out="$programs/examples" -v recipient="$recipient" '
         /^```/ { file = "" }
         /^apiVersion: kube(adm|let|proxy)\./ && !file { file = FILENAME "-" FNR ".yaml"; sub(".*/", "", file) }

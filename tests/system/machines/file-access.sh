@@ -2,7 +2,6 @@
 # Units read their files whatever the owners and modes: in the adoption of a one-node upstream cluster without options,
 # and on a node of Keelson's own through renewals and reboots.
 #   file-access.sh [BIN_DIR]      default target/release
-# shellcheck disable=SC2317,SC2016
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/upstream.sh"
 ours=/usr/local/bin/ours/kubeadm pki=/etc/kubernetes/pki

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # The README's installation and the manual's first steps on a blank machine; see tests/system/vm/first-steps.sh.
 #   first-steps.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/manual.sh"
 

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Measures the proportional set size of an idle one-node cluster from the package, with the default add-ons and containerd.
 #   footprint.sh [BIN_DIR [IDLE_SECONDS]]      default target/release and 90
-# shellcheck disable=SC2317
 idle_seconds=${2:-90}
 # As on a real host. The code of programs in a memory file system would count as shared memory.
 on_disk=yes

@@ -2,7 +2,6 @@
 # The tutorial's guestbook on three machines with the default add-ons, used by an outside client over TLS at a load
 # balancer address: autoscaling, a rolling update under load, persistence, and power cuts of the announcing node.
 #   guestbook.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 address=10.98.7.200
 entry='<li>Hello &lt;b> &amp; café</li>'

@@ -4,7 +4,6 @@
 # external etcd.
 # Times are printed, not asserted. The failover of the other components is part of tests/system/campaign.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 
 install_machines() {

@@ -2,7 +2,7 @@
 # Images on two machines with Debian's containerd: imports of whole and damaged archives, the archive directory, and
 # Debian's docker-registry as a mirror with a private CA and a login, through which a node that joins later pulls.
 #   images.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317,SC2016,SC2119,SC2120
+# shellcheck disable=SC2016,SC2119,SC2120
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 . "$here/manual.sh"
 mirror=10.98.7.254:5000 password=correct-horse archives=/var/lib/keelson/image-archives

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # deploy/up.sh on a machine with systemd: the cluster and its worker come back by themselves after a reboot.
 #   local-cluster.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 cluster=/var/lib/keelson/local unit=/etc/systemd/system/keelson-local.service checkout='/root/100% keelson'
 

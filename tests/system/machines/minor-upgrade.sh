@@ -2,7 +2,6 @@
 # Three control nodes and two workers move to the next Kubernetes minor version under load, by the old release's own
 # `kubeadm upgrade cluster`. The first attempt stops halfway and is rolled back. The machines' files take up to 14 GiB of memory.
 #   minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 old=${1:?usage: minor-upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"

@@ -2,7 +2,6 @@
 # Encrypted backups in SeaweedFS, over HTTPS: retention, the age program, failures in the status, a rehearsal and a
 # refused restore beside the running cluster, and a restore on a blank machine.
 #   offsite.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 age=$("$repo/tests/harness/reference/fetch.sh" age)/age
 weed=$("$repo/tests/harness/reference/fetch.sh" seaweedfs)/weed

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Interrupted procedures on two machines: upgrades that one release begins and the other rolls back, init, join and the repairs.
 #   procedures.sh OLD_BIN_DIR [BIN_DIR]      0.3.0 from OLD_BIN_DIR, the new programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 old_bin=${1:?usage: procedures.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/operator.sh"

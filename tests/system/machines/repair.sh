@@ -3,7 +3,6 @@
 # damaged store member, the quota, changed addresses, a lost majority, a truncated log on the only member,
 # `reset --keep-data` and a restore. Each repair is killed midway before it runs to its end.
 #   repair.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/operator.sh"
 
 store_log_has() { until_true 60 "the store on $1 says '$2'" shows "$2" machine "$1" journalctl -u kube-store -n 20; }

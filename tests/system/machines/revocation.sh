@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Three control nodes behind a virtual IP, and a worker. Runs the commands of docs/tasks/revoke-admin.md under load.
 #   revocation.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317,SC2034
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 write_server=$vip:6443
 

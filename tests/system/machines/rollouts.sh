@@ -3,7 +3,7 @@
 # which is BIN_DIR's programs with a marker appended. Also bad releases and orders, interruptions, a configuration
 # change, a CA rotation and rolling reboots. The machines' files take up to 14 GiB of memory.
 #   rollouts.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 old=${1:?usage: rollouts.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"

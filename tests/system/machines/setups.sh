@@ -2,7 +2,6 @@
 # Less common setups and interrupted commands: dual stack on containerd 2, clock skew, five and seven control nodes,
 # killed init, join, upgrade and restore, a restore without a virtual IP, etcd over TLS, and the tarball's installer.
 #   setups.sh [BIN_DIR]      programs from BIN_DIR (default target/release); needs libfaketime
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 first=10.98.7.1
 

@@ -2,7 +2,6 @@
 # Two nodes. Agents act only on signed registry settings, also after a CA rotation and a restore.
 # Sign-ins have their own namespace, and the status names a tenant's expired certificate.
 #   signatures.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); 0.3's add a step with mixed versions
-# shellcheck disable=SC2317,SC2016
 old=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 

@@ -2,7 +2,6 @@
 # The benchmarks' simulated worker joins a cluster beside a real one, and each gets a pod. Both must then have the same
 # connections and watches, and make the same requests while idle.
 #   simulated-worker.sh [BIN_DIR]      default target/release; it must have bench
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 # The simulated worker connects from the machines' bridge.
 real=10.98.7.2 simulated=10.98.7.254

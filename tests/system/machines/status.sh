@@ -2,7 +2,6 @@
 # Breaks the network of a dual-stack cluster of two machines. Within a minute, each fault must heal, or show in
 # kubeadm status with its cause.
 #   status.sh [BIN_DIR]      default target/release
-# shellcheck disable=SC2317
 . "$(dirname "$(realpath "$0")")/operator.sh"
 endpoint=10.98.7.100
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the step runner with steps that need no machine.
-# shellcheck disable=SC2317,SC2034
+# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 . "$here/assert.sh"

@@ -5,7 +5,7 @@
 # more, from configuration files, and with another pod network.
 #   two.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # The machines have a firewall, and their bridge drops pod addresses, unless KEELSON_PROFILES names other profiles.
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 # Links on the disk take no memory.

@@ -3,7 +3,6 @@
 # restart no container. The upgraded cluster passes the isolation tests and benchmarks, for which OpenSearch is installed as in
 # tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
-# shellcheck disable=SC2317
 old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"

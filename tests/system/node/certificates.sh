@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2317
+# shellcheck shell=bash disable=SC2154
 # Steps of checks.sh for trust bundles and pod certificates. Upstream's 1.34 has neither in v1.
 
 signer=test.example/pods

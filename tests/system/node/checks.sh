@@ -3,7 +3,6 @@
 # NUMA policies and pod certificates.
 #   tests/cluster.sh [--upstream kubelet] tests/system/node/checks.sh [STEP...]
 # DRIVERS names the directory of csi-driver and device-driver (default target/debug).
-# shellcheck disable=SC2317
 set -uo pipefail
 here=$(dirname "$(realpath "$0")")
 . "$here/../machines/assert.sh"

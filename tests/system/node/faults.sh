@@ -2,7 +2,6 @@
 # Disturbs the runtime, the API server, the disk and the pod range of an isolated one-node cluster: pods and status catch up.
 # The steps in eviction.sh check which pods a shortage of disk or memory removes, and those in local.sh the work without the API.
 #   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
-# shellcheck disable=SC2317
 set -uo pipefail
 here=$(dirname "$(realpath "$0")")
 [ "${1:-}" = --inside ] || exec "$here/../../harness/isolated.sh" "$0" --inside "$@"

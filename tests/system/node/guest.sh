@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Runs inside the virtual machine of vm.sh, which is both the node and the storage server.
-# shellcheck disable=SC2317
 set -uo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/node/vm.sh" >&2; exit 2; }
 . "${0%/*}/assert.sh"

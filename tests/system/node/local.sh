@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2016
+# shellcheck shell=bash disable=SC2154
 # The steps of faults.sh for the kubelet's local work: static pods, logs, and running without the API server.
 manifests=$dir/manifests
 

@@ -4,7 +4,7 @@
 # kernel, which need not have IPVS, so its kube-proxy image overrides the mode. Unoptimized programs are fast enough.
 #   adopt-ipvs.sh [BIN_DIR]      default target/release
 # Needs ipset, and what guest.sh needs.
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 . "$(dirname "$(realpath "$0")")/guest.sh"
 . "$here/upstream.sh"
 . "$here/adopt/etcd.sh"

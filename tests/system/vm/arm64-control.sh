@@ -2,7 +2,7 @@
 # An emulated arm64 machine installs its package and becomes a one-node cluster.
 #   arm64-control.sh [ARM64_BIN_DIR]      without it, the programs are cross-compiled
 # Needs qemu-user and crossbuild-essential-arm64, and what guest.sh needs.
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 arm64_bin=${1:-} guest_arch=arm64
 # The guest's clock follows the instructions that it executes, so slow emulation causes no timeouts.
 qemu_options=(-icount shift=0)

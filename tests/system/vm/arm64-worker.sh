@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Runs inside the virtual machine of arm64.sh.
-# shellcheck disable=SC2317
 set -euo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/arm64.sh" >&2; exit 2; }
 . "${0%/*}/assert.sh"

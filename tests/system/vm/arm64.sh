@@ -2,7 +2,6 @@
 # An emulated arm64 worker installs its package and joins an amd64 control node. Unoptimized programs are fast enough.
 #   arm64.sh ARM64_BIN_DIR [BIN_DIR]      the control node's programs come from BIN_DIR (default target/release)
 # Needs qemu-system-arm, qemu-user, qemu-user-static (registered in binfmt_misc) and crossbuild-essential-arm64.
-# shellcheck disable=SC2317
 arm64_bin=${1:?usage: arm64.sh ARM64_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/../machines/cluster.sh"

@@ -2,7 +2,6 @@
 # Runs inside a blank Debian machine, which has only the package, the README and an image archive in /test: it follows
 # the README's installation and the first steps of the packaged manual.
 # Start it with 'tests/system/vm/run.sh --blank' (qemu) or tests/system/machines/first-steps.sh (systemd-nspawn).
-# shellcheck disable=SC2317
 set -euo pipefail
 [ "$0" = /test/script ] || { echo "start this through tests/system/vm/run.sh --blank" >&2; exit 2; }
 cd /test

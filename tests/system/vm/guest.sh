@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2034
+# shellcheck shell=bash disable=SC2154
 # Emulated machines beside those of systemd-nspawn; sourced in place of cluster.sh, not run.
 # Each has Debian's kernel, cgroup v2 and one CPU. Optional: guest_arch, kernel_options, qemu_options.
 # Needs qemu-system-x86 or qemu-system-arm, openssh-client, e2fsprogs and kmod.

@@ -3,7 +3,6 @@
 # image, DNS, a Service across nodes, an Ingress, a claim, a reboot and a reset.
 #   hosts.sh PROFILE [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
-# shellcheck disable=SC2317,SC2016
 kind=${1:?usage: hosts.sh PROFILE [BIN_DIR]}
 suite=vm-$kind bin=${2:-}
 . "$(dirname "$(realpath "$0")")/guest.sh"

@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2119
+# shellcheck shell=bash disable=SC2119
 # An emulated machine that runs upstream's kubelet or Keelson's against upstream's API server; sourced, not run.
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/guest.sh"
 

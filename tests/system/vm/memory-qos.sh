@@ -3,7 +3,7 @@
 # containers the same protection and threshold. The reference has no tiers, so those are checked on Keelson's alone.
 #   memory-qos.sh [BIN_DIR]      default target/release
 # KEELSON_SEED chooses the containers. Needs what guest.sh needs.
-# shellcheck disable=SC2317,SC2016
+# shellcheck disable=SC2016
 . "$(dirname "$(realpath "$0")")/kubelets.sh"
 seed=${KEELSON_SEED:-1} mib=$((1 << 20))
 common=$'cgroupDriver: systemd\nsystemReserved: {memory: 300Mi}'

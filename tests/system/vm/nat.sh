@@ -3,8 +3,8 @@
 # metrics must work, also after the router has forgotten its connections and after a reboot.
 #   nat.sh [BIN_DIR]      default target/release
 # KEELSON_PACKAGES names a directory with a Debian package that is already built.
-# shellcheck disable=SC2317,SC2119
-suite=vm-nat
+# shellcheck disable=SC2119
+suite="vm-nat"
 . "$(dirname "$(realpath "$0")")/guest.sh"
 poll=5
 

@@ -5,7 +5,6 @@
 # KEELSON_SEED chooses the pods, and KEELSON_PODS their number for each policy. Needs what guest.sh needs.
 # Containers are slow to emulate, so only each policy's first pod runs, and reports what the kernel allows it. The others
 # wait for a volume; their assignments are read from the kubelet's state files.
-# shellcheck disable=SC2317,SC2016,SC2119
 qemu_options=(-smp '12,sockets=2,cores=3,threads=2')
 for node in 0 1; do
     qemu_options+=(-object "memory-backend-ram,id=m$node,size=1280M" -numa "node,memdev=m$node,cpus=$((node * 6))-$((node * 6 + 5))")

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Runs inside the virtual machine of power-cuts.sh: executes each line of input and prints its exit status.
-# shellcheck disable=SC2317
 [ "$0" = /test/power-cuts-guest.sh ] || { echo "start this through tests/system/vm/power-cuts.sh" >&2; exit 2; }
 . "${0%/*}/assert.sh"
 poll=1

@@ -4,7 +4,6 @@
 #   power-cuts.sh [BIN_DIR]      programs from BIN_DIR (default target/release); debug builds work too
 # A cut kills qemu, which drops the guest's page cache. Between cuts, copies of the disk are checked as well.
 # KEELSON_SEED chooses the cuts. Needs root, debootstrap, e2fsprogs and qemu-system-x86.
-# shellcheck disable=SC2317
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$here/../../..

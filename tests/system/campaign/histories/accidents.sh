@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2034
+# shellcheck shell=bash disable=SC2154
 # What happens in a history besides commands: accidents, and the operator's edits and mistakes; sourced, not run.
 manifests=$conf/cluster-manifests
 

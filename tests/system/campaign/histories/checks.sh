@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2034,SC2016
+# shellcheck shell=bash disable=SC2154,SC2016
 # The simulation's invariants on real machines; sourced, not run.
 
 # A node's cluster settings, by JSON pointer.

@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154,SC2034
+# shellcheck shell=bash disable=SC2154
 # An operator who knows which machines are lost, and otherwise runs only what the product names; sourced, not run.
 
 journals() { find "$work/$1/$conf" "$work/$1.journals" -maxdepth 1 -name 'keelson-journal-*.json'; }

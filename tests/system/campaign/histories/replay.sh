@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs one history of kubeadm's simulation on real machines. Each of its lines calls a function of the files below.
 #   replay.sh LAYER HISTORY      LAYER is from layer.sh. With KEEP=1, the machines of a failed run stay.
-# shellcheck disable=SC2034,SC2317
+# shellcheck disable=SC2034
 set -euo pipefail
 shopt -s nullglob
 own=$(dirname "$(realpath "$0")")
