@@ -67,7 +67,7 @@ impl Kind for Deployment {
         let spec = Cursor::root(new).child("spec");
         check::non_negative(&mut e, &spec.child("replicas"));
         template::selector(&mut e, &spec.child("selector"), "deployment");
-        template::template(&mut e, &spec, "ReplicaSet");
+        template::template(&mut e, &spec, old, "ReplicaSet");
         rollout(&mut e, &spec);
         obsolete::deployment(&mut e, new);
         if let Some(old) = old {

@@ -34,7 +34,7 @@ impl Kind for ReplicaSet {
         check::non_negative(&mut e, &spec.child("minReadySeconds"));
         // Upstream's text names the wrong kind.
         template::selector(&mut e, &spec.child("selector"), "deployment");
-        template::template(&mut e, &spec, "ReplicaSet");
+        template::template(&mut e, &spec, old, "ReplicaSet");
         if let Some(old) = old {
             template::immutable_selector(&mut e, &spec, &Cursor::root(old).child("spec"));
         }

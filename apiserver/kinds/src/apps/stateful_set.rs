@@ -89,7 +89,10 @@ impl Kind for StatefulSet {
             e
         };
         // Templates were not validated before 1.34, so one that is already invalid may stay so.
-        let found = template_errors(new);
+        let found = match super::template::is_skipped(&spec, old) {
+            true => FieldErrors::default(),
+            false => template_errors(new),
+        };
         if !found.is_empty() && old.is_none_or(|old| template_errors(old).is_empty()) {
             e.extend(found);
         }

@@ -1,7 +1,7 @@
 //! Validation shared by kinds with a selector and a pod template.
 
 use keelson_machinery::labels::Selector;
-use keelson_machinery::{Cursor, FieldErrors};
+use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use crate::{check, pod};
 
@@ -19,7 +19,7 @@ pub fn selector(e: &mut FieldErrors, c: &Cursor, kind: &str) {
 }
 
 /// The template, whose labels the selector must match and whose pods restart always.
-pub fn template(e: &mut FieldErrors, spec: &Cursor, kind: &str) {
+pub fn template(e: &mut FieldErrors, spec: &Cursor, old: Option<&Value>, kind: &str) {
     let (selector, template) = (spec.child("selector"), spec.child("template"));
     let labels = template.child("metadata").child("labels");
     match Selector::from_label_selector(selector.value()) {
@@ -29,11 +29,44 @@ pub fn template(e: &mut FieldErrors, spec: &Cursor, kind: &str) {
         }
         Ok(_) => {}
     }
-    pod::validate_template(e, &template);
-    super::replicas::always_running(e, &template, kind);
+    if !is_skipped(spec, old) {
+        pod::validate_template(e, &template);
+        super::replicas::always_running(e, &template, kind);
+    }
+}
+
+/// An unreadable selector hides the errors of a new object's template. An update's selector may be excused.
+pub(super) fn is_skipped(spec: &Cursor, old: Option<&Value>) -> bool {
+    old.is_none() && Selector::from_label_selector(spec.child("selector").value()).is_err()
 }
 
 /// `apps/v1` never lets a selector change.
 pub fn immutable_selector(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
     check::immutable_option(e, &new.child("selector"), &old.child("selector"));
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn unreadable_selector_hides_the_template_only_in_a_create() {
+        use crate::apps::{Deployment, ReplicaSet, StatefulSet};
+        use crate::testing::{create, update};
+
+        let with = |containers: Value| {
+            json!({"metadata": {"name": "a", "namespace": "d"}, "spec": {
+        "selector": {"matchLabels": {"a b": "c"}}, "template": {"spec": {"containers": containers}}}})
+        };
+        let (empty, sound) = (with(json!([])), with(json!([{"name": "c", "image": "i"}])));
+        let names_template =
+            |errors: Vec<String>| errors.iter().any(|error| error.starts_with("spec.template"));
+        for kind in [&Deployment as &dyn crate::Kind, &ReplicaSet, &StatefulSet] {
+            let refused = create(kind, empty.clone());
+            assert!(!refused.is_empty() && !names_template(refused));
+            assert!(names_template(update(kind, empty.clone(), sound.clone())));
+        }
+    }
 }
