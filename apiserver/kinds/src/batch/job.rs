@@ -74,7 +74,12 @@ impl Kind for Job {
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        let has_own_labels = !set::is_zero(meta::labels(&obj["spec"]["template"]));
         generate_selector(obj);
+        // Upstream inherits the generated labels alone only after validation.
+        if has_own_labels {
+            inherit_labels(obj);
+        }
         strategy::start(obj);
     }
 
@@ -427,5 +432,19 @@ mod tests {
             update(&Job, new, old),
             ["spec.completions: Invalid value: 2: field is immutable"]
         );
+    }
+
+    #[test]
+    fn inherited_labels_are_validated() {
+        let mut job = pi("Never");
+        job["metadata"]["name"] = "p".repeat(64).into();
+        let names_labels = |job: &Value| {
+            create(&Job, job.clone())
+                .iter()
+                .any(|e| e.starts_with("metadata.labels"))
+        };
+        assert!(!names_labels(&job));
+        job["spec"]["template"]["metadata"] = json!({"labels": {"team": "a"}});
+        assert!(names_labels(&job));
     }
 }
