@@ -94,8 +94,9 @@ impl Kind for CronJob {
             out.extend(job_spec::warnings(&spec.child("jobTemplate").child("spec")));
         }
         if spec.child("schedule").str().contains("TZ") {
+            // Only an update gets here, and this is upstream's path.
             out.push(
-                "cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see \
+                "cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see \
                  https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
                     .to_owned(),
             );
@@ -216,6 +217,16 @@ mod tests {
             [format!(
                 "metadata.name: Invalid value: {long:?}: must be no more than 52 characters"
             )]
+        );
+    }
+
+    #[test]
+    fn kept_zone_in_a_schedule_warns() {
+        let cron = json!({"spec": {"schedule": "TZ=UTC @daily"}});
+        let warnings = CronJob.warnings(&cron, Some(&cron));
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(" in spec.spec.schedule, ")),
+            "{warnings:?}"
         );
     }
 }
