@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, equal, set, strategy, warnings};
@@ -66,6 +66,10 @@ impl Kind for Endpoints {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut out = Vec::new();
+        // Nobody reads the controller's warnings.
+        if meta::label(new, "endpoints.kubernetes.io/managed-by") == Some("endpoint-controller") {
+            return out;
+        }
         for subset in Cursor::root(new).child("subsets").items() {
             for address in subset
                 .child("addresses")
@@ -205,5 +209,13 @@ mod tests {
                 "subsets[1]: Required value: must specify `addresses` or `notReadyAddresses`",
             ]
         );
+    }
+
+    #[test]
+    fn only_hand_written_addresses_get_warnings() {
+        let mut endpoints = json!({"subsets": [{"addresses": [{"ip": "10.01.0.1"}]}]});
+        assert_eq!(Endpoints.warnings(&endpoints, None).len(), 1);
+        endpoints["metadata"]["labels"]["endpoints.kubernetes.io/managed-by"] = "endpoint-controller".into();
+        assert_eq!(Endpoints.warnings(&endpoints, None), [""; 0]);
     }
 }

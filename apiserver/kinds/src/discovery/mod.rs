@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use jiff::Timestamp;
-use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, equal, set, strategy, warnings};
@@ -13,6 +13,11 @@ const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 const SHOWN_MAX: usize = 3;
+/// The managers of slices whose warnings nobody reads.
+const CONTROLLERS: [&str; 2] = [
+    "endpointslice-controller.k8s.io",
+    "endpointslicemirroring-controller.k8s.io",
+];
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -79,6 +84,11 @@ impl Kind for EndpointSlice {
         let mut out = Vec::new();
         if old.is_none() && new["addressType"] == "FQDN" {
             out.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
+        }
+        if meta::label(new, "endpointslice.kubernetes.io/managed-by")
+            .is_some_and(|by| CONTROLLERS.contains(&by))
+        {
+            return out;
         }
         for address in Cursor::root(new)
             .child("endpoints")
@@ -231,5 +241,14 @@ mod tests {
                  (169.254.0.0/16, fe80::/10)",
             ]
         );
+    }
+
+    #[test]
+    fn only_hand_written_addresses_get_warnings() {
+        let mut slice = json!({"endpoints": [{"addresses": ["10.01.0.1"]}]});
+        for (manager, count) in [("me", 1), (CONTROLLERS[0], 0), (CONTROLLERS[1], 0)] {
+            slice["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] = manager.into();
+            assert_eq!(EndpointSlice.warnings(&slice, None).len(), count);
+        }
     }
 }
