@@ -50,7 +50,7 @@ impl Kind for EndpointSlice {
     }
 
     fn prepare_create(&self, obj: &mut Value) {
-        drop_topology(obj);
+        drop_topology(obj, &Value::Null);
         strategy::first_generation(obj);
     }
 
@@ -59,7 +59,7 @@ impl Kind for EndpointSlice {
         let changed = !["addressType", "endpoints", "ports"].iter().all(same)
             || new["metadata"]["labels"] != old["metadata"]["labels"];
         if !same(&"endpoints") {
-            drop_topology(new);
+            drop_topology(new, old);
         }
         strategy::set_generation(new, old, changed);
     }
@@ -214,10 +214,21 @@ fn ports(e: &mut FieldErrors, list: &Cursor) {
     }
 }
 
-/// `deprecatedTopology` cannot be written in v1.
-fn drop_topology(slice: &mut Value) {
+/// `deprecatedTopology` cannot be written in v1. A node that the `old` slice names there moves to `nodeName`.
+fn drop_topology(slice: &mut Value, old: &Value) {
+    const NODE: &str = "kubernetes.io/hostname";
+    let stored = cells::list(&old["endpoints"]).iter();
+    let stored: HashSet<&str> = stored
+        .filter_map(|one| one["deprecatedTopology"][NODE].as_str())
+        .collect();
     for endpoint in set::items(slice, "endpoints") {
-        set::remove(endpoint, "deprecatedTopology");
+        if let Some(topology) = set::remove(endpoint, "deprecatedTopology")
+            && let Some(node) = topology[NODE].as_str()
+            && stored.contains(node)
+            && names::is_dns1123_subdomain(node).is_empty()
+        {
+            set::absent(endpoint, "nodeName", node);
+        }
     }
 }
 
@@ -250,5 +261,14 @@ mod tests {
             slice["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] = manager.into();
             assert_eq!(EndpointSlice.warnings(&slice, None).len(), count);
         }
+    }
+
+    #[test]
+    fn stored_node_outlives_its_topology() {
+        let on = |node: &str| json!({"deprecatedTopology": {"kubernetes.io/hostname": node}});
+        let old = json!({"endpoints": [on("a"), on("B!")]});
+        let mut new = json!({"endpoints": [on("a"), on("B!"), on("c")]});
+        EndpointSlice.prepare_update(&mut new, &old);
+        assert_eq!(new["endpoints"], json!([{"nodeName": "a"}, {}, {}]));
     }
 }
