@@ -99,7 +99,7 @@ impl Kind for CustomResourceDefinition {
                 for name in super::names_other_than(new, &wanted) {
                     check::invalid_str(&mut e, &name, "must be spec.names.plural+\".\"+spec.group");
                 }
-                e.extend(spec_errors(new));
+                e.extend(spec_errors(new, &[]));
             }
             Some(old) => {
                 e.extend(introduced_errors(new, old));
@@ -186,11 +186,11 @@ fn schemas(definition: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Validates the stored form, because upstream's error paths refer to it.
-fn spec_errors(definition: &Value) -> FieldErrors {
+fn spec_errors(definition: &Value, waived: &[Waiver]) -> FieldErrors {
     let mut e = FieldErrors::default();
     let mut stored = json!({"spec": definition["spec"]});
     beta::to_beta(&mut stored);
-    spec(&mut e, &Cursor::root(&stored).child("spec"));
+    spec(&mut e, &Cursor::root(&stored).child("spec"), waived);
     let preserve = Cursor::root(definition)
         .child("spec")
         .child("preserveUnknownFields");
@@ -217,10 +217,20 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
             .map_or("", |(prefix, _)| prefix);
         error.to_string().replace(path, "")
     };
-    let mut e = spec_errors(new);
+    let mut e = spec_errors(new, &[]);
     if !e.is_empty() && !e.is_full() {
-        let stored = spec_errors(old).0;
-        let waived: HashSet<Waiver> = stored.iter().filter_map(Waiver::of).collect();
+        let stored = spec_errors(old, Waiver::ALL).0;
+        let waived = Vec::from_iter(stored.iter().filter_map(Waiver::of).collect::<HashSet<_>>());
+        if e.0
+            .iter()
+            .filter_map(Waiver::of)
+            .any(|rule| waived.contains(&rule))
+        {
+            e = spec_errors(new, &waived);
+            if e.is_full() {
+                return e;
+            }
+        }
         e.0.retain(|error| Waiver::of(error).is_none_or(|rule| !waived.contains(&rule)));
         let mut existing: HashSet<String> = stored.iter().map(identity).collect();
         // Extensions work only in a structural schema, so the first one ends the exemption from its rules.
@@ -237,7 +247,7 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
     e
 }
 
-fn spec(e: &mut FieldErrors, spec: &Cursor) {
+fn spec(e: &mut FieldErrors, spec: &Cursor, waived: &[Waiver]) {
     let group = spec.child("group");
     if check::required(e, &group) {
         let problems = names::is_dns1123_subdomain(group.str());
@@ -260,7 +270,7 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
             check::invalid_str(e, &strategy, "must be None if spec.preserveUnknownFields is true");
         }
     }
-    versions::validate(e, spec);
+    versions::validate(e, spec, waived);
     for name in ["plural", "singular", "kind", "listKind"] {
         check::required(e, &spec.child("names").child(name));
     }
@@ -439,7 +449,7 @@ mod tests {
         let mut old = crontabs();
         CustomResourceDefinition.set_defaults(&mut old);
         old["spec"]["versions"][0]["schema"] = schema(json!({"a": unsound}));
-        assert_eq!(spec_errors(&old).0.len(), 1);
+        assert_eq!(spec_errors(&old, &[]).0.len(), 1);
         for (added, errors) in [(json!({"type": "string"}), 0), (unsound.clone(), 1)] {
             let mut new = old.clone();
             let version = json!({"name": "v2", "schema": schema(json!({"a": unsound, "b": added}))});

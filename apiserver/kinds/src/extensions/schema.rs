@@ -40,8 +40,8 @@ const UNSUPPORTED: &[&str] = &[
 /// The properties that every resource has.
 const RESOURCE_FIELDS: &[&str] = &["apiVersion", "kind", "metadata"];
 
-/// Validates an `openAPIV3Schema`.
-pub fn validate(root: &Cursor, has_status: bool) -> FieldErrors {
+/// Validates an `openAPIV3Schema`. The errors of `waived` rules are listed too, but hide no others.
+pub(super) fn validate(root: &Cursor, has_status: bool, waived: &[Waiver]) -> FieldErrors {
     let mut e = FieldErrors::default();
     let Some(nodes) = all_nodes(root) else {
         e.forbidden(root.path(), "schema is nested too deeply");
@@ -71,6 +71,7 @@ pub fn validate(root: &Cursor, has_status: bool) -> FieldErrors {
         root,
         compile_rules,
         declared.flatten().as_deref(),
+        waived,
     ));
     if e.is_empty() && uses("$schema") {
         e.invalid(root.path(), "", "OpenAPIV3Schema 'schema' is not supported");

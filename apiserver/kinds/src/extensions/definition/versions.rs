@@ -7,7 +7,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value};
 use super::dns_label;
 use crate::check;
 use crate::custom::field_path;
-use crate::extensions::schema;
+use crate::extensions::schema::{self, Waiver};
 
 const SELECTABLE_FIELDS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 256;
@@ -23,7 +23,7 @@ const COLUMN_FORMATS: &[&str] = &[
     "password",
 ];
 
-pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
+pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor, waived: &[Waiver]) {
     let versions = spec.child("versions");
     let shared_schema = spec.child("validation").child("openAPIV3Schema");
     for version in versions.items() {
@@ -33,7 +33,13 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
         }
         dns_label(e, &version.child("name"));
         deprecation_warning(e, &version);
-        settings(e, &version, &own_schema, has_status(&version) || has_status(spec));
+        settings(
+            e,
+            &version,
+            &own_schema,
+            has_status(&version) || has_status(spec),
+            waived,
+        );
         let schema = if own_schema.is_absent() {
             &shared_schema
         } else {
@@ -71,6 +77,7 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
         spec,
         &shared_schema,
         has_status(spec) || versions.items().any(|version| has_status(&version)),
+        waived,
     );
     shared_selectable_fields(e, spec, &shared_schema);
 }
@@ -102,9 +109,9 @@ fn has_status(owner: &Cursor) -> bool {
 }
 
 /// The settings that either a version or the whole spec holds.
-fn settings(e: &mut FieldErrors, owner: &Cursor, schema: &Cursor, has_status: bool) {
+fn settings(e: &mut FieldErrors, owner: &Cursor, schema: &Cursor, has_status: bool, waived: &[Waiver]) {
     if !schema.is_absent() {
-        e.extend(schema::validate(schema, has_status));
+        e.extend(schema::validate(schema, has_status, waived));
     }
     scale(e, &owner.child("subresources").child("scale"));
     for column in owner.child("additionalPrinterColumns").items() {

@@ -65,7 +65,7 @@ pub(super) struct Scope<'a> {
     declared: Option<&'a Declaration>,
     /// How often the value can occur in one object; `None` under an unbounded list or map.
     occurrences: Option<u64>,
-    /// The outermost enclosing list whose items cannot be matched with their previous values.
+    /// The outermost enclosing list or map whose items cannot be matched with their previous values.
     pub unkeyed_list: Option<Path>,
 }
 

@@ -4,16 +4,22 @@ use keelson_cel::schema::Declaration;
 use keelson_machinery::{Cursor, FieldErrors};
 
 use super::cel_rules::{self, Compiler, Scope};
-use super::{EMBEDDED, LIST_TYPE, PRESERVE, RESOURCE_FIELDS, UNSUPPORTED, VALIDATIONS};
+use super::{EMBEDDED, LIST_TYPE, MAP_TYPE, PRESERVE, RESOURCE_FIELDS, UNSUPPORTED, VALIDATIONS};
 use super::{Waiver, alternatives, is_set, list_types, subschema};
 use crate::check;
 
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
 
-pub(super) fn validate(root: &Cursor, compile_rules: bool, declared: Option<&Declaration>) -> FieldErrors {
+pub(super) fn validate(
+    root: &Cursor,
+    compile_rules: bool,
+    declared: Option<&Declaration>,
+    waived: &[Waiver],
+) -> FieldErrors {
     let mut walk = Walk {
         errors: FieldErrors::default(),
         compiler: compile_rules.then(Compiler::default),
+        waived,
     };
     let context = Context {
         in_metadata: false,
@@ -35,12 +41,13 @@ struct Context<'a> {
     scope: Scope<'a>,
 }
 
-struct Walk {
+struct Walk<'a> {
     errors: FieldErrors,
     compiler: Option<Compiler>,
+    waived: &'a [Waiver],
 }
 
-impl Walk {
+impl Walk<'_> {
     fn node(&mut self, c: &Cursor, context: &Context, is_root: bool) {
         let before = self.errors.0.len();
         own_keywords(&mut self.errors, c, context);
@@ -53,10 +60,10 @@ impl Walk {
         for rule in rules.items() {
             cel_rules::validate_fields(&mut self.errors, &rule, c.value());
         }
-        // Type errors caused by a broken schema would only confuse. An error that may be waived must not hide those of the rules.
+        // Type errors caused by a broken schema would only confuse. A waived error must not hide those of the rules.
         let mut found = self.errors.0[before..].iter();
         if let Some(compiler) = &mut self.compiler
-            && found.all(|error| Waiver::of(error).is_some())
+            && found.all(|error| Waiver::of(error).is_some_and(|rule| self.waived.contains(&rule)))
         {
             compiler.check(&rules, c.value(), &context.scope);
         }
@@ -78,6 +85,9 @@ impl Walk {
             inner.scope.enter_property(name);
             if is_set(schema, "additionalProperties") {
                 inner.scope.repeat(&schema["maxProperties"]);
+            }
+            if !matches!(schema[MAP_TYPE].as_str(), None | Some("atomic" | "granular")) {
+                inner.scope.unkeyed_list.get_or_insert_with(|| c.path().clone());
             }
             if RESOURCE_FIELDS.contains(&name) {
                 inner.in_metadata |= is_root || is_set(schema, EMBEDDED);

@@ -6,7 +6,7 @@ use super::*;
 
 fn errors(field: &Value) -> String {
     let root = json!({"type": "object", "properties": {"f": field}});
-    validate(&Cursor::root(&root), false).to_string()
+    validate(&Cursor::root(&root), false, &[]).to_string()
 }
 
 #[test]
@@ -117,4 +117,21 @@ fn error_in_a_default_names_its_property() {
     let found = errors(&json!({"type": "object", "default": {"pod": {"metadata": 1}},
         "properties": {"pod": {"type": "object", EMBEDDED: true, PRESERVE: true}}}));
     assert!(found.contains("default.pod.metadata: Invalid value"), "{found}");
+}
+
+#[test]
+fn rules_of_a_broken_schema_are_checked_only_if_its_error_is_waived() {
+    let root = json!({"type": "object", VALIDATIONS: [{"rule": "nosuch"}],
+        "properties": {"f": {"type": "array", LIST_TYPE: "set", "items": {"type": "object"}}}});
+    let count = |waived: &[Waiver]| validate(&Cursor::root(&root), false, waived).0.len();
+    assert_eq!(count(&[]), 1);
+    assert_eq!(count(&[Waiver::KnownType]), 1);
+    assert_eq!(count(&[Waiver::AtomicSetItems]), 2);
+}
+
+#[test]
+fn unknown_map_type_has_no_old_values() {
+    let found = errors(&json!({"type": "object", MAP_TYPE: "other",
+        "properties": {"a": {"type": "boolean", VALIDATIONS: [{"rule": "oldSelf"}]}}}));
+    assert!(found.contains("uncorrelatable"), "{found}");
 }

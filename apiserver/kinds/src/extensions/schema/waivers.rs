@@ -14,6 +14,13 @@ pub(in crate::extensions) enum Waiver {
 }
 
 impl Waiver {
+    pub(in crate::extensions) const ALL: &[Self] = &[
+        Self::KnownType,
+        Self::AtomicSetItems,
+        Self::IdentifiableItems,
+        Self::KnownReviewVersion,
+    ];
+
     /// The rule that an error is about, if it is one of these.
     pub(in crate::extensions) fn of(error: &FieldError) -> Option<Self> {
         let says = |start| error.detail.starts_with(start);
