@@ -5,7 +5,7 @@ mod versions;
 use std::collections::{BTreeSet, HashSet};
 
 use jiff::Timestamp;
-use keelson_machinery::field::FieldError;
+use keelson_machinery::field::{ErrorType, FieldError};
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 use serde_json::json;
 
@@ -242,7 +242,11 @@ fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
                 }
             }
         }
-        e.0.retain(|error| !existing.contains(&identity(error)));
+        let keeps_selections = versions::keeps_long_selections(new, old);
+        e.0.retain(|error| match error.kind {
+            ErrorType::TooMany if error.field.ends_with(".selectableFields") => !keeps_selections,
+            _ => !existing.contains(&identity(error)),
+        });
     }
     e
 }

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::dns_label;
-use crate::check;
 use crate::custom::field_path;
 use crate::extensions::schema::{self, Waiver};
+use crate::{cells, check};
 
 const SELECTABLE_FIELDS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 256;
@@ -40,14 +40,19 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor, waived: &[Waiver]) {
             has_status(&version) || has_status(spec),
             waived,
         );
-        let schema = if own_schema.is_absent() {
-            &shared_schema
-        } else {
-            &own_schema
-        };
-        selectable_fields(e, &version.child("selectableFields"), schema.value());
+        let fields = version.child("selectableFields");
         if !own_schema.is_absent() {
-            selectable_fields(e, &spec.child("selectableFields"), own_schema.value());
+            selectable_fields(e, &fields, own_schema.value());
+        } else if !fields.is_empty() {
+            let detail = "may only be set when `version.schema.openAPIV3Schema` is not included";
+            e.invalid(fields.path(), "", detail);
+        }
+        // Releases up to 0.5.0 stored CRDs whose versions share only one of the two.
+        if waived.contains(&Waiver::SelectableBesideSchema) {
+            match own_schema.is_absent() {
+                true => selectable_fields(e, &fields, shared_schema.value()),
+                false => selectable_fields(e, &spec.child("selectableFields"), own_schema.value()),
+            }
         }
     }
     let names: HashSet<&str> = versions
@@ -83,17 +88,13 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor, waived: &[Waiver]) {
 }
 
 fn shared_selectable_fields(e: &mut FieldErrors, spec: &Cursor, shared_schema: &Cursor) {
-    let (versions, fields) = (spec.child("versions"), spec.child("selectableFields"));
+    let fields = spec.child("selectableFields");
     if !fields.is_empty()
         && let Some(why) = schema::why_unreadable(shared_schema)
     {
         e.invalid(&spec.path().child("schema.openAPIV3Schema"), "", why);
     }
-    let has_schema = !spec.child("validation").is_absent()
-        || versions
-            .items()
-            .any(|version| !version.child("schema").is_absent());
-    if has_schema {
+    if !spec.child("validation").is_absent() {
         selectable_fields(e, &fields, shared_schema.value());
     } else if !fields.is_empty() {
         e.invalid(
@@ -102,6 +103,17 @@ fn shared_selectable_fields(e: &mut FieldErrors, spec: &Cursor, shared_schema: &
             "may only be set when validations.schema is included",
         );
     }
+}
+
+/// Whether each list of too many selectable fields is one that the stored CRD has.
+pub(super) fn keeps_long_selections(new: &Value, old: &Value) -> bool {
+    fn long(definition: &Value) -> impl Iterator<Item = &[Value]> {
+        let versions = cells::list(&definition["spec"]["versions"]).iter();
+        let lists = versions.map(|version| cells::list(&version["selectableFields"]));
+        lists.filter(|fields| fields.len() > SELECTABLE_FIELDS_MAX)
+    }
+    let stored: HashSet<_> = long(old).collect();
+    long(new).all(|fields| stored.contains(fields))
 }
 
 fn has_status(owner: &Cursor) -> bool {
@@ -215,5 +227,50 @@ fn selectable_fields(e: &mut FieldErrors, fields: &Cursor, schema: &Value) {
     }
     if seen.len() > SELECTABLE_FIELDS_MAX {
         e.too_many(fields.path(), seen.len(), SELECTABLE_FIELDS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    use crate::extensions::CustomResourceDefinition;
+    use crate::testing::{create, update};
+
+    /// A CRD whose versions each have these string fields, and can be selected by those.
+    fn definition(versions: &[(&str, &str)]) -> Value {
+        let versions = versions.iter().enumerate().map(|(index, (declared, selectable))| {
+        let properties = declared.chars().map(|name| (name.to_string(), json!({"type": "string"})));
+        let fields = selectable.chars().map(|name| json!({"jsonPath": format!(".{name}")}));
+        json!({"name": format!("v{index}"), "storage": index == 0, "selectableFields": Value::from_iter(fields),
+            "schema": {"openAPIV3Schema": {"type": "object", "properties": Value::from_iter(properties)}}})
+    });
+        json!({"metadata": {"name": "cats.a.test"}, "spec": {"group": "a.test", "scope": "Cluster",
+        "names": {"plural": "cats", "kind": "Cat"}, "versions": Value::from_iter(versions)}})
+    }
+
+    #[test]
+    fn versions_share_both_schema_and_selectable_fields_or_neither() {
+        let kind = &CustomResourceDefinition;
+        for versions in [[("ab", "a"), ("ab", "a")], [("a", "a"), ("ab", "b")]] {
+            assert_eq!(create(kind, definition(&versions)), [""; 0]);
+        }
+        for [first, second] in [[("a", "a"), ("ab", "a")], [("ab", "a"), ("ab", "b")]] {
+            let stored = definition(&[first, second]);
+            assert!(create(kind, stored.clone())[0].contains("may only be set when"));
+            assert_eq!(update(kind, stored.clone(), stored.clone()), [""; 0]);
+            let unknown = definition(&[(first.0, "z"), (second.0, "z")]);
+            assert!(update(kind, unknown, stored)[0].contains("is an invalid path"));
+        }
+    }
+
+    #[test]
+    fn too_many_selectable_fields_may_stay_but_not_change() {
+        let with = |selectable| definition(&[("abcdefghij", selectable)]);
+        let errors = |new| update(&CustomResourceDefinition, with(new), with("abcdefghi"));
+        assert_eq!(errors("abcdefghi"), [""; 0]);
+        assert!(errors("abcdefghj")[0].contains("Too many"));
     }
 }

@@ -11,6 +11,7 @@ pub(in crate::extensions) enum Waiver {
     AtomicSetItems,
     IdentifiableItems,
     KnownReviewVersion,
+    SelectableBesideSchema,
 }
 
 impl Waiver {
@@ -19,6 +20,7 @@ impl Waiver {
         Self::AtomicSetItems,
         Self::IdentifiableItems,
         Self::KnownReviewVersion,
+        Self::SelectableBesideSchema,
     ];
 
     /// The rule that an error is about, if it is one of these.
@@ -28,6 +30,9 @@ impl Waiver {
             ErrorType::NotSupported if is_schema_type(&error.field) => Some(Self::KnownType),
             ErrorType::Invalid if error.field == "spec.conversion.conversionReviewVersions" => {
                 Some(Self::KnownReviewVersion)
+            }
+            ErrorType::Invalid if error.field.ends_with(".selectableFields") => {
+                Some(Self::SelectableBesideSchema)
             }
             _ if says(ATOMIC_ITEM) => Some(Self::AtomicSetItems),
             _ if says(IN_MAP_KEYS) || says(NULLABLE_ITEM) => Some(Self::IdentifiableItems),
