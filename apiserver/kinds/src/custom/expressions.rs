@@ -71,19 +71,16 @@ pub(crate) fn rule_environment(declared: &Declaration, optional_old: bool) -> En
 
 impl Expressions {
     /// The rules in a schema, or `None` if it has none.
-    pub(super) fn new(schema: &Value, is_resource: bool) -> Option<Self> {
-        Self::below(
-            schema,
-            schema,
-            &Declaration::new(schema, "selfType", is_resource, Untyped::Dynamic)?,
-        )
+    pub(super) fn new(schema: &Value, is_resource: bool, untyped: Untyped) -> Option<Self> {
+        let declared = Declaration::new(schema, "selfType", is_resource, untyped)?;
+        Self::below(schema, schema, &declared, untyped)
     }
 
     /// `spine` gives the types. It differs from `schema` only inside `allOf`.
-    fn below(schema: &Value, spine: &Value, of: &Arc<Declaration>) -> Option<Self> {
+    fn below(schema: &Value, spine: &Value, of: &Arc<Declaration>, untyped: Untyped) -> Option<Self> {
         let child = |schema: &Value, spine: &Value, declared: Option<&Arc<Declaration>>| match declared {
-            Some(declared) => Self::below(schema, spine, declared),
-            None => Self::new(schema, false),
+            Some(declared) => Self::below(schema, spine, declared, untyped),
+            None => Self::new(schema, false, untyped),
         };
         let below = |name: &str| child(schema.get(name)?, &spine[name], of.element()).map(Box::new);
         let properties = schema["properties"].as_object().into_iter().flatten();
@@ -111,7 +108,7 @@ impl Expressions {
             items,
             all: list(&schema["allOf"])
                 .iter()
-                .filter_map(|one| Self::below(one, spine, of))
+                .filter_map(|one| Self::below(one, spine, of, untyped))
                 .collect(),
             map_keys: list(&spine["x-kubernetes-list-map-keys"])
                 .iter()
@@ -144,6 +141,11 @@ impl Expressions {
 
     /// Evaluates the rules, unless the object has schema errors that make them meaningless.
     pub(super) fn judge(&self, new: &Value, old: Option<&Value>, e: &mut FieldErrors) {
+        self.judge_at("", new, old, e);
+    }
+
+    /// As [`Self::judge`] for a value at `path`.
+    pub(super) fn judge_at(&self, path: &str, new: &Value, old: Option<&Value>, e: &mut FieldErrors) {
         let blocks = |kind| {
             matches!(
                 kind,
@@ -165,7 +167,7 @@ impl Expressions {
             errors: e,
         };
         // The reason for stopping early is already among the errors.
-        let _ = judge.value(self, "", new, old, false);
+        let _ = judge.value(self, path, new, old, false);
     }
 }
 

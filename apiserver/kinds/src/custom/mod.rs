@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use keelson_cel::schema::Untyped;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
@@ -176,15 +177,16 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
     if e.is_empty() {
         Rules::of_default(schema).check("", value, None, &mut e);
     }
+    let path = default.path().to_string();
+    rules::move_below(&path, &mut e);
     if e.is_empty()
-        && let Some(expressions) = Expressions::new(schema, is_resource)
+        && let Some(expressions) = Expressions::new(schema, is_resource, Untyped::Hidden)
     {
-        expressions.judge(value, None, &mut e);
+        expressions.judge_at(&path, value, None, &mut e);
         if e.is_empty() {
-            expressions.judge(value, Some(value), &mut e);
+            expressions.judge_at(&path, value, Some(value), &mut e);
         }
     }
-    rules::move_below(&default.path().to_string(), &mut e);
     e
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use keelson_cel::schema::Untyped;
 use keelson_machinery::Value;
 use keelson_schema::structural::Structural;
 
@@ -67,7 +68,7 @@ impl Schema {
                     true => Rules::of_status(&schema),
                     false => Rules::default(),
                 },
-                expressions: Expressions::new(&schema, true),
+                expressions: Expressions::new(&schema, true, Untyped::Dynamic),
             })
         })
     }

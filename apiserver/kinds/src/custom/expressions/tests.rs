@@ -5,7 +5,7 @@ use serde_json::json;
 
 fn errors(schema: &Value, new: Value, old: Option<Value>) -> Vec<String> {
     let mut e = FieldErrors::default();
-    Expressions::new(schema, true)
+    Expressions::new(schema, true, Untyped::Dynamic)
         .unwrap()
         .judge(&new, old.as_ref(), &mut e);
     e.0.iter().map(ToString::to_string).collect()

@@ -21,10 +21,9 @@ fn node(e: &mut FieldErrors, c: &Cursor, is_root: bool, in_metadata: &[Option<&s
         if in_metadata.is_empty() && has_unknown_fields(default.value(), schema, is_resource, false) {
             check::invalid(e, &default, "must not have unknown fields");
         }
-        let before = e.0.len();
-        readable_metadata(e, &default, schema, is_resource);
+        let is_readable = readable_metadata(e, &default, schema, is_resource);
         match metadata_errors(default.value(), in_metadata) {
-            _ if e.0.len() > before => {}
+            _ if !is_readable => {}
             found if found.is_empty() => e.extend(custom::validate_default(schema, &default, is_resource)),
             found => check::invalid(e, &default, format!("must result in valid metadata: {found}")),
         }
@@ -55,31 +54,40 @@ fn metadata_errors(default: &Value, path: &[Option<&str>]) -> FieldErrors {
         Some(name) => json!({*name: value}),
         None => json!([value]),
     });
-    readable_metadata(&mut e, &Cursor::root(&resource), &Value::Null, true);
-    if e.is_empty() {
+    if readable_metadata(&mut e, &Cursor::root(&resource), &Value::Null, true) {
         custom::validate_embedded(&mut e, &Cursor::root(&resource));
     }
     e
 }
 
-/// Checks that the metadata of each resource within a value has the types of `ObjectMeta`.
-fn readable_metadata(e: &mut FieldErrors, c: &Cursor, schema: &Value, is_resource: bool) {
+/// Checks that each resource within a value has the types of `TypeMeta` and `ObjectMeta`. As upstream, it stops at the
+/// first error, and returns whether there was none.
+fn readable_metadata(e: &mut FieldErrors, c: &Cursor, schema: &Value, is_resource: bool) -> bool {
     if !is_resource && !schema.is_object() {
-        return;
+        return true;
     }
-    for item in c.items() {
-        readable_metadata(e, &item, &schema["items"], false);
-    }
-    for (name, field) in c.entries() {
-        if name != "metadata" || !(is_resource || is_set(schema, EMBEDDED)) {
-            match schema["properties"].get(name) {
-                Some(declared) => readable_metadata(e, &c.child(name), declared, false),
-                None => readable_metadata(e, &field, &schema["additionalProperties"], false),
-            }
-        } else if let Err(why) = decode::normalize(&mut field.value().clone(), &types::object_meta()) {
+    let is_resource = is_resource || is_set(schema, EMBEDDED);
+    c.items()
+        .all(|item| readable_metadata(e, &item, &schema["items"], false))
+        && c.entries().all(|(name, field)| {
+            let problem = match name {
+                "metadata" if is_resource => {
+                    decode::normalize(&mut field.value().clone(), &types::object_meta()).err()
+                }
+                "apiVersion" | "kind" if is_resource => {
+                    (!field.value().is_string()).then(|| "must be a string".to_owned())
+                }
+                _ => {
+                    return match schema["properties"].get(name) {
+                        Some(declared) => readable_metadata(e, &c.child(name), declared, false),
+                        None => readable_metadata(e, &field, &schema["additionalProperties"], false),
+                    };
+                }
+            };
+            let Some(why) = problem else { return true };
             check::invalid(e, &c.child(name), why);
-        }
-    }
+            false
+        })
 }
 
 /// `preserved`: an enclosing list preserves unknown fields.

@@ -135,3 +135,30 @@ fn unknown_map_type_has_no_old_values() {
         "properties": {"a": {"type": "boolean", VALIDATIONS: [{"rule": "oldSelf"}]}}}));
     assert!(found.contains("uncorrelatable"), "{found}");
 }
+
+#[test]
+fn default_gets_upstreams_errors() {
+    let positive = json!({"type": "integer", VALIDATIONS: [{"rule": "self > 0"}]});
+    for (field, expected) in [
+        (
+            json!({"type": "array", "maxItems": 9, "items": positive, "default": [1, 0]}),
+            "default[1]: Invalid value: 0",
+        ),
+        (
+            json!({"type": "object", "properties": {"any": {PRESERVE: true}}, "default": {},
+            VALIDATIONS: [{"rule": "!has(self.any)"}]}),
+            "default: Invalid value: \"object\": rule compile error",
+        ),
+        (
+            json!({"type": "object", EMBEDDED: true, PRESERVE: true, "default": {"kind": 1, "metadata": 1}}),
+            "default.kind: Invalid value: 1: must be a string",
+        ),
+    ] {
+        let root = json!({"type": "object", "properties": {"f": field}});
+        let found = validate(&Cursor::root(&root), false, &[]);
+        assert!(
+            found.0.len() == 1 && found.to_string().contains(expected),
+            "{found}"
+        );
+    }
+}
