@@ -119,6 +119,14 @@ impl Kind for CustomResourceDefinition {
             .collect()
     }
 
+    fn canonicalize(&self, obj: &mut Value) {
+        for version in set::items(set::object(obj, "spec"), "versions") {
+            if let Some(root) = version.pointer_mut("/schema/openAPIV3Schema") {
+                schema::prune_metadata(root, true);
+            }
+        }
+    }
+
     fn unconditional_update(&self) -> bool {
         false
     }

@@ -18,6 +18,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use crate::{check, custom};
 
+pub(super) use defaults::prune_metadata;
 pub(super) use waivers::Waiver;
 
 /// How deeply schemas may nest.

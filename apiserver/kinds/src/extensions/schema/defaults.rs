@@ -1,11 +1,11 @@
-//! Checks that each `default` in a schema is a valid value with no unknown fields.
+//! Checks that each `default` in a schema is a valid value with no unknown fields, and prunes the metadata in it.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 use keelson_schema::{decode, types};
 use serde_json::json;
 
 use super::{EMBEDDED, PRESERVE, RESOURCE_FIELDS, is_set, subschema};
-use crate::{check, custom};
+use crate::{check, custom, set};
 
 pub(super) fn validate(e: &mut FieldErrors, root: &Cursor) {
     node(e, root, true, &[]);
@@ -88,6 +88,42 @@ fn readable_metadata(e: &mut FieldErrors, c: &Cursor, schema: &Value, is_resourc
             check::invalid(e, &c.child(name), why);
             false
         })
+}
+
+/// Drops unknown fields from the metadata of the resources in a schema's defaults.
+pub(in crate::extensions) fn prune_metadata(schema: &mut Value, is_root: bool) {
+    if let Some(mut default) = set::some(schema, "default").map(Value::take) {
+        prune_resources(&mut default, schema, is_root);
+        set::put(schema, "default", default);
+    }
+    if let Some(items) = set::some(schema, "items") {
+        prune_metadata(items, false);
+    }
+    if let Some(Value::Object(properties)) = set::some(schema, "properties") {
+        for property in properties.values_mut() {
+            prune_metadata(property, false);
+        }
+    }
+}
+
+fn prune_resources(value: &mut Value, schema: &Value, is_root: bool) {
+    match value {
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| prune_resources(item, &schema["items"], false)),
+        Value::Object(fields) if schema.is_object() => {
+            for (name, field) in fields {
+                if name == "metadata" && (is_root || is_set(schema, EMBEDDED)) {
+                    // Validation has refused wrong types, unless they were stored.
+                    _ = decode::normalize(field, &types::object_meta());
+                } else {
+                    let declared = schema["properties"].get(name);
+                    prune_resources(field, declared.unwrap_or(&schema["additionalProperties"]), false);
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 /// `preserved`: an enclosing list preserves unknown fields.

@@ -162,3 +162,14 @@ fn default_gets_upstreams_errors() {
         );
     }
 }
+
+#[test]
+fn default_resources_lose_unknown_metadata() {
+    let with = |metadata: Value| {
+        let odd = json!({"metadata": {"odd": 1}});
+        json!({"properties": {"f": {"items": {EMBEDDED: true}, "default": [{"metadata": metadata, "spec": odd}]}}})
+    };
+    let mut root = with(json!({"name": "a", "odd": 1}));
+    prune_metadata(&mut root, true);
+    assert_eq!(root, with(json!({"name": "a"})));
+}
