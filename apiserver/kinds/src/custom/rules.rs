@@ -484,7 +484,17 @@ impl Rules {
                 rules.check(&place(name), value, old, e);
             } else if let Some(rules) = &self.additional {
                 // As upstream, the dot stays even at the root.
-                rules.check(&excerpt::of(format_args!("{path}.{name}")), value, old, e);
+                let (entry, before) = (excerpt::of(format_args!("{path}.{name}")), e.0.len());
+                rules.check(&entry, value, old, e);
+                // Upstream finds duplicates in a separate pass, whose paths have a map's keys in brackets.
+                for error in e.0[before..]
+                    .iter_mut()
+                    .filter(|error| error.kind == ErrorType::Duplicate)
+                {
+                    if let Some(below) = error.field.strip_prefix(&entry).filter(|_| !path.is_empty()) {
+                        error.field = excerpt::of(format_args!("{path}[{name}]{below}"));
+                    }
+                }
             } else if self.closed && !has_enough(e) {
                 e.invalid(
                     &Path::new(path),

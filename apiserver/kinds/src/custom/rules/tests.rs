@@ -272,3 +272,13 @@ fn errors_of_the_whole_value_name_the_object_or_its_status() {
         assert!(e.0.iter().all(|error| !error.detail.contains("status")), "{e}");
     }
 }
+
+#[test]
+fn duplicate_in_a_map_has_its_key_in_brackets() {
+    let map = |values: Value| json!({"type": "object", "additionalProperties": values});
+    are_told(&[(
+        map(map(json!({"type": "array", "x-kubernetes-list-type": "set"}))),
+        json!({"a": {"b": [7, 7]}}),
+        vec!["f[a][b][1]: Duplicate value: 7"],
+    )]);
+}
