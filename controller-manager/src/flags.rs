@@ -250,6 +250,32 @@ impl Flags {
             .filter(|(name, value)| name.ends_with("-syncs") && value.parse() == Ok(0_usize))
             .map(|(name, _)| format!("--{name}=0 does not stop its controller; use --controllers for that"))
             .collect();
+        for (name, workers) in [
+            (
+                "concurrent-service-endpoint-syncs",
+                self.concurrent.service_endpoint_syncs,
+            ),
+            (
+                "mirroring-concurrent-service-endpoint-syncs",
+                self.concurrent.mirroring_syncs,
+            ),
+        ] {
+            if workers > 50 {
+                warnings.push(format!("--{name} should be at most 50"));
+            }
+        }
+        let signing = &self.signing;
+        let own_signers = [
+            &signing.cluster_signing_kubelet_serving_cert_file,
+            &signing.cluster_signing_kubelet_client_cert_file,
+            &signing.cluster_signing_kube_apiserver_client_cert_file,
+            &signing.cluster_signing_legacy_unknown_cert_file,
+        ];
+        if signing.cluster_signing_cert_file.is_some() && own_signers.iter().any(|file| file.is_some()) {
+            let warning = "--cluster-signing-cert-file should not be combined with a signer's own CA; \
+                           it is used only for the signers without one";
+            warnings.push(warning.to_owned());
+        }
         if self.network.service_cluster_ip_range.len() > 2 {
             warnings
                 .push("--service-cluster-ip-range should be one range, or one of each IP family".to_owned());

@@ -202,6 +202,12 @@ fn kms(at: &Cursor) -> Result<Provider, ConfigError> {
         .strip_prefix("unix://")
         .filter(|path| path.starts_with('/'));
     let path = path.ok_or_else(|| invalid(&endpoint, "must have the form unix:///PATH"))?;
+    if !is_same_in_a_url(path) {
+        let field = endpoint.path();
+        tracing::warn!(
+            "{field} should have no control character, '%', '?' or '#'; using the path as it is written"
+        );
+    }
     // `unix:///@name` is an abstract socket.
     let socket = path
         .strip_prefix("/@")
@@ -219,6 +225,11 @@ fn kms(at: &Cursor) -> Result<Provider, ConfigError> {
         socket,
         timeout,
     })
+}
+
+/// Upstream reads an endpoint as a URL, so it refuses other paths or finds another socket.
+fn is_same_in_a_url(path: &str) -> bool {
+    !path.contains(|letter: char| letter.is_ascii_control() || "%?#".contains(letter))
 }
 
 fn only_fields(at: &Cursor, known: &[&str]) -> Result<(), ConfigError> {
@@ -296,5 +307,20 @@ mod tests {
                 }
             },
         );
+    }
+
+    #[test]
+    fn socket_path_that_a_url_cannot_hold_is_doubtful_but_used() {
+        assert!(is_same_in_a_url("/run/kms plugin.sock"));
+        for path in ["/a\tb", "/100%", "/a?b", "/a#b"] {
+            assert!(!is_same_in_a_url(path), "{path}");
+            let mut provider = Value::Null;
+            provider["apiVersion"] = "v2".into();
+            provider["name"] = "a".into();
+            provider["endpoint"] = format!("unix://{path}").into();
+            assert!(
+                matches!(kms(&Cursor::root(&provider)), Ok(Provider::Kms { socket, .. }) if socket == path)
+            );
+        }
     }
 }

@@ -52,16 +52,20 @@ fn controllers_may_be_empty() {
 #[test]
 fn warns_about_values_that_upstream_refuses() {
     let warnings = |flag: &str| {
-        let all = ["kube-controller-manager", flag];
-        let given = keelson_base::zpages::flag_values::<Flags>(all.map(Into::into));
+        let all = std::iter::once("kube-controller-manager").chain(flag.split(' '));
+        let given = keelson_base::zpages::flag_values::<Flags>(all.clone().map(Into::into));
         Flags::try_parse_from(all).unwrap().warnings(&given)
     };
     assert!(warnings("--concurrent-job-syncs=1").is_empty());
+    assert!(warnings("--concurrent-service-endpoint-syncs=50 --cluster-signing-cert-file=a").is_empty());
     for flag in [
         "--concurrent-job-syncs=0",
         "--mirroring-concurrent-service-endpoint-syncs=0",
         "--service-cluster-ip-range=10.1.0.0/24,10.2.0.0/24,fd00::/112",
         "--cidr-allocator-type=Other",
+        "--concurrent-service-endpoint-syncs=51",
+        "--mirroring-concurrent-service-endpoint-syncs=51",
+        "--cluster-signing-cert-file=a --cluster-signing-legacy-unknown-cert-file=b",
     ] {
         let (name, _) = flag.split_once('=').unwrap();
         assert!(

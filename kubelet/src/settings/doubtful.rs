@@ -87,11 +87,18 @@ fn ineffective(file: &KubeletConfiguration) -> Vec<(bool, &'static str)> {
 fn malformed(file: &KubeletConfiguration, document: &Value) -> Vec<(bool, &'static str)> {
     let (mut levels, mut seen) = (file.enforce_node_allocatable.iter().flatten(), HashSet::new());
     let mut taints = file.register_with_taints.iter().flatten();
-    let restart_period = super::given(&file.crash_loop_back_off.max_container_restart_period);
+    let restart_period = super::given(&file.crash_loop_back_off.max_container_restart_period)
+        .and_then(|text| file::duration("", Some(&text)).ok());
     vec![
         (
-            restart_period.is_some_and(|text| matches!(file::duration("", Some(&text)), Ok(None))),
+            restart_period == Some(None),
             "crashLoopBackOff.maxContainerRestartPeriod is 0; using the default",
+        ),
+        (
+            restart_period
+                .flatten()
+                .is_some_and(|period| period.as_millis() > 300_000),
+            "crashLoopBackOff.maxContainerRestartPeriod should be at most 5m",
         ),
         (
             levels.any(|level| !seen.insert(level)),
@@ -224,6 +231,7 @@ mod tests {
         let images = "preloadedImagesVerificationAllowlist";
         for (field, sound, malformed) in [
             ("crashLoopBackOff", period("9s"), period("0s")),
+            ("crashLoopBackOff", period("5m"), period("300.5s")),
             ("enforceNodeAllocatable", json!(["pods"]), json!(["pods", "pods"])),
             ("memoryThrottlingFactor", json!(0.5), json!(0)),
             ("podLogsDir", json!("/a/b"), json!("/a/../b")),
