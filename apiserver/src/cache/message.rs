@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
+use keelson_schema::long_numbers;
 use keelson_schema::protobuf::{self, Sparse};
 use keelson_schema::types::TypeDef;
 
@@ -95,7 +96,7 @@ impl Message {
 }
 
 fn parse(json: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(json).map_err(|error| Status::internal(error.to_string()))
+    long_numbers::parse(json).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn misfit(error: protobuf::Error) -> Status {

@@ -10,7 +10,7 @@ mod stamp;
 use bytes::Bytes;
 use keelson_machinery::Value;
 use keelson_schema::structural::Structural;
-use keelson_schema::{decode, json, protobuf, types};
+use keelson_schema::{decode, json, long_numbers, protobuf, types};
 
 use crate::limits::{OBJECT_DEPTH_MAX, STORED_JSON_BYTES_MAX};
 use crate::registry::Hub;
@@ -32,7 +32,7 @@ pub(super) fn compact(value: Bytes, hub: &Hub) -> Bytes {
     if value.len() <= STORED_JSON_BYTES_MAX || hub.def.custom.is_some() {
         return value;
     }
-    let framed = serde_json::from_slice(&value)
+    let framed = long_numbers::parse(&value)
         .ok()
         // An earlier release could not read protobuf with an invalid value that it has stored as JSON.
         .filter(|object: &Value| decode::normalize(&mut object.clone(), &hub.def).is_ok())
@@ -203,9 +203,11 @@ fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
     if !protobuf::is_framed(stored) {
         // The reader of requests is slower, but takes all that Go takes. Upstream stores embedded JSON as it was sent.
         let parsed = serde_json::from_slice(stored).or_else(|_| decode::untyped(stored));
-        return parsed
+        let mut value = parsed
             .or_else(|why| without_deep_owners(stored).ok_or(why))
-            .map_err(shape);
+            .map_err(shape)?;
+        long_numbers::restore(&mut value, stored, &hub.def);
+        return Ok(value);
     }
     match protobuf::decode(stored) {
         Err(protobuf::Error::UnknownKind { .. }) => {

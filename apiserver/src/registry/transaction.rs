@@ -13,7 +13,7 @@ use keelson_encryption::Decrypted;
 use keelson_machinery::{Status, Value, meta};
 use keelson_proto::etcd::mvccpb::KeyValue;
 use keelson_schema::managed::packed;
-use keelson_schema::{decode, json};
+use keelson_schema::{decode, json, long_numbers};
 
 use crate::cache::Entry;
 use crate::cache::feed::Decode;
@@ -61,10 +61,11 @@ impl Current {
     }
 
     fn parse(json: Bytes, revision: i64, hub: &Hub) -> Option<Self> {
-        let value = match hub.def.custom {
+        let mut value = match hub.def.custom {
             Some(_) => serde_json::from_slice(&json).ok()?,
             None => packed::parse(&json, &codec::field_sets(&json)?)?,
         };
+        long_numbers::restore(&mut value, &json, &hub.def);
         Some(Self {
             value: Arc::new(value),
             revision,

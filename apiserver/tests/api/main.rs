@@ -32,6 +32,7 @@ mod hostile;
 mod kms_plugin;
 mod lagging_cache;
 mod long_names;
+mod long_numbers;
 mod lost_history;
 mod methods;
 mod metrics;

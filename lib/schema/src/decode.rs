@@ -20,8 +20,8 @@ pub(crate) use walk::{fill, go_kind, is_empty, zero};
 use keelson_machinery::Status;
 use serde_json::Value;
 
-use crate::protobuf;
 use crate::types::{self, TypeDef};
+use crate::{long_numbers, protobuf};
 use invalid::Allowed;
 
 /// What to do about unknown and duplicate fields: the `fieldValidation` parameter.
@@ -155,6 +155,7 @@ fn from_json(
     let mut unknown = Vec::new();
     walk::fit(&mut value, def, allowed, &mut unknown)
         .map_err(|why| BodyError::Misfit(unhandled(&value, def, &why)))?;
+    long_numbers::restore(&mut value, bytes, def);
     if !unknown.is_empty() && strictness != Strictness::Ignore {
         // The value has lost the order of its keys.
         strict = text::parse_struct(bytes, &unknown).map_err(syntax)?.1;

@@ -3,6 +3,7 @@
 use serde_json::{Number, Value};
 use smallvec::SmallVec;
 
+use crate::long_numbers;
 use crate::types::{FieldDef, Shape, TypeDef};
 
 /// Compact text of an object of `def`, without a line end.
@@ -39,7 +40,10 @@ pub(crate) fn write_fields(
     for &(position, value) in &known {
         let field = &def.fields[position];
         separate(out, &mut written, &field.name);
-        write(out, field, value);
+        match long_numbers::is_raw_extension(def, field) {
+            true => long_numbers::write(out, value),
+            false => write(out, field, value),
+        }
     }
     if written < map.len() {
         for (name, value) in map.iter().filter(|(name, _)| def.field(name).is_none()) {
@@ -124,14 +128,14 @@ pub(crate) fn write_shape(out: &mut Vec<u8>, value: &Value, shape: &Shape) {
     }
 }
 
-/// Whole numbers without a fraction, as Go writes floats.
+/// As Go writes floats: whole numbers without a fraction, and with zeros after the digits that identify them.
 fn write_number(out: &mut Vec<u8>, number: &Number) {
     if let Some(integer) = number.as_i64() {
         return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
     }
     match number.as_f64() {
         Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => {
-            out.extend_from_slice(format!("{float:.0}").as_bytes());
+            out.extend_from_slice(float.to_string().as_bytes());
         }
         _ => out.extend_from_slice(number.to_string().as_bytes()),
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use keelson_cel::admission::{NAMESPACE, REQUEST};
 use keelson_cel::{Authorize, Budget, EvaluateError, Program, Question, Value as Cel, Variables};
 use keelson_machinery::{GroupResource, ObjectReader};
+use keelson_schema::long_numbers;
 use serde_json::Value;
 
 use super::Seen;
@@ -38,9 +39,11 @@ impl Inputs {
             name: a.name.to_owned(),
             ..Question::default()
         };
+        let read =
+            |object: &Value| Cel::from(&*long_numbers::rounded(object, seen.versions.definition(form)));
         Self(vec![
-            ("object", object.into()),
-            ("oldObject", old.into()),
+            ("object", read(object)),
+            ("oldObject", read(old)),
             ("request", Cel::typed(&seen.request(form), &REQUEST)),
             (
                 "namespaceObject",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::{Status, meta, names};
-use keelson_schema::{decode, patch};
+use keelson_schema::{decode, long_numbers, patch};
 use serde_json::{Value, json};
 
 use super::Seen;
@@ -135,8 +135,9 @@ impl Webhook {
         }
         let mut request = seen.request(form);
         request["uid"] = uid.into();
-        request["object"] = object.clone();
-        request["oldObject"] = old.clone();
+        let def = seen.versions.definition(form);
+        request["object"] = long_numbers::rounded(object, def).into_owned();
+        request["oldObject"] = long_numbers::rounded(old, def).into_owned();
         let version = format!("admission.k8s.io/{}", self.version);
         Ok(json!({"kind": "AdmissionReview", "apiVersion": version, "request": request}))
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
-use keelson_schema::{protobuf, types};
+use keelson_schema::{long_numbers, protobuf, types};
 
 use super::{beta, metadata};
 use crate::cache::Entry;
@@ -14,7 +14,7 @@ use crate::wire::negotiate::Shape;
 
 /// A JSON object as framed protobuf.
 pub fn framed(json: &[u8]) -> Result<Bytes, Status> {
-    let value: Value = serde_json::from_slice(json).map_err(|error| Status::internal(error.to_string()))?;
+    let value = long_numbers::parse(json).map_err(|error| Status::internal(error.to_string()))?;
     framed_value(&value)
 }
 

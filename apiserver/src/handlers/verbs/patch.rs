@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keelson_machinery::{FieldErrors, GroupKind, GroupVersionKind, Path, Status, Value, go, meta};
 use keelson_schema::decode::{self as schema_decode, Strictness};
 use keelson_schema::managed::packed;
-use keelson_schema::{json, patch, yaml};
+use keelson_schema::{json, long_numbers, patch, yaml};
 use serde_json::json;
 
 use super::decode::{check_custom_type, check_kind, read_body, strictness};
@@ -60,6 +60,8 @@ struct Patch {
     duplicates: Vec<String>,
     strictness: Strictness,
     force: bool,
+    /// Whether `body` has marked numbers, which may end up in fields of any type.
+    has_long_numbers: bool,
 }
 
 impl Patch {
@@ -78,7 +80,7 @@ impl Patch {
 }
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
-    let patch = read(context, target).await?;
+    let mut patch = read(context, target).await?;
     target.expect_stored().await;
     let dry_run = context.dry_run()?;
     let served = &target.served;
@@ -86,6 +88,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     loop {
         transaction.set_needs_owners(patch.form == Form::Apply);
         unchanged_spec::attach(context, &transaction);
+        // A rounded number would conflict with the owner of the stored one.
+        if let Some(current) = transaction.current().filter(|_| patch.form == Form::Apply) {
+            long_numbers::keep(&mut patch.body, &current.value, &served.def);
+        }
         let decided = match transaction.current() {
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
@@ -165,9 +171,15 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
         }
         Form::Merge | Form::Strategic => {}
     }
+    let marked = match form {
+        // Upstream rounds the numbers of the other forms too.
+        Form::Json | Form::Merge => long_numbers::marked_patch(&text, &target.served.def),
+        Form::Strategic | Form::Apply => None,
+    };
     Ok(Patch {
         form,
-        body,
+        has_long_numbers: marked.is_some(),
+        body: marked.unwrap_or(body),
         text,
         duplicates,
         strictness,
@@ -248,7 +260,14 @@ async fn patched(
         Form::Strategic | Form::Apply => patch::strategic_merge(&original, &patch.body, &served.def),
     };
     let mut new = merge()?;
+    let exact = patch.has_long_numbers.then(|| new.clone());
+    if exact.is_some() {
+        long_numbers::round_all(&mut new);
+    }
     fit(context, target, &mut new, &original, patch, &merge)?;
+    if let Some(exact) = exact {
+        long_numbers::keep(&mut new, &exact, &served.def);
+    }
     if served.def.custom.is_some() {
         check_custom_type(&new, &served.gvk)?;
     }

@@ -139,6 +139,7 @@ impl Change<'_> {
         let old: &Value = &current.value;
         rules::check_version(&new, old, target)?;
         keelson_kinds::upgrade::keep_stored_quantities(&mut new, old, &served.hub.def);
+        keelson_schema::long_numbers::keep(&mut new, old, &served.hub.def);
 
         if self.managed == Managed::Update {
             owners::updated(api, context, target, old, &mut new).await?;

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use super::sparse::Writer;
 use super::{Error, wire};
 use crate::decode::DEPTH_MAX;
+use crate::long_numbers::{self, RAW_EXTENSIONS};
 use crate::types::{FieldDef, Shape, TypeDef, WireTarget};
 
 static NULL: Value = Value::Null;
@@ -171,6 +172,11 @@ fn put_special(
             items
                 .iter()
                 .try_for_each(|one| put_value(out, 1, &Shape::String, one, field, depth))?;
+        }
+        (Shape::Any, value) if RAW_EXTENSIONS.contains(&field) => {
+            let mut text = Vec::new();
+            long_numbers::write(&mut text, value);
+            wire::put_bytes(out, 1, &text);
         }
         (Shape::Any, value) => out.put_json(1, value),
         _ => return put_schema(out, shape, value, field, depth),

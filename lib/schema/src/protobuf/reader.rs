@@ -11,10 +11,8 @@ use serde_json::{Map, Number, Value};
 use super::Error;
 use super::wire::{self, Payload};
 use crate::decode::{self, DEPTH_MAX};
+use crate::long_numbers::{self, RAW_EXTENSIONS};
 use crate::types::{FieldDef, Shape, TypeDef, WireTarget};
-
-/// The names of the `RawExtension` fields of stored kinds.
-const RAW_EXTENSIONS: [&str; 2] = ["data", "parameters"];
 
 /// The JSON of a message, with the fields Go always writes. `depth` is the number of message levels that are left.
 pub(super) fn object(message: &[u8], def: &TypeDef, depth: usize) -> Result<Value, Error> {
@@ -213,6 +211,10 @@ fn read_raw(message: &[u8], field: &str) -> Result<Value, Error> {
         return Ok(Value::Null);
     };
     match decode::untyped(raw) {
+        Ok(mut value) if RAW_EXTENSIONS.contains(&field) => {
+            long_numbers::restore_raw(&mut value, raw);
+            Ok(value)
+        }
         Ok(value) => Ok(value),
         Err(why) if RAW_EXTENSIONS.contains(&field) => {
             Err(Error::value(field, format_args!("invalid JSON: {why}")))
