@@ -1,6 +1,7 @@
 //! Routes log, exec, attach, port-forward and proxy requests. `keelson-streams` copies the bytes.
 
 mod kubelet;
+mod log_options;
 mod options;
 mod proxy;
 
@@ -31,6 +32,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     if target.subresource == "proxy" {
         admit(api, context, target).await?;
         return proxy::serve(api, context, target).await;
+    }
+    if target.subresource == "log" {
+        log_options::validate(&context.query, &target.name)?;
     }
     let pod = get::fetch(api, context, target).await?.value();
     let query = &match target.subresource.as_str() {
