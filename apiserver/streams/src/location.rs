@@ -43,16 +43,10 @@ pub fn container(pod: &Value, asked: &str) -> Result<String, Status> {
         [] => Err(Status::bad_request(format!(
             "a container name must be specified for pod {pod_name}"
         ))),
-        many => {
-            let mut message = format!(
-                "a container name must be specified for pod {pod_name}, choose one of: [{}]",
-                many.join(" ")
-            );
-            if !init.is_empty() {
-                message += &format!(" or one of the init containers: [{}]", init.join(" "));
-            }
-            Err(Status::bad_request(message))
-        }
+        _ => Err(Status::bad_request(format!(
+            "a container name must be specified for pod {pod_name}, choose one of: [{}]",
+            [&init[..], &regular[..], &ephemeral[..]].concat().join(" ")
+        ))),
     }
 }
 
@@ -186,7 +180,7 @@ mod tests {
         );
         assert_eq!(
             container(&two, "").unwrap_err().message,
-            "a container name must be specified for pod p, choose one of: [a b] or one of the init containers: [i]"
+            "a container name must be specified for pod p, choose one of: [i a b]"
         );
     }
 
