@@ -30,11 +30,11 @@ fn service(spec: &mut Value) {
     if spec["type"] == "ExternalName" {
         set::remove(spec, "internalTrafficPolicy");
     }
-    single_stack(spec);
+    ip_families(spec);
 }
 
-/// A Service from before dual stack has only `clusterIP`. The kind gives a headless one its families.
-fn single_stack(spec: &mut Value) {
+/// An old Service's families follow from its addresses. The kind gives a headless one its families.
+fn ip_families(spec: &mut Value) {
     let Some(address) = spec["clusterIP"]
         .as_str()
         .filter(|address| !address.is_empty())
@@ -42,15 +42,21 @@ fn single_stack(spec: &mut Value) {
     else {
         return;
     };
-    if address != "None" && set::is_zero(&spec["ipFamilies"]) {
-        set::put(
-            spec,
-            "ipFamilies",
-            vec![if address.contains(':') { "IPv6" } else { "IPv4" }],
-        );
-        set::absent(spec, "ipFamilyPolicy", "SingleStack");
-    }
+    let is_headless = address == "None";
     set::zero(spec, "clusterIPs", vec![address]);
+    if !is_headless && set::is_zero(&spec["ipFamilies"]) {
+        let addresses = crate::cells::list(&spec["clusterIPs"])
+            .iter()
+            .filter_map(Value::as_str);
+        let families = Vec::from_iter(addresses.map(|ip| if ip.contains(':') { "IPv6" } else { "IPv4" }));
+        let policy = if families.len() > 1 {
+            "RequireDualStack"
+        } else {
+            "SingleStack"
+        };
+        set::put(spec, "ipFamilies", families);
+        set::absent(spec, "ipFamilyPolicy", policy);
+    }
 }
 
 /// `v1` cannot select by class or expression. Without these criteria the rule would evict pods from devices that it did not
@@ -59,5 +65,20 @@ fn taint_rule(spec: &mut Value) {
     let selector = &spec["deviceSelector"];
     if !selector["deviceClassName"].is_null() || !set::is_zero(&selector["selectors"]) {
         set::remove(spec, "deviceSelector");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_stored_address_has_its_family() {
+        let mut spec = json!({"clusterIP": "fd00::7", "clusterIPs": ["fd00::7", "10.1.0.7"]});
+        ip_families(&mut spec);
+        assert_eq!(spec["ipFamilies"], json!(["IPv6", "IPv4"]));
+        assert_eq!(spec["ipFamilyPolicy"], "RequireDualStack");
     }
 }
