@@ -313,11 +313,29 @@ fn changed(e: &mut FieldErrors, c: &Cursor, old: &Value, (key, unset, what): (&s
     if now.is_empty() {
         e.invalid(&at(0), json!([]), unset);
     } else if !before.is_empty() && now[0] != before[0] {
-        e.invalid(&at(0), list.value().clone(), FIXED);
+        // Upstream shows the addresses here, also in the error about families.
+        e.invalid(&at(0), c.child("clusterIPs").value().clone(), FIXED);
     }
     let policy = c.child("ipFamilyPolicy");
     if now.len() == 1 && before.len() > 1 && policy.str() != "SingleStack" {
         let detail = format!("must be set to 'SingleStack' when releasing the secondary {what}");
         check::invalid(e, &policy, detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_primary_family_is_reported_with_the_addresses() {
+        let old = json!({"clusterIPs": ["10.1.0.7", "fd00::7"], "ipFamilies": ["IPv4", "IPv6"]});
+        let new = json!({"clusterIPs": ["fd00::7"], "ipFamilies": ["IPv6"], "ipFamilyPolicy": "SingleStack"});
+        let mut e = FieldErrors::default();
+        update(&mut e, &Cursor::root(&new), &old);
+        assert_eq!(
+            e.0[1].to_string(),
+            format!(r#"ipFamilies[0]: Invalid value: ["fd00::7"]: {FIXED}"#)
+        );
     }
 }
