@@ -403,11 +403,21 @@ pub fn plain(
         _ => schema_decode::untyped(body),
     };
     let body = body.map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
-    match form {
+    let merged = match form {
         Form::Json => patch::json_patch(original, &body),
         Form::Strategic => patch::strategic_merge(original, &body, def),
         Form::Merge | Form::Apply => patch::merge_patch(original, &body),
+    }?;
+    // Upstream blames only these two forms for a value of the wrong type.
+    if matches!(form, Form::Json | Form::Merge)
+        && let Err(why) = schema_decode::normalize(&mut merged.clone(), def)
+    {
+        return Err(refuse(
+            &String::from_utf8_lossy(&json::to_vec_untyped(&merged)),
+            &why,
+        ));
     }
+    Ok(merged)
 }
 
 #[cfg(test)]

@@ -63,3 +63,15 @@ async fn applied_scale_must_be_a_scale_of_the_named_object() {
         );
     }
 }
+
+#[tokio::test]
+async fn count_of_a_wrong_type_is_the_patchs_fault() {
+    let world = world_with_two_paths().await;
+    let patch = json!({"spec": {"replicas": "many"}});
+    let refused = world
+        .server
+        .send("root", http::Method::PATCH, SCALE_IN_V2, &[], &patch)
+        .await;
+    assert_eq!(refused.code, 422);
+    assert_eq!(refused.json["details"]["causes"][0]["field"], "patch");
+}
