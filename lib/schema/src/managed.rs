@@ -480,12 +480,14 @@ fn pruned(whole: &Value, last: &Entry, claimed: &BTreeMap<&str, Set>, known: Kno
     let last = typed::with_named_fields(&last.fields, of);
     // Without all of the last configuration; then with what managers still own; then with what was never its own.
     let mut left = typed::without(&then, &last, of);
+    known.keep_emptied(&mut left, &then);
     // The applier's version goes first: a field can come back only after the list item that holds it.
     let others = claimed.iter().filter(|(other, _)| **other != version);
     for (version, claimed) in claimed.iter().filter(|(own, _)| **own == version).chain(others) {
         let ((all, of), (bare, _)) = (known.shown(whole, version), known.shown(&left, version));
         let kept = fields(&bare, of).union(&typed::with_named_fields(claimed, of));
         left = typed::without(&all, &fields(&all, of).difference(&kept), of);
+        known.keep_emptied(&mut left, &all);
     }
     let (left, _) = known.shown(&left, version);
     let gone = fields(&then, of)

@@ -89,6 +89,23 @@ impl<'a> Known<'a> {
         }
     }
 
+    /// Makes an object empty instead of null where `left` has lost all the fields that it has in `whole`. A custom
+    /// resource's conversion drops nulls, and an owner's fields cannot come back without the object that holds them.
+    pub(super) fn keep_emptied(&self, left: &mut Value, whole: &Value) {
+        if self.versions.is_none() || self.def.custom.is_none() {
+            return;
+        }
+        match left {
+            Value::Null if whole.is_object() => *left = Value::Object(serde_json::Map::new()),
+            Value::Object(fields) => {
+                for (name, field) in fields {
+                    self.keep_emptied(field, &whole[name.as_str()]);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// The object in a version, and what that has for fields.
     pub(super) fn shown<'o>(&self, object: &'o Value, api_version: &str) -> (Cow<'o, Value>, Type<'a>) {
         let of = Type::Struct(self.definition(api_version).unwrap_or(self.def));
@@ -318,5 +335,47 @@ mod tests {
             owned(&new),
             [("first", &left), ("other", &json!({"f:hostPort": {}}))]
         );
+    }
+
+    /// All versions have nested maps, and a conversion prunes as the server does.
+    struct Nested(TypeDef);
+
+    impl Versions for Nested {
+        fn definition(&self, _: &str) -> Option<&TypeDef> {
+            Some(&self.0)
+        }
+
+        fn converted(&self, object: &Value, api_version: &str) -> Value {
+            let mut object = object.clone();
+            object["apiVersion"] = api_version.into();
+            crate::decode::normalize(&mut object, &self.0).unwrap();
+            object
+        }
+    }
+
+    #[test]
+    fn emptied_map_survives_conversions_for_its_owner() {
+        let map = |values: Value| json!({"type": "object", "additionalProperties": values});
+        let schema = json!({"type": "object", "properties": {"spec": map(map(json!({"type": "string"})))}});
+        let all = Nested(definition(
+            "A".into(),
+            Arc::new(Structural::of_resource(&schema, false)),
+        ));
+        let known = Known {
+            def: &all.0,
+            versions: Some(&all),
+        };
+        let mut live = None;
+        for (manager, version, spec) in [
+            ("first", "v1", json!({"team": {"a": "1"}})),
+            ("second", "v2", json!({"team": {}})),
+            ("third", "v3", json!({"team": {"b": "2"}})),
+            ("first", "v1", json!({})),
+        ] {
+            let config = object(version, &json!({"spec": spec}));
+            let stored = live.map(|live| all.converted(&live, meta::api_version(&config)));
+            live = Some(apply(stored.as_ref(), &config, known, manager, false, "", "").unwrap());
+        }
+        assert_eq!(live.unwrap()["spec"], json!({"team": {"b": "2"}}));
     }
 }
