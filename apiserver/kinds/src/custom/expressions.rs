@@ -1,7 +1,7 @@
 //! Evaluates `x-kubernetes-validations` rules against a custom resource.
 //!
-//! Rules are compiled on first use and share one cost budget per object. A rule that does not use `oldSelf` is skipped
-//! for a value that an update leaves unchanged.
+//! Rules are compiled on first use and share one cost budget per object. A rule that does not use `oldSelf` gives only
+//! a warning for a value that an update leaves unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +18,8 @@ use crate::cells::list;
 
 /// The longest result of a `messageExpression` that is used.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
+/// The rules on unchanged values get one of this many parts of the work that the request has left.
+const WARNING_WORK_PARTS: u64 = 10;
 /// Upstream's cost budget for all rules of one object.
 const BUDGET_UNITS: u64 = 10_000_000;
 
@@ -165,9 +167,27 @@ impl Expressions {
         let mut judge = Judge {
             budget: Budget::new(BUDGET_UNITS),
             errors: e,
+            is_for_unchanged: false,
         };
         // The reason for stopping early is already among the errors.
         let _ = judge.value(self, path, new, old, false);
+    }
+
+    /// The rules that unchanged values break. They have their own allowance, so that their cost refuses no update.
+    pub(super) fn warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        let (request, mut broken) = (Work::current(), FieldErrors::default());
+        let limit = request.left() / WARNING_WORK_PARTS;
+        let own = Work::new(limit);
+        let mut judge = Judge {
+            budget: Budget::new(BUDGET_UNITS),
+            errors: &mut broken,
+            is_for_unchanged: true,
+        };
+        // Stopping early only loses warnings.
+        let _ = own.run(|| judge.value(self, "", new, Some(old), false));
+        // This fails only if the request had stopped already, which its handler checks.
+        let _ = request.spend(limit - own.left());
+        broken.0.iter().map(ToString::to_string).collect()
     }
 }
 
@@ -217,6 +237,8 @@ struct Ended;
 struct Judge<'a> {
     budget: Budget,
     errors: &'a mut FieldErrors,
+    /// Whether to run the rules that an unchanged value may break, instead of all others.
+    is_for_unchanged: bool,
 }
 
 impl Judge<'_> {
@@ -292,11 +314,8 @@ impl Judge<'_> {
                 return Err(Ended);
             }
             let compiled = rule.compiled(&of.declared);
-            let skipped = match compiled.uses_old {
-                true => old.is_none() && !rule.optional_old,
-                false => unchanged,
-            };
-            if skipped {
+            let lacks_old = compiled.uses_old && old.is_none() && !rule.optional_old;
+            if lacks_old || self.is_for_unchanged != (unchanged && !compiled.uses_old) {
                 continue;
             }
             let program = match &compiled.program {
@@ -324,7 +343,9 @@ impl Judge<'_> {
     }
 
     fn refuse(&mut self, of: &Expressions, path: &str, detail: String) {
-        self.errors.invalid(&place(path), of.kind.as_str(), detail);
+        if !self.is_for_unchanged {
+            self.errors.invalid(&place(path), of.kind.as_str(), detail);
+        }
     }
 
     /// A rule that does not hold.

@@ -354,6 +354,7 @@ impl Kind for CustomResource {
                      accidental conflicts with other finalizer writers"
                 )
             })
+            .chain(old.into_iter().flat_map(|old| self.schema.warnings(new, old)))
             .collect()
     }
 
@@ -449,6 +450,10 @@ impl Subresource for Status {
             expressions.judge(new, Some(old), &mut e);
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        self.schema.warnings(new, old)
     }
 }
 

@@ -73,6 +73,12 @@ impl Schema {
         })
     }
 
+    /// The CEL rules that an update's unchanged values break.
+    pub(super) fn warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        let expressions = self.checks().expressions.as_ref();
+        expressions.map_or_else(Vec::new, |expressions| expressions.warnings(new, old))
+    }
+
     pub(super) fn has_checks(&self) -> bool {
         self.checks.get().is_some()
     }

@@ -117,3 +117,19 @@ fn failures_below_a_long_key_show_its_start() {
     assert_eq!(found.len(), 100);
     assert!(found.iter().all(|text| text.len() < 1_100));
 }
+
+#[test]
+fn unchanged_value_that_breaks_a_rule_gives_a_warning_within_its_own_allowance() {
+    let schema = with_rule(json!({"rule": "self.min <= self.max", "message": "min is too large"}));
+    let expressions = Expressions::new(&schema, true, Untyped::Dynamic).unwrap();
+    let [stored, changed] = [5, 6].map(|min| json!({"spec": {"min": min, "max": 3}}));
+    assert_eq!(errors(&schema, stored.clone(), Some(stored.clone())), [""; 0]);
+    assert_eq!(
+        expressions.warnings(&stored, &stored),
+        ["spec: Invalid value: min is too large"]
+    );
+    assert_eq!(expressions.warnings(&changed, &stored), [""; 0]);
+    let nearly_spent = Work::new(1);
+    nearly_spent.run(|| expressions.warnings(&stored, &stored));
+    assert!(nearly_spent.check().is_ok());
+}
