@@ -95,18 +95,14 @@ impl Kind for ResourceClaimTemplate {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        match old {
-            Some(old) => check::immutable_as(
-                &mut e,
-                "resource.v1.ResourceClaimTemplateSpec",
-                &spec,
-                &Cursor::root(old).child("spec"),
-            ),
-            None => {
-                check::labels(&mut e, &spec.child("metadata").child("labels"));
-                check::annotations(&mut e, &spec.child("metadata").child("annotations"));
-                request::claim(&mut e, &spec.child("spec"));
-            }
+        if old.is_none_or(|old| old["spec"] != new["spec"]) {
+            check::labels(&mut e, &spec.child("metadata").child("labels"));
+            check::annotations(&mut e, &spec.child("metadata").child("annotations"));
+            request::claim(&mut e, &spec.child("spec"));
+        }
+        if let Some(old) = old {
+            let kind = "resource.v1.ResourceClaimTemplateSpec";
+            check::immutable_as(&mut e, kind, &spec, &Cursor::root(old).child("spec"));
         }
         e
     }
@@ -137,5 +133,24 @@ fn count(request: &mut Value) {
 fn tolerate(request: &mut Value) {
     for toleration in set::items(request, "tolerations") {
         set::zero(toleration, "operator", "Equal");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn changed_template_is_both_validated_and_refused() {
+        let [old, new] = ["gpu", "GPU"].map(|name| {
+            let exactly = json!({"deviceClassName": "c", "allocationMode": "All"});
+            json!({"metadata": {"namespace": "a", "name": "t", "resourceVersion": "1"},
+                "spec": {"spec": {"devices": {"requests": [{"name": name, "exactly": exactly}]}}}})
+        });
+        let errors = ResourceClaimTemplate.validate(&new, Some(&old));
+        let fields = Vec::from_iter(errors.0.iter().map(|error| error.field.as_str()));
+        assert_eq!(fields, ["spec.spec.devices.requests[0].name", "spec"]);
     }
 }
