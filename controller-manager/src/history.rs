@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference,
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use keelson_client::{EventType, Informer};
 use keelson_controller::{Action, Goal, Note, Plan, Verb, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector::Labels;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -76,11 +77,20 @@ pub(crate) fn goal(
     is_missing.then(|| Goal::new(owner.clone(), "ControllerRevision", progress, HashSet::new()))
 }
 
+fn number(revision: &ControllerRevision) -> i64 {
+    revision.revision.as_option().copied().unwrap_or(0)
+}
+
+/// The patch that a revision holds. With 1.37's types, a missing one is null.
+pub(crate) fn data(revision: &ControllerRevision) -> Option<&Value> {
+    Some(&revision.data.as_option()?.0).filter(|data| !data.is_null())
+}
+
 /// Oldest first. Numbers can be equal after a restore or an adoption.
 fn order(revision: &ControllerRevision) -> (i64, Option<&Time>, Option<&String>) {
     let meta = &revision.metadata;
     (
-        revision.revision,
+        number(revision),
         meta.creation_timestamp.as_ref(),
         meta.name.as_ref(),
     )
@@ -110,10 +120,7 @@ fn holds(revision: &ControllerRevision, data: &Value, digest: &str) -> bool {
         .as_ref()
         .and_then(|all| all.get(EQUIVALENT_TO));
     alias.is_some_and(|alias| alias == digest)
-        || revision
-            .data
-            .as_ref()
-            .is_some_and(|stored| template::same(&stored.0, data))
+        || self::data(revision).is_some_and(|stored| template::same(stored, data))
 }
 
 /// If the template gained fields although nobody edited it, an upgraded API server has defaulted them. This records that the
@@ -125,8 +132,7 @@ fn accept_new_defaults(
     digest: &str,
 ) -> Option<Current> {
     let latest = revisions.iter().max_by_key(|revision| order(revision))?;
-    if owner.observed_generation? != owner.meta.generation?
-        || !template::is_subset(&latest.data.as_ref()?.0, data)
+    if owner.observed_generation? != owner.meta.generation? || !template::is_subset(self::data(latest)?, data)
     {
         return None;
     }
@@ -144,14 +150,14 @@ pub fn current(
 ) -> Current {
     let data = patch_of(template);
     let digest = digest(&data);
-    let highest = revisions.iter().map(|r| r.revision).max().unwrap_or(0);
+    let highest = revisions.iter().map(|r| number(r)).max().unwrap_or(0);
     let equal = revisions.iter().filter(|r| holds(r, &data, &digest));
     if let Some(found) = equal.max_by_key(|r| order(r)) {
         if revisions.iter().all(|other| order(other) <= order(found)) {
             return Current::Is(found.clone());
         }
         let mut raised = found.as_ref().clone();
-        raised.revision = highest.saturating_add(1);
+        raised.revision = Field::of(highest.saturating_add(1));
         return Current::Amend(found.clone(), Box::new(packed::update(&raised)));
     }
     if let Some(accepted) = accept_new_defaults(owner, revisions, &data, &digest) {
@@ -192,8 +198,8 @@ pub fn current(
             owner_references: Some(vec![owner.reference.clone()]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(stored)),
-        revision: highest.saturating_add(1),
+        data: Field::of(RawExtension(stored)),
+        revision: Field::of(highest.saturating_add(1)),
     };
     Current::Create(Box::new(
         packed::create(&revision).on_failure(creation_failure(owner)),
@@ -277,8 +283,8 @@ mod tests {
                 labels: Some([(HASH_LABEL.to_owned(), label.to_owned())].into()),
                 ..ObjectMeta::default()
             },
-            data: Some(RawExtension(patch_of(&template(label)))),
-            revision: number,
+            data: Field::of(RawExtension(patch_of(&template(label)))),
+            revision: Field::of(number),
         })
     }
 
@@ -295,7 +301,7 @@ mod tests {
             observed_generation: None,
         };
         let all = [revision(1, "a"), revision(2, "b")];
-        assert!(matches!(current(&owner, &template("b"), &all, |_| None), Current::Is(r) if r.revision == 2));
+        assert!(matches!(current(&owner, &template("b"), &all, |_| None), Current::Is(r) if number(&r) == 2));
         let Current::Amend(_, raise) = current(&owner, &template("a"), &all, |_| None) else {
             panic!("a rollback raises the number");
         };
@@ -401,7 +407,7 @@ mod tests {
         let data = json!({"spec": {"template": template}});
         let upstreams = Arc::new(object(json!({"revision": 1, "data": data})));
         assert!(matches!(find("set", &template, &[upstreams]), Current::Is(_)));
-        assert_eq!(created("set", &template).data.unwrap().0, data);
+        assert_eq!(created("set", &template).data.or_default_mut().0, data);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use keelson_client::events::reference;
 use keelson_client::{EventType, Informer, Key};
 use keelson_controller::{Action, Budget, Failure, Goal, Note, Plan, Planner, Queue, Verb, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -131,7 +132,7 @@ impl Sets {
 }
 
 fn selects(set: &ReplicaSet, pod: &CachedPod) -> bool {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
+    let selector = set.spec.as_option().map(|spec| &spec.selector);
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.labels()))
 }
 
@@ -165,7 +166,7 @@ pub struct SetPlan {
 /// Decides on pods and status.
 pub(crate) fn plan_set(seen: &Observed<CachedPod>, now: Timestamp) -> SetPlan {
     let default = ReplicaSetSpec::default();
-    let spec = seen.set.spec.as_ref().unwrap_or(&default);
+    let spec = seen.set.spec.as_option().unwrap_or(&default);
     let active: Vec<Arc<CachedPod>> = seen
         .pods
         .iter()
@@ -299,11 +300,13 @@ fn failure_condition(
         Some(Verb::Delete) => Some("FailedDelete"),
         _ => None,
     };
-    let existing = conditions.iter().position(|c| c.type_ == "ReplicaFailure");
+    let existing = conditions
+        .iter()
+        .position(|c| c.type_.as_option().is_some_and(|type_| type_ == "ReplicaFailure"));
     match (reason, existing) {
         (Some(reason), None) => conditions.push(ReplicaSetCondition {
-            type_: "ReplicaFailure".to_owned(),
-            status: "True".to_owned(),
+            type_: Field::of("ReplicaFailure".to_owned()),
+            status: Field::of("True".to_owned()),
             reason: Some(reason.to_owned()),
             message: failure.map(|failure| failure.message.clone()),
             last_transition_time: Some(Time(now)),
@@ -365,7 +368,7 @@ mod tests {
 
     fn set(replicas: i32, min_ready_s: i32) -> ReplicaSet {
         ReplicaSet {
-            spec: Some(ReplicaSetSpec {
+            spec: Field::of(ReplicaSetSpec {
                 replicas: Some(replicas),
                 min_ready_seconds: Some(min_ready_s),
                 template: Some(PodTemplateSpec::default()),

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Failure, Goal, Plan, Planner, Queue, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -116,7 +117,7 @@ fn as_replica_set(controller: &ReplicationController) -> ReplicaSet {
     let spec = controller.spec.clone().unwrap_or_default();
     ReplicaSet {
         metadata: controller.metadata.clone(),
-        spec: Some(ReplicaSetSpec {
+        spec: Field::of(ReplicaSetSpec {
             replicas: spec.replicas,
             min_ready_seconds: spec.min_ready_seconds,
             selector: LabelSelector {
@@ -137,8 +138,8 @@ fn as_replica_set(controller: &ReplicationController) -> ReplicaSet {
                     last_transition_time: c.last_transition_time,
                     message: c.message,
                     reason: c.reason,
-                    status: c.status,
-                    type_: c.type_,
+                    status: Field::of(c.status),
+                    type_: Field::of(c.type_),
                 });
                 all.collect()
             }),
@@ -158,8 +159,8 @@ fn own_status(status: ReplicaSetStatus) -> ReplicationControllerStatus {
                 last_transition_time: c.last_transition_time,
                 message: c.message,
                 reason: c.reason,
-                status: c.status,
-                type_: c.type_,
+                status: c.status.as_option().cloned().unwrap_or_default(),
+                type_: c.type_.as_option().cloned().unwrap_or_default(),
             });
             all.collect()
         }),

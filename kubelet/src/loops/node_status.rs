@@ -268,7 +268,7 @@ async fn update(
         .is_none_or(|posted| posted.age() >= schedule.report_every || posted.is_lost(&stored));
     if due || object::differs(&old, &status) {
         let mut body = render_patch(&status, &stored, inputs.external_cloud);
-        // The typed status predates this field.
+        // 1.36's types lack this field.
         body["status"]["nodeInfo"]["runningInUserNamespace"] = machine::is_in_user_namespace().into();
         let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
         let answer = with_deadline(api.patch_status(&facts.name, &params, &patch)).await?;

@@ -3,7 +3,7 @@
 use super::pod;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
-/// A copy for the rules on containers, resources and statuses, none of which reads a volume.
+/// A copy for the rules on containers, resources and statuses, none of which reads a volume or an eviction responder.
 pub(crate) fn without_volumes(pod: &Pod) -> Pod {
     let spec = pod::spec(pod);
     let spec = PodSpec {
@@ -48,7 +48,7 @@ pub(crate) fn without_volumes(pod: &Pod) -> Pod {
         termination_grace_period_seconds: spec.termination_grace_period_seconds,
         tolerations: spec.tolerations.clone(),
         topology_spread_constraints: spec.topology_spread_constraints.clone(),
-        volumes: None,
+        ..PodSpec::default()
     };
     Pod {
         metadata: pod.metadata.clone(),

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use serde_json::Value;
 
+use crate::field::Field;
 use crate::json::str_of;
 
 /// Is `true` on the claim that the scheduler creates for a pod's extended resources.
@@ -29,7 +30,12 @@ impl ExtendedResources {
         Self::from_parts(classes.into_iter().map(|class| {
             let created = class.metadata.creation_timestamp.as_ref().map(|time| time.0);
             let name = class.metadata.name.as_deref().unwrap_or_default();
-            (created, name, class.spec.extended_resource_name.as_deref())
+            let spec = class.spec.as_option();
+            (
+                created,
+                name,
+                spec.and_then(|spec| spec.extended_resource_name.as_deref()),
+            )
         }))
     }
 

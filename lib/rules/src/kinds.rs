@@ -1,7 +1,6 @@
-//! Types for the kinds that are stable in the served Kubernetes version, but not yet in the `k8s-openapi` version in use.
+//! Types for the kinds that are stable in the served Kubernetes version, but not in 1.36's types.
 //!
-//! A newer `k8s-openapi` would change the types of released public items. Specs and statuses are its beta types, whose
-//! JSON is the same.
+//! Both builds use them. Specs and statuses are `k8s-openapi`'s beta types, whose JSON is the same.
 
 use k8s_openapi::api::{certificates, resource, storagemigration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -6,6 +6,8 @@
 pub mod cron;
 pub mod devices;
 pub mod extended_resources;
+#[doc(hidden)]
+pub mod field;
 pub mod iscsi;
 mod json;
 pub mod kinds;

@@ -36,6 +36,6 @@ mod tests {
         let spec = json!({"selector": selector, "template": "unread", "volumeClaimTemplates": "unread"});
         let set: Projected<SelectorFields<StatefulSet>> =
             serde_json::from_str(&json!({"spec": spec}).to_string()).unwrap();
-        assert_eq!(json!(set.0.spec.unwrap().selector), selector);
+        assert_eq!(json!(set.0.spec)["selector"], selector);
     }
 }

@@ -10,6 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use keelson_client::changes::{Change, Changes, changes, namespaced_key};
 use keelson_client::projection::Projected;
+use keelson_rules::field::Field;
 use keelson_rules::kinds::DeviceTaintRule;
 use keelson_rules::quantity::Quantity;
 use kube::runtime::watcher;
@@ -102,10 +103,10 @@ pub(crate) fn start_all(client: &Client, sender: &mpsc::Sender<Input>) {
         Selector::from_map(controller.spec.as_ref().and_then(|s| s.selector.as_ref()))
     });
     selectors::<ReplicaSet>(client, sender, "ReplicaSet", |set| {
-        Selector::new(set.spec.as_ref().map(|s| &s.selector))
+        Selector::new(set.spec.as_option().map(|s| &s.selector))
     });
     selectors::<StatefulSet>(client, sender, "StatefulSet", |set| {
-        Selector::new(set.spec.as_ref().map(|s| &s.selector))
+        Selector::new(set.spec.as_option().map(|s| &s.selector))
     });
 }
 

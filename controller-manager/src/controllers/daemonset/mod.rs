@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::Node;
 use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector;
 use parking_lot::Mutex;
 
@@ -77,7 +78,7 @@ fn adopters(sets: &Informer<DaemonSet>, orphan: &impl Dependent) -> Vec<Key> {
 }
 
 fn selects(set: &DaemonSet, labels: Option<&selector::Labels>) -> bool {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
+    let selector = set.spec.as_option().map(|spec| &spec.selector);
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, labels))
 }
 
@@ -123,8 +124,13 @@ impl Planner for Sets {
         let set = self.sets.get_key(key)?;
         let (owner, generation) = (reference(set.as_ref()), set.metadata.generation);
         let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&set, pod.labels());
-        history::goal(&owner, generation, &set.spec.as_ref()?.template, &self.revisions)
-            .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
+        history::goal(
+            &owner,
+            generation,
+            &set.spec.as_option()?.template,
+            &self.revisions,
+        )
+        .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
     }
 }
 
@@ -151,7 +157,7 @@ struct NodeState {
 
 fn reconcile(seen: &Observed, now: Now) -> Vec<Plan> {
     let set = seen.set;
-    let Some(spec) = &set.spec else {
+    let Some(spec) = set.spec.as_option() else {
         return Vec::new();
     };
     if selector::is_empty(&spec.selector) {
@@ -294,7 +300,7 @@ fn manage(
 ) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut create, mut delete) = (Vec::new(), Vec::new());
     seen.backoff.lock().expire(now);
-    let surges = seen.set.spec.as_ref().is_some_and(rollout::surges);
+    let surges = seen.set.spec.as_option().is_some_and(rollout::surges);
     for state in node_states {
         if state.should_run && state.pods.is_empty() {
             create.push(state.node.clone());

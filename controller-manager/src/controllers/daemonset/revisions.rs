@@ -36,9 +36,8 @@ pub(super) struct Latest<'a> {
 impl<'a> Latest<'a> {
     pub(super) fn new(seen: &Observed<'a>, revision: &'a ControllerRevision) -> Self {
         let is_duplicate = |other: &&ControllerRevision| {
-            let data = other.data.as_ref().zip(revision.data.as_ref());
-            other.metadata.name != revision.metadata.name
-                && data.is_some_and(|(a, b)| template::same(&a.0, &b.0))
+            let data = history::data(other).zip(history::data(revision));
+            other.metadata.name != revision.metadata.name && data.is_some_and(|(a, b)| template::same(a, b))
         };
         Self {
             revision,

@@ -19,7 +19,7 @@ fn set(surge: i32) -> DaemonSet {
             uid: Some("u".into()),
             ..ObjectMeta::default()
         },
-        spec: Some(DaemonSetSpec {
+        spec: Field::of(DaemonSetSpec {
             selector: LabelSelector {
                 match_labels: labels.clone(),
                 match_expressions: None,
@@ -229,7 +229,7 @@ fn pod_is_pinned_by_name_alone() {
     let term = serde_json::json!({"matchExpressions": [{"key": "disk", "operator": "DoesNotExist"}]});
     let required = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term,
         term]}});
-    set.spec.as_mut().unwrap().template.spec =
+    set.spec.or_default_mut().template.spec =
         crate::testing::object(serde_json::json!({"affinity": {"nodeAffinity": required}}));
     let plan = decide(&set, &[node("n1", &[])], &[], &[revision(&set)]);
     let required = &plan.actions[0].body["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
@@ -258,7 +258,7 @@ fn update_removes_old_pods_from_nodes_that_admit_no_new_ones() {
 #[test]
 fn revisions_in_use_count_towards_the_history_limit() {
     let mut set = set(0);
-    let spec = set.spec.as_mut().unwrap();
+    let spec = set.spec.or_default_mut();
     spec.revision_history_limit = Some(1);
     spec.update_strategy = crate::testing::object(serde_json::json!({"type": "OnDelete"}));
     let old = |hash: &str| {
@@ -299,7 +299,7 @@ fn duplicate_revision_replaces_no_pod() {
     let mut second = first.as_ref().clone();
     second.metadata.name = Some("d-second".into());
     second.metadata.labels = Some([(HASH_LABEL.to_owned(), "second".to_owned())].into());
-    second.revision += 1;
+    *second.revision.or_default_mut() += 1;
     let revisions = [first.clone(), Arc::new(second)];
     let first_name = first.metadata.name.as_deref().unwrap();
     for (hash, verb, target) in [
@@ -319,7 +319,7 @@ fn deletes_an_unscheduled_pod_whose_node_is_gone() {
     let revisions = [revision(&set)];
     let mut waiting = placement::pod_for(
         &set,
-        set.spec.as_ref().unwrap(),
+        set.spec.as_option().unwrap(),
         "n1",
         history::hash(&revisions[0]),
     );
@@ -374,7 +374,7 @@ fn keeps_a_pod_of_the_current_template_generation() {
 
 #[test]
 fn limited_toleration_of_node_failures_becomes_unlimited() {
-    let mut spec = set(0).spec.unwrap();
+    let mut spec = set(0).spec.or_default_mut().clone();
     let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
         "tolerationSeconds": 5});
     spec.template.spec = object(json!({"tolerations": [limited]}));
@@ -386,7 +386,7 @@ fn limited_toleration_of_node_failures_becomes_unlimited() {
 #[test]
 fn plans_again_when_a_surge_pod_becomes_available() {
     let mut set = set(1);
-    set.spec.as_mut().unwrap().min_ready_seconds = Some(30);
+    set.spec.or_default_mut().min_ready_seconds = Some(30);
     let revisions = [revision(&set)];
     let pods = [("a", "old", 0), ("b", history::hash(&revisions[0]), 990)].map(|(name, hash, since_s)| {
         edited(&pod(name, "n1", hash, "Running", true), |pod| {
@@ -415,7 +415,7 @@ fn failed_surge_pod_is_not_replaced_during_its_backoff() {
 #[test]
 fn on_delete_strategy_never_surges() {
     let mut set = set(1);
-    let strategy = set.spec.as_mut().unwrap().update_strategy.as_mut().unwrap();
+    let strategy = set.spec.or_default_mut().update_strategy.as_mut().unwrap();
     strategy.type_ = Some("OnDelete".into());
     let terminating = edited(&pod("a", "n1", "old", "Running", true), |pod| {
         pod.metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
@@ -431,7 +431,7 @@ fn percentage_of_no_eligible_nodes_replaces_no_pod() {
         json!({"maxUnavailable": 0, "maxSurge": "10%"}),
     ] {
         let mut set = set(0);
-        set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": rolling}));
+        set.spec.or_default_mut().update_strategy = object(json!({"rollingUpdate": rolling}));
         let (nodes, pods) = (
             [node("n1", &[("own", NO_SCHEDULE)])],
             [pod("a", "n1", "old", "Running", true)],
@@ -445,7 +445,7 @@ fn duplicate_revision_with_a_finalizer_holds_back_nothing() {
     let set = set(0);
     let current = revision(&set);
     let mut held = current.as_ref().clone();
-    (held.metadata.name, held.revision) = (Some("held".into()), 0);
+    (held.metadata.name, held.revision) = (Some("held".into()), Field::of(0));
     held.metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
     let plan = decide(&set, &[node("n1", &[])], &[], &[Arc::new(held), current]);
     assert_eq!(writes(&plan), ["+n1"]);
@@ -513,6 +513,6 @@ fn only_a_surge_goes_on_while_a_pod_cannot_be_created() {
     let pods = [pod("b", "n2", "old", "Running", true)];
     assert_eq!(despite(&set(1), &nodes, &pods, &["+n1"], 0), ["+n2"]);
     let mut set = set(0);
-    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    set.spec.or_default_mut().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
     assert_eq!(despite(&set, &nodes, &pods, &["+n1"], 0), [""; 0]);
 }

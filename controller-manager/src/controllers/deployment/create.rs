@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_controller::{Action, Note, Plan, Verb, packed};
+use keelson_rules::field::Field;
 
 use super::find::{self, HASH_LABEL, REVISION};
 use super::status::{self, condition};
@@ -15,12 +16,12 @@ pub(super) fn plan_revision_update(deployment: &Deployment, sets: &Sets, now: Ti
     let new = sets.new.as_ref()?;
     let annotations = find::new_annotations(deployment, Some(new), next_revision(sets));
     let min_ready = spec_of(deployment).min_ready_seconds;
-    let set_min_ready = new.spec.as_ref().and_then(|spec| spec.min_ready_seconds);
+    let set_min_ready = new.spec.as_option().and_then(|spec| spec.min_ready_seconds);
     let stale = new.metadata.annotations.clone().unwrap_or_default() != annotations;
     if stale || set_min_ready.unwrap_or(0) != min_ready.unwrap_or(0) {
         let mut updated = new.as_ref().clone();
         updated.metadata.annotations = Some(annotations);
-        updated.spec.get_or_insert_default().min_ready_seconds = min_ready;
+        updated.spec.or_default_mut().min_ready_seconds = min_ready;
         return Some(Plan::of(vec![packed::update(&updated)]));
     }
     let mut updated = deployment.clone();
@@ -47,7 +48,7 @@ pub(super) fn created(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
     }
     let mut set = new_set(deployment, &seen.hash, next_revision(sets));
     let replicas = strategy::new_size(deployment, &sets.old, 0);
-    set.spec.get_or_insert_default().replicas = Some(replicas);
+    set.spec.or_default_mut().replicas = Some(replicas);
     let name = super::name_of(&set).to_owned();
     let mut create = packed::create(&set).on_failure(Note::warning(
         deployment,
@@ -124,7 +125,7 @@ fn new_set(deployment: &Deployment, hash: &str, revision: i64) -> ReplicaSet {
             owner_references: Some(vec![owner::reference(deployment)]),
             ..ObjectMeta::default()
         },
-        spec: Some(ReplicaSetSpec {
+        spec: Field::of(ReplicaSetSpec {
             replicas: Some(0),
             min_ready_seconds: spec.min_ready_seconds,
             selector,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
+use keelson_rules::field::Field;
 
 use super::{Sets, spec_of, wanted};
 use crate::controllers::deployment::strategy::max_surge;
@@ -36,7 +37,7 @@ pub(super) fn split_new_and_old(deployment: &Deployment, sets: &[Arc<ReplicaSet>
     let template = &spec_of(deployment).template;
     let (metadata, has_same_spec) = (without_hash(template), same_spec_as(template.spec.as_ref()));
     let index = sorted.iter().position(|set| {
-        let theirs = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+        let theirs = set.spec.as_option().and_then(|spec| spec.template.as_ref());
         theirs.is_some_and(|theirs| has_same_spec(theirs.spec.as_ref()) && without_hash(theirs) == metadata)
     });
     let new = index.map(|index| sorted.remove(index));
@@ -66,7 +67,7 @@ fn without_hash(template: &PodTemplateSpec) -> k8s_openapi::apimachinery::pkg::a
 
 /// FNV-1a of the template as JSON and the collision count, in letters that form no words.
 pub(super) fn template_hash(deployment: &Deployment) -> String {
-    let Some(spec) = &deployment.spec else {
+    let Some(spec) = deployment.spec.as_option() else {
         return String::new();
     };
     let json =

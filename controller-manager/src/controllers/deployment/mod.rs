@@ -21,6 +21,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use keelson_client::events::reference;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Failure, Goal, Note, Plan, Planner, Queue, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -135,7 +136,7 @@ impl Planner for Deployments {
 }
 
 fn selects(deployment: &Deployment, set: &ReplicaSet) -> bool {
-    let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
+    let selector = deployment.spec.as_option().map(|spec| &spec.selector);
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, set.metadata.labels.as_ref()))
 }
 
@@ -170,7 +171,7 @@ impl Sets {
 
 fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
     let deployment = seen.deployment;
-    let Some(spec) = &deployment.spec else {
+    let Some(spec) = deployment.spec.as_option() else {
         return Vec::new();
     };
     if selector::is_empty(&spec.selector) {
@@ -228,7 +229,7 @@ fn selects_all(deployment: &Deployment) -> Plan {
 fn spec_of(deployment: &Deployment) -> &DeploymentSpec {
     deployment
         .spec
-        .as_ref()
+        .as_option()
         .expect("reconcile returns early for a deployment without a spec")
 }
 
@@ -238,7 +239,7 @@ fn wanted(deployment: &Deployment) -> i32 {
 
 /// `spec.replicas` of a ReplicaSet.
 fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.as_option().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
 fn total_size(sets: &[Arc<ReplicaSet>]) -> i32 {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use keelson_controller::{Action, Note, packed};
+use keelson_rules::field::Field;
 
 use super::find::{self, DESIRED, MAX, size_annotations};
 use super::strategy::{is_recreate, max_surge};
@@ -29,7 +30,7 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
         return None;
     }
     let mut updated = set.clone();
-    updated.spec.get_or_insert_default().replicas = Some(to);
+    updated.spec.or_default_mut().replicas = Some(to);
     updated.metadata.annotations.get_or_insert_default().extend(sizes);
     let action = packed::update(&updated);
     if from == to {

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_controller::{Action, Plan, packed};
+use keelson_rules::field::Field;
 
 use super::strategy::{is_recreate, max_unavailable};
 use super::{Sets, available, name_of, size, spec_of, total_size, wanted};
@@ -25,12 +26,16 @@ pub(super) fn deadline_s(deployment: &Deployment) -> Option<i32> {
         .filter(|s| *s != i32::MAX)
 }
 
+fn is(field: &impl Field<String>, text: &str) -> bool {
+    field.as_option().is_some_and(|value| value == text)
+}
+
 pub(super) fn find<'a>(deployment: &'a Deployment, type_: &str) -> Option<&'a DeploymentCondition> {
     find_in(deployment.status.as_ref(), type_)
 }
 
 fn find_in<'a>(status: Option<&'a DeploymentStatus>, type_: &str) -> Option<&'a DeploymentCondition> {
-    status?.conditions.as_ref()?.iter().find(|c| c.type_ == type_)
+    status?.conditions.as_ref()?.iter().find(|c| is(&c.type_, type_))
 }
 
 pub(super) fn condition(
@@ -41,8 +46,8 @@ pub(super) fn condition(
     now: Timestamp,
 ) -> DeploymentCondition {
     DeploymentCondition {
-        type_: type_.to_owned(),
-        status: status.to_owned(),
+        type_: Field::of(type_.to_owned()),
+        status: Field::of(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),
         last_update_time: Some(Time(now)),
@@ -52,7 +57,8 @@ pub(super) fn condition(
 
 /// Replaces a condition unless status and reason stay; a status that stays keeps its transition time.
 pub(super) fn set(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
-    if let Some(existing) = find_in(Some(status), &new.type_) {
+    let type_ = new.type_.as_option().cloned().unwrap_or_default();
+    if let Some(existing) = find_in(Some(status), &type_) {
         if existing.status == new.status && existing.reason == new.reason {
             return;
         }
@@ -61,13 +67,13 @@ pub(super) fn set(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
                 .clone_from(&existing.last_transition_time);
         }
     }
-    remove(status, &new.type_);
+    remove(status, &type_);
     status.conditions.get_or_insert_default().push(new);
 }
 
 fn remove(status: &mut DeploymentStatus, type_: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|c| c.type_ != type_);
+        conditions.retain(|c| !is(&c.type_, type_));
         if conditions.is_empty() {
             status.conditions = None;
         }
@@ -216,7 +222,7 @@ fn progress(
     } else if is_progressing(deployment, status) {
         let message = format!("{subject} is progressing.");
         let mut new = condition(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
-        if let Some(existing) = existing.filter(|c| c.status == "True") {
+        if let Some(existing) = existing.filter(|c| is(&c.status, "True")) {
             new.last_transition_time
                 .clone_from(&existing.last_transition_time);
         }
@@ -283,7 +289,7 @@ fn overdue_in(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp
 fn replica_failure(sets: &Sets, now: Timestamp) -> Option<DeploymentCondition> {
     let of_set = |set: &Arc<ReplicaSet>| {
         let conditions = set.status.as_ref()?.conditions.as_ref()?;
-        conditions.iter().find(|c| c.type_ == REPLICA_FAILURE).cloned()
+        conditions.iter().find(|c| is(&c.type_, REPLICA_FAILURE)).cloned()
     };
     let mut others = sets.old.iter().filter(|set| size(set) > 0);
     let failure = sets

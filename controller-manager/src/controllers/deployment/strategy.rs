@@ -6,6 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use keelson_controller::{Action, Plan};
+use keelson_rules::field::Field;
 
 use super::create::created;
 use super::scale::scaled;
@@ -13,7 +14,10 @@ use super::{Observed, Sets, available, find, name_of, size, spec_of, status, tot
 use crate::scaled::absolute;
 
 pub(super) fn is_recreate(deployment: &Deployment) -> bool {
-    let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment
+        .spec
+        .as_option()
+        .and_then(|spec| spec.strategy.as_ref());
     strategy.and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 

@@ -37,7 +37,7 @@ fn deployment(replicas: i32, image: &str, strategy: &str) -> Deployment {
             generation: Some(1),
             ..ObjectMeta::default()
         },
-        spec: Some(DeploymentSpec {
+        spec: Field::of(DeploymentSpec {
             replicas: Some(replicas),
             template: template(image),
             selector: LabelSelector {
@@ -84,7 +84,7 @@ fn set(name: &str, image: &str, size: i32, available: i32, desired: i32, max: i3
             ),
             ..ObjectMeta::default()
         },
-        spec: Some(ReplicaSetSpec {
+        spec: Field::of(ReplicaSetSpec {
             replicas: Some(size),
             template: Some(template),
             ..ReplicaSetSpec::default()
@@ -222,7 +222,7 @@ fn scaling_keeps_proportions() {
 #[test]
 fn paused_deployment_creates_no_replica_set() {
     let mut wanted = recorded(deployment(3, "new", "RollingUpdate"));
-    wanted.spec.as_mut().unwrap().paused = Some(true);
+    wanted.spec.or_default_mut().paused = Some(true);
     let plan = decide(&wanted, &[set("old", "old", 3, 3, 3, 4)], false);
     assert_eq!(
         plan.actions[0].body["status"]["conditions"][0]["reason"],
@@ -245,7 +245,7 @@ fn name_in_use_counts_as_a_collision() {
 #[test]
 fn history_is_truncated() {
     let mut wanted = recorded(deployment(1, "new", "RollingUpdate"));
-    wanted.spec.as_mut().unwrap().revision_history_limit = Some(1);
+    wanted.spec.or_default_mut().revision_history_limit = Some(1);
     let sets = [
         set("a", "a", 0, 0, 1, 2),
         set("b", "b", 0, 0, 1, 2),
@@ -327,7 +327,7 @@ fn recreate_waits_until_the_old_set_has_seen_its_size() {
 #[test]
 fn old_set_is_deleted_only_if_it_is_unchanged() {
     let mut wanted = deployment(1, "new", "RollingUpdate");
-    wanted.spec.as_mut().unwrap().revision_history_limit = Some(0);
+    wanted.spec.or_default_mut().revision_history_limit = Some(0);
     let mut old = set("old", "old", 0, 0, 1, 2);
     Arc::make_mut(&mut old).metadata.resource_version = Some("7".into());
     let deletions = strategy::cleanup(&wanted, &[old]);

@@ -10,6 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use keelson_client::{Informer, Key, Object, path_segment};
 use keelson_controller::Queue;
+use keelson_rules::field::Field;
 
 use super::is_relative;
 use crate::context::Context;
@@ -76,13 +77,13 @@ impl Sizes {
             client: context.client.clone(),
             discovery: discovery::Cached::default(),
             sets: Workloads::follow(context, budgets, queue, |it: &ReplicaSet| {
-                it.spec.as_ref()?.replicas
+                it.spec.as_option()?.replicas
             }),
             deployments: Workloads::follow(context, budgets, queue, |it: &Deployment| {
-                it.spec.as_ref()?.replicas
+                it.spec.as_option()?.replicas
             }),
             stateful: Workloads::follow(context, budgets, queue, |it: &StatefulSet| {
-                it.spec.as_ref()?.replicas
+                it.spec.as_option()?.replicas
             }),
             replication: Workloads::follow(context, budgets, queue, |it: &ReplicationController| {
                 it.spec.as_ref()?.replicas

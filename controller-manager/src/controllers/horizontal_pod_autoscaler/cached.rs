@@ -1,4 +1,6 @@
-//! An autoscaler with the `observedGeneration` of its conditions, which the k8s-openapi version in use lacks.
+//! An autoscaler with the `observedGeneration` of its conditions, which 1.36's types lack.
+//!
+//! The field is kept outside the object with 1.37's types too, so that both builds compare statuses without it.
 
 use std::collections::BTreeMap;
 
@@ -42,13 +44,13 @@ impl CachedAutoscaler {
 
 impl<'de> Deserialize<'de> for CachedAutoscaler {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let value = Value::deserialize(deserializer)?;
-        let conditions = value["status"]["conditions"].as_array().into_iter().flatten();
-        let generations = conditions.filter_map(|condition| {
-            Some((
-                condition["type"].as_str()?.to_owned(),
-                condition["observedGeneration"].as_i64()?,
-            ))
+        let mut value = Value::deserialize(deserializer)?;
+        let conditions = value
+            .pointer_mut("/status/conditions")
+            .and_then(Value::as_array_mut);
+        let generations = conditions.into_iter().flatten().filter_map(|condition| {
+            let generation = condition.get_mut("observedGeneration")?.take().as_i64()?;
+            Some((condition["type"].as_str()?.to_owned(), generation))
         });
         Ok(Self {
             generations: generations.collect(),

@@ -284,12 +284,14 @@ fn set_condition(
     let status = crate::conditions::status(status);
     let known = all.iter().position(|condition| condition.type_ == type_);
     let since = known.filter(|at| all[*at].status == status);
+    #[allow(clippy::needless_update, reason = "only 1.37's type has more fields")]
     let condition = HorizontalPodAutoscalerCondition {
         type_: type_.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
         last_transition_time: since.map_or(Some(Time(now)), |at| all[at].last_transition_time.clone()),
+        ..HorizontalPodAutoscalerCondition::default()
     };
     match known {
         Some(at) => all[at] = condition,

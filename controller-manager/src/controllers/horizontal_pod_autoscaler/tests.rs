@@ -324,3 +324,19 @@ fn conditions_keep_the_generation_at_which_they_were_evaluated() {
         [2, 1, 2]
     );
 }
+
+#[test]
+fn generations_of_conditions_cause_no_second_write() {
+    let sync = |object| {
+        let cached: CachedAutoscaler = crate::testing::object(object);
+        let outcome = Outcome::no_scale("gone".to_owned());
+        let evaluated = outcome.condition_types(&cached.object);
+        cached.write_status(
+            status::next(&cached.object, outcome, Timestamp::UNIX_EPOCH),
+            &evaluated,
+        )
+    };
+    let written = sync(json!({"metadata": {"generation": 2}})).unwrap().body;
+    assert_eq!(written["status"]["conditions"][0]["observedGeneration"], 2);
+    assert_eq!(sync(written), None);
+}

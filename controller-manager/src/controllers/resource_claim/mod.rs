@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Budget, Failure, Note, Now, Plan, Planner, Queue, Verb, packed};
 use keelson_rules::devices::{self, ClaimName};
+use keelson_rules::field::Field;
 use serde_json::json;
 
 pub(super) use self::release::{BY_CONSUMER, by_consumer};
@@ -160,7 +161,8 @@ fn pod_claim_name(claim: &ResourceClaim) -> Option<&String> {
 }
 
 fn from_template(pod: &Pod, entry_name: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
-    let meta = template.spec.metadata.clone().unwrap_or_default();
+    let wanted = template.spec.as_option().cloned().unwrap_or_default();
+    let meta = wanted.metadata.unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME.to_owned(), entry_name.to_owned());
     let prefix = format!("{:.56}", format!("{}-{entry_name}", Key::of(pod).name));
@@ -173,7 +175,7 @@ fn from_template(pod: &Pod, entry_name: &str, template: &ResourceClaimTemplate) 
             owner_references: Some(vec![owner::reference(pod)]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec.clone(),
+        spec: wanted.spec,
         status: None,
     }
 }

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_client::Key;
 use keelson_controller::{Action, Verb};
+use keelson_rules::field::Field;
 use serde_json::json;
 
 use crate::history::HASH_LABEL;
@@ -86,7 +87,8 @@ pub(super) fn claim_prefixes(set: &StatefulSet) -> Vec<String> {
     let Key { namespace, name } = Key::of(set);
     let templates = set
         .spec
-        .iter()
+        .as_option()
+        .into_iter()
         .flat_map(|spec| spec.volume_claim_templates.iter().flatten());
     let names = templates.filter_map(|template| template.metadata.name.as_ref());
     names

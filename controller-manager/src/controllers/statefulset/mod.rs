@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use keelson_client::events::reference;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Failure, Goal, Note, Plan, Planner, Queue, Verb, packed};
+use keelson_rules::field::Field;
 use keelson_rules::selector;
 
 use crate::clock::Now;
@@ -79,7 +80,7 @@ fn adopters(sets: &Informer<StatefulSet>, orphan: &impl Dependent) -> Vec<Key> {
 }
 
 fn selects(set: &StatefulSet, labels: Option<&selector::Labels>) -> bool {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
+    let selector = set.spec.as_option().map(|spec| &spec.selector);
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, labels))
 }
 
@@ -126,8 +127,13 @@ impl Planner for Sets {
         let set = self.sets.get_key(key)?;
         let (owner, generation) = (reference(set.as_ref()), set.metadata.generation);
         let is_useful = |pod: &CachedPod| pods::is_active(pod) && selects(&set, pod.labels());
-        history::goal(&owner, generation, &set.spec.as_ref()?.template, &self.revisions)
-            .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
+        history::goal(
+            &owner,
+            generation,
+            &set.spec.as_option()?.template,
+            &self.revisions,
+        )
+        .or_else(|| pods::goal(owner, generation, &self.pods, is_useful))
     }
 }
 
@@ -154,7 +160,7 @@ struct Revisions {
 
 fn reconcile(seen: &Observed, now: Timestamp) -> Vec<Plan> {
     let set = seen.set;
-    let Some(spec) = &set.spec else {
+    let Some(spec) = set.spec.as_option() else {
         return Vec::new();
     };
     if set.metadata.deletion_timestamp.is_some() {
@@ -217,7 +223,7 @@ fn revisions(seen: &Observed, spec: &StatefulSetSpec, update: &ControllerRevisio
         .iter()
         .find(|r| r.metadata.name == recorded && recorded.is_some());
     let template = current.and_then(|revision| {
-        let data = revision.data.as_ref()?.0.get("spec")?.get("template")?.clone();
+        let data = history::data(revision)?.get("spec")?.get("template")?.clone();
         serde_json::from_value(data).ok()
     });
     Revisions {

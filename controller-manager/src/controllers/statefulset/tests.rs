@@ -17,7 +17,7 @@ fn set(replicas: i32, policy: &str) -> StatefulSet {
             uid: Some("u".into()),
             ..ObjectMeta::default()
         },
-        spec: Some(StatefulSetSpec {
+        spec: Field::of(StatefulSetSpec {
             replicas: Some(replicas),
             pod_management_policy: Some(policy.into()),
             service_name: Some("db-svc".into()),
@@ -187,7 +187,7 @@ fn deleted_claim_of_a_pending_pod_is_recreated() {
 #[test]
 fn max_unavailable_updates_several_pods_at_once() {
     let mut set = set(3, "Parallel");
-    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    set.spec.or_default_mut().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
     for (first_is_ready, expected) in [(true, &["-db-2", "-db-1"][..]), (false, &["-db-0", "-db-2"])] {
         let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n > 0 || first_is_ready));
         assert_eq!(writes(&decide(&set, &pods, &[revision(&set)])), expected);
@@ -197,7 +197,7 @@ fn max_unavailable_updates_several_pods_at_once() {
 #[test]
 fn parallel_update_replaces_broken_pods_that_use_up_its_budget() {
     let mut set = set(3, "Parallel");
-    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    set.spec.or_default_mut().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
     let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n == 0));
     assert_eq!(
         writes(&decide(&set, &pods, &[revision(&set)])),
@@ -209,7 +209,7 @@ fn parallel_update_replaces_broken_pods_that_use_up_its_budget() {
 fn recreates_a_deleted_revision_although_an_older_one_only_lacks_fields() {
     let mut set = set(1, "OrderedReady");
     let older = revision(&set);
-    let template = set.spec.as_mut().unwrap().template.metadata.as_mut().unwrap();
+    let template = set.spec.or_default_mut().template.metadata.as_mut().unwrap();
     template.annotations = object(json!({"kubectl.kubernetes.io/restartedAt": "now"}));
     let deleted = revision(&set).metadata.name.clone().unwrap();
     set.metadata.generation = Some(2);
@@ -244,10 +244,7 @@ fn retention_policy_sets_the_owners_of_claims() {
         ("Delete", "Delete", owned_by("operator"), json!([])),
     ] {
         let mut set = set(1, "OrderedReady");
-        set.spec
-            .as_mut()
-            .unwrap()
-            .persistent_volume_claim_retention_policy =
+        set.spec.or_default_mut().persistent_volume_claim_retention_policy =
             object(json!({"whenDeleted": when_deleted, "whenScaled": when_scaled}));
         let seen = Observed {
             set: &set,
@@ -258,7 +255,7 @@ fn retention_policy_sets_the_owners_of_claims() {
             any_pod: &|_| None,
             refusals: Refusals::default(),
         };
-        let spec = set.spec.as_ref().unwrap();
+        let spec = set.spec.as_option().unwrap();
         let updates: Vec<_> = seen
             .pods
             .iter()
@@ -286,10 +283,8 @@ fn status_follows_the_pods_during_a_foreground_deletion() {
 fn unready_pod_delays_the_retention_policy_only_in_order() {
     for (policy, updates) in [("OrderedReady", 0), ("Parallel", 1)] {
         let mut set = set(1, policy);
-        set.spec
-            .as_mut()
-            .unwrap()
-            .persistent_volume_claim_retention_policy = object(json!({"whenDeleted": "Delete"}));
+        set.spec.or_default_mut().persistent_volume_claim_retention_policy =
+            object(json!({"whenDeleted": "Delete"}));
         let seen = Observed {
             set: &set,
             pods: &[pod(0, "old", "Running", false)],
@@ -338,10 +333,8 @@ fn waits_for_a_foreign_pod_with_the_same_name() {
 #[test]
 fn changing_the_claim_owners_of_a_started_pod_is_reported() {
     let mut set = set(1, "OrderedReady");
-    set.spec
-        .as_mut()
-        .unwrap()
-        .persistent_volume_claim_retention_policy = object(json!({"whenDeleted": "Delete"}));
+    set.spec.or_default_mut().persistent_volume_claim_retention_policy =
+        object(json!({"whenDeleted": "Delete"}));
     for (phase, expected) in [
         ("Pending", None),
         ("Running", Some("update Pod db-0 in StatefulSet db successful")),
@@ -366,7 +359,7 @@ fn changing_the_claim_owners_of_a_started_pod_is_reported() {
 #[test]
 fn parallel_creation_stops_only_after_the_batch_with_a_terminating_foreign_pod() {
     let mut set = set(5, "Parallel");
-    set.spec.as_mut().unwrap().volume_claim_templates = None;
+    set.spec.or_default_mut().volume_claim_templates = None;
     let (pods, revisions) = ([pod(5, "old", "Running", true)], [revision(&set)]);
     let deleted = Some("2026-01-01T00:00:00Z");
     for (taken, deleted, expected) in [
@@ -388,7 +381,7 @@ fn parallel_creation_stops_only_after_the_batch_with_a_terminating_foreign_pod()
 #[test]
 fn on_delete_update_completes_once_all_pods_are_replaced() {
     let mut set = set(1, "OrderedReady");
-    set.spec.as_mut().unwrap().update_strategy = object(json!({"type": "OnDelete"}));
+    set.spec.or_default_mut().update_strategy = object(json!({"type": "OnDelete"}));
     let revisions = Revisions {
         current: "old".to_owned(),
         update: "new".to_owned(),
@@ -406,7 +399,7 @@ fn on_delete_update_completes_once_all_pods_are_replaced() {
         };
         let plan = plan_status(
             &seen,
-            set.spec.as_ref().unwrap(),
+            set.spec.as_option().unwrap(),
             &revisions,
             &[],
             Timestamp::UNIX_EPOCH,
@@ -422,12 +415,12 @@ fn revision_cannot_choose_the_namespace_of_a_pod() {
     let update = revision(&set);
     let mut forged = ControllerRevision::clone(&update);
     (forged.metadata.name, forged.revision) = (Some("db-forged".into()), Default::default());
-    let data = &mut forged.data.as_mut().unwrap().0;
+    let data = &mut forged.data.or_default_mut().0;
     data["metadata"] = json!({"namespace": "kube-system"});
     data["spec"]["template"]["metadata"]["namespace"] = "kube-system".into();
     data["spec"]["template"]["metadata"]["labels"]["forged"] = "yes".into();
     set.status = Some(object(json!({"replicas": 0, "currentRevision": "db-forged"})));
-    set.spec.as_mut().unwrap().update_strategy = Some(object(json!({"rollingUpdate": {"partition": 1}})));
+    set.spec.or_default_mut().update_strategy = Some(object(json!({"rollingUpdate": {"partition": 1}})));
     let plan = decide(&set, &[], &[Arc::new(forged), update]);
     let pod = plan
         .actions
@@ -441,12 +434,9 @@ fn revision_cannot_choose_the_namespace_of_a_pod() {
 #[test]
 fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
     let mut set = set(1, "OrderedReady");
-    set.spec
-        .as_mut()
-        .unwrap()
-        .persistent_volume_claim_retention_policy =
+    set.spec.or_default_mut().persistent_volume_claim_retention_policy =
         object(json!({"whenDeleted": "Delete", "whenScaled": "Delete"}));
-    let spec = set.spec.as_ref().unwrap();
+    let spec = set.spec.as_option().unwrap();
     for (api_version, kind, name) in [("apps/v1", "StatefulSet", "db"), ("v1", "Pod", "db-0")] {
         let owners = json!([{"apiVersion": api_version, "kind": kind, "name": name, "uid": "earlier"}]);
         let seen = Observed {
@@ -475,10 +465,8 @@ fn claim_of_an_earlier_set_or_pod_is_not_adopted() {
 fn waits_for_an_earlier_pods_claim_only_if_scaling_deletes_claims() {
     for (when_scaled, waits) in [("Retain", false), ("Delete", true)] {
         let mut set = set(1, "OrderedReady");
-        set.spec
-            .as_mut()
-            .unwrap()
-            .persistent_volume_claim_retention_policy = object(json!({"whenScaled": when_scaled}));
+        set.spec.or_default_mut().persistent_volume_claim_retention_policy =
+            object(json!({"whenScaled": when_scaled}));
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "old", "controller": true});
         let seen = Observed {
@@ -494,7 +482,7 @@ fn waits_for_an_earlier_pods_claim_only_if_scaling_deletes_claims() {
             any_pod: &|_| None,
             refusals: Refusals::default(),
         };
-        let spec = set.spec.as_ref().unwrap();
+        let spec = set.spec.as_option().unwrap();
         assert_eq!(retention::has_stale_claim(&seen, spec, 0), waits, "{when_scaled}");
     }
 }
@@ -519,7 +507,7 @@ fn adopted_pod_gets_its_identity_labels() {
 /// A set that deletes claims on scale-down, and a claim that a pod with this ordinal and UID owns.
 fn set_and_claim(replicas: i32, ordinal: i32, uid: &str) -> (StatefulSet, Arc<PersistentVolumeClaim>) {
     let mut set = set(replicas, "Parallel");
-    let spec = set.spec.as_mut().unwrap();
+    let spec = set.spec.or_default_mut();
     spec.persistent_volume_claim_retention_policy = object(json!({"whenScaled": "Delete"}));
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": format!("db-{ordinal}"), "uid": uid});
     let metadata = json!({"name": format!("data-db-{ordinal}"), "ownerReferences": [owner]});

@@ -258,7 +258,7 @@ mod tests {
         let item = |at: usize| KeyToPath {
             key: "k".into(),
             path: at.to_string(),
-            mode: None,
+            ..KeyToPath::default()
         };
         let items = Vec::from_iter((0..10).map(item));
         let select = Select {
@@ -313,11 +313,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(all.keys().collect::<Vec<_>>(), ["a", "b"]);
-        let items = [KeyToPath {
-            key: "a".into(),
-            path: "x/y".into(),
-            mode: Some(0o400),
-        }];
+        let items = [serde_json::from_value(json!({"key": "a", "path": "x/y", "mode": 0o400})).unwrap()];
         let some = config_map(
             &map,
             Select {
@@ -338,7 +334,7 @@ mod tests {
         let none = [KeyToPath {
             key: "z".into(),
             path: "z".into(),
-            mode: None,
+            ..KeyToPath::default()
         }];
         let err = config_map(
             &map,

@@ -124,6 +124,7 @@ impl Tokens {
         ttl_s: i64,
     ) -> Result<(String, Timestamp), RequestError> {
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), pod::namespace(pod));
+        #[allow(clippy::needless_update, reason = "only 1.37's type has more fields")]
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
                 audiences: (!audience.is_empty()).then(|| vec![audience.to_owned()]),
@@ -134,6 +135,7 @@ impl Tokens {
                     name: pod.metadata.name.clone(),
                     uid: pod.metadata.uid.clone(),
                 }),
+                ..TokenRequestSpec::default()
             }),
             ..TokenRequest::default()
         };

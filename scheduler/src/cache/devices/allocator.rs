@@ -10,6 +10,7 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_cel::Work;
 use keelson_rules::devices as rules;
+use keelson_rules::field::Field;
 
 use super::inventory::{Inventory, is_reachable};
 use super::request::Alternative;
@@ -80,8 +81,8 @@ impl<'a> Allocator<'a> {
         for (position, &claim) in claims.iter().enumerate() {
             let Some(spec) = claim
                 .spec
-                .devices
-                .as_ref()
+                .as_option()
+                .and_then(|spec| spec.devices.as_ref())
                 .filter(|_| rules::allocation(claim).is_none())
             else {
                 continue;
@@ -280,14 +281,16 @@ fn configuration(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAl
             .filter(|other| std::ptr::eq(other.class, alternative.class));
         let names: Vec<String> = users.map(|user| user.name.clone()).collect();
         if names[0] == alternative.name {
-            let all = alternative.class.config.iter().flatten();
+            let class = alternative.class.spec.as_option();
+            let all = class.into_iter().flat_map(|class| class.config.iter().flatten());
             config.extend(all.map(|one| entry("FromClass", Some(names.clone()), &one.opaque)));
         }
     }
     let own = claim
         .spec
-        .devices
-        .iter()
+        .as_option()
+        .and_then(|spec| spec.devices.as_ref())
+        .into_iter()
         .flat_map(|devices| devices.config.iter().flatten());
     let own = own.filter(|one| {
         chosen
@@ -312,6 +315,7 @@ fn allocation(claim: &ResourceClaim, picks: &[&Pick], node: &Node) -> Allocation
     }
 }
 
+#[allow(clippy::needless_update, reason = "only 1.37's type has more fields")]
 fn result(pick: &Pick) -> DeviceRequestAllocationResult {
     let (slice, device) = (pick.offered.slice, pick.offered.device);
     let consumed = pick
@@ -330,6 +334,7 @@ fn result(pick: &Pick) -> DeviceRequestAllocationResult {
         consumed_capacity: (!pick.capacity.is_empty()).then(|| consumed.collect()),
         // The random id is filled in when the allocation is written.
         share_id: pick.offered.is_shareable().then(String::new),
+        ..DeviceRequestAllocationResult::default()
     }
 }
 

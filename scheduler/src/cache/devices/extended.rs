@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::resource::v1::{DeviceClaim, DeviceRequest, ExactDeviceRequest, ResourceClaim};
 use keelson_rules::devices as rules;
 use keelson_rules::extended_resources::pod_of;
+use keelson_rules::field::Field;
 
 use super::search::Request;
 use super::{ClaimAllocation, Devices};
@@ -32,7 +33,7 @@ pub(super) fn planned_claim(requests: &[&Request]) -> ResourceClaim {
     });
     let mut claim = ResourceClaim::default();
     claim.metadata.name = Some(PLANNED.to_owned());
-    claim.spec.devices = Some(DeviceClaim {
+    claim.spec.or_default_mut().devices = Some(DeviceClaim {
         requests: Some(requests.collect()),
         ..DeviceClaim::default()
     });

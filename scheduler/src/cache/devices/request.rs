@@ -1,8 +1,9 @@
 //! A claim's requests, resolved against their device classes.
 
 use k8s_openapi::api::resource::v1::{
-    DeviceCapacity, DeviceClassSpec, DeviceRequest, DeviceSelector, DeviceSubRequest,
+    DeviceCapacity, DeviceClass, DeviceRequest, DeviceSelector, DeviceSubRequest,
 };
+use keelson_rules::field::Field;
 use keelson_rules::quantity::Quantity;
 use keelson_rules::{devices as rules, taints};
 
@@ -16,7 +17,7 @@ pub(super) struct Alternative<'a> {
     pub name: String,
     pub spec: DeviceSubRequest,
     pub admin_access: bool,
-    pub class: &'a DeviceClassSpec,
+    pub class: &'a DeviceClass,
     selectors: Vec<Selector>,
     state: &'a Devices,
 }
@@ -74,7 +75,8 @@ impl<'a> Alternative<'a> {
                 class: spec.device_class_name,
             });
         };
-        let all = class.spec.selectors.iter().chain(own).flatten();
+        let of_class = class.spec.as_option().and_then(|spec| spec.selectors.as_ref());
+        let all = of_class.into_iter().chain(own).flatten();
         let selectors = all
             .filter_map(|selector| selector.cel.as_ref())
             .map(|cel| selectors.get(&cel.expression))
@@ -83,7 +85,7 @@ impl<'a> Alternative<'a> {
             name,
             spec,
             admin_access,
-            class: &class.spec,
+            class,
             selectors,
             state,
         })

@@ -9,6 +9,7 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_rules::devices::FINALIZER;
 use keelson_rules::extended_resources::CLAIM_ANNOTATION;
+use keelson_rules::field::Field;
 use keelson_rules::quantity::Quantity;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Client, ResourceExt};
@@ -85,7 +86,15 @@ fn divide(pod: &api::Pod, totals: &ClaimAllocation) -> Option<Divided> {
     let mut allocation = totals.allocation.clone();
     let devices = allocation.devices.as_mut()?;
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
-    for total in totals.claim.spec.devices.as_ref()?.requests.as_ref()? {
+    for total in totals
+        .claim
+        .spec
+        .as_option()?
+        .devices
+        .as_ref()?
+        .requests
+        .as_ref()?
+    {
         let (resource, class) = (&total.name, &total.exactly.as_ref()?.device_class_name);
         let (shares, users) = shares(pod.spec.as_ref()?, resource);
         mappings.extend(users);
@@ -218,7 +227,7 @@ fn claim(pod: &api::Pod, requests: Vec<DeviceRequest>) -> ResourceClaim {
         },
         ..ResourceClaim::default()
     };
-    claim.spec.devices = Some(DeviceClaim {
+    claim.spec.or_default_mut().devices = Some(DeviceClaim {
         requests: Some(requests),
         ..DeviceClaim::default()
     });

@@ -17,7 +17,7 @@ fn unready_pod_counts_against_the_default_budget() {
 #[test]
 fn ready_pods_are_kept_during_their_min_ready_seconds() {
     let mut set = set(3, "Parallel");
-    let spec = set.spec.as_mut().unwrap();
+    let spec = set.spec.or_default_mut();
     spec.update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
     spec.min_ready_seconds = Some(60);
     let pods = [0, 1, 2].map(|n| {

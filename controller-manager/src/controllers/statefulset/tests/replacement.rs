@@ -5,7 +5,7 @@ use super::*;
 fn old_revision(update: &ControllerRevision) -> Arc<ControllerRevision> {
     let mut current = update.clone();
     (current.metadata.name, current.metadata.labels) = (Some("old".into()), None);
-    (current.data, current.revision) = (None, Default::default());
+    (current.data, current.revision) = Default::default();
     Arc::new(current)
 }
 

@@ -3,6 +3,7 @@
 use anyhow::Context;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Node;
+use keelson_rules::field::Field;
 use kube::api::{ListParams, Patch};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
@@ -72,10 +73,7 @@ pub(super) async fn from_upstream(client: &Client) -> anyhow::Result<Shared> {
         document(client, "kubelet-config", "kubelet").await?,
         configuration::document("KeelsonConfiguration", &json!({"network": {"disabled": true}})),
     ];
-    let proxy = daemon_sets(client)
-        .get_opt(PROXY)
-        .await?
-        .and_then(|found| found.spec);
+    let proxy = daemon_sets(client).get_opt(PROXY).await?;
     if proxy.is_some() {
         let mut config = document(client, PROXY, "config.conf").await?;
         configuration::drop_unset(&mut config);
@@ -90,7 +88,7 @@ pub(super) async fn from_upstream(client: &Client) -> anyhow::Result<Shared> {
     cluster.config.proxy.disabled = proxy.is_none();
     let container = proxy
         .as_ref()
-        .and_then(|spec| spec.template.spec.as_ref()?.containers.first());
+        .and_then(|proxy| proxy.spec.as_option()?.template.spec.as_ref()?.containers.first());
     let flags = container.into_iter().flat_map(container_flags);
     cluster.keelson.proxy.extra_args = flags
         .filter(|arg| arg.name != "config" && arg.name != "hostname-override")

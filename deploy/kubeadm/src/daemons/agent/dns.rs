@@ -11,6 +11,7 @@ use futures::{Stream, TryStreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Service};
 use keelson_client::{await_condition, watch_object};
+use keelson_rules::field::Field;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
@@ -240,7 +241,7 @@ fn notice(
 fn new_release(deployment: &Deployment, nodes: &[Arc<Node>]) -> Option<String> {
     let reachable = nodes.iter().filter(|node| !api::is_silent(node));
     let releases = BTreeSet::from_iter(reachable.filter_map(|node| node.labels().get(RELEASE_KEY)));
-    let metadata = deployment.spec.as_ref()?.template.metadata.as_ref()?;
+    let metadata = deployment.spec.as_option()?.template.metadata.as_ref()?;
     let current = metadata.annotations.as_ref().and_then(|all| all.get(RELEASE_KEY));
     let only = releases.first().copied().filter(|_| releases.len() == 1);
     only.filter(|release| Some(*release) != current).cloned()

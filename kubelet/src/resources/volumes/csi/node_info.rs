@@ -2,7 +2,7 @@
 
 use super::Error;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_proto::csi::v1::NodeGetInfoResponse;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
@@ -120,7 +120,7 @@ fn csi_node(node: &Node) -> CSINode {
             }]),
             ..ObjectMeta::default()
         },
-        spec: CSINodeSpec { drivers: vec![] },
+        ..CSINode::default()
     }
 }
 
