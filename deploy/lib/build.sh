@@ -4,6 +4,8 @@
 # The crates whose executables are installed.
 shipped_packages=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
     keelson-ingress keelson-supervisor keelson-multicall)
+# Cargo's options for the served Kubernetes version's types. Without them, the crates have 1.36's, as they were released.
+shipped_features=(--no-default-features --features=k8s-openapi/v1_37)
 # The commit that compatibility is checked against.
 # shellcheck disable=SC2034
 last_release=36cbd02e
@@ -26,7 +28,8 @@ find_route_crd() {
 
 # build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.
 build_programs() {
-    (cd "$repo" && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
+    (cd "$repo" && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${shipped_features[@]}" "${@:2}") &&
+        link_shared_programs "$1"
 }
 
 # build_release DIR [CARGO OPTION...]: compiles the programs as they are shipped.

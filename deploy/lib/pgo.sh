@@ -21,7 +21,7 @@ build_servers() (
     cd "$repo" || exit
     export CARGO_TARGET_DIR=$target/pgo KEELSON_PGO_FLAG=$1
     cargo clean --release "${pgo_crates[@]/#/--package=}" && with_release_flags cargo build --locked --release \
-        "${shipped_packages[@]/#/--package=}" --package keelson-bench "${pgo_programs[@]/#/--bin=}"
+        "${shipped_packages[@]/#/--package=}" --package keelson-bench "${shipped_features[@]}" "${pgo_programs[@]/#/--bin=}"
 )
 
 # train DIR CRD: runs the benchmarks at a small size on these programs.

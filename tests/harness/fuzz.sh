@@ -7,6 +7,8 @@
 # target and makes the script fail. The API server's seed inputs are in apiserver/fuzz/seeds/TARGET, and the store's tests write theirs.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
+# shellcheck source=deploy/lib/build.sh
+. deploy/lib/build.sh
 component=${1:?usage: tests/harness/fuzz.sh store|apiserver SECONDS [TARGET...]}
 seconds=${2:?usage: tests/harness/fuzz.sh store|apiserver SECONDS [TARGET...]}
 shift 2
@@ -15,7 +17,7 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 work=$target/$component
 mkdir -p "$work"/{corpus,findings,log}
 if [ "$component" = store ]; then
-    KEELSON_CORPUS=$work/corpus cargo nextest run --workspace --locked --test store_processes decoders::
+    KEELSON_CORPUS=$work/corpus cargo nextest run --workspace "${shipped_features[@]}" --locked --test store_processes decoders::
 fi
 export CARGO_TARGET_DIR=$target
 

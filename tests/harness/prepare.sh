@@ -3,6 +3,7 @@
 # Expects: names, mode, target, logs, optimized, KEELSON_BIN, table.sh, and the functions selects, lack_of and is_recorded.
 #
 # Every build names the whole workspace: a selection by package has other features and would compile its dependencies again.
+# So would a build without shipped_features.
 
 install_packages() {
     local packages
@@ -35,11 +36,11 @@ build() {
     programs+=("${shipped_packages[@]}")
     if [ ${#plain[@]} != 0 ]; then
         # With any test among the targets, the libraries get the same features as in the other builds.
-        cargo build --workspace --locked --test=tidy ${KEELSON_SCENARIOS:+--test=scenarios} "${programs[@]/#/--bin=}" &&
+        cargo build --workspace "${shipped_features[@]}" --locked --test=tidy ${KEELSON_SCENARIOS:+--test=scenarios} "${programs[@]/#/--bin=}" &&
             collect "$target/debug" "$KEELSON_BIN" "${programs[@]}" && link_shared_programs "$KEELSON_BIN" || return
     fi
     [ -z "$KEELSON_SCENARIOS" ] ||
-        cargo nextest list --workspace --locked --test=scenarios --list-type binaries-only --message-format json > "$KEELSON_SCENARIOS"
+        cargo nextest list --workspace "${shipped_features[@]}" --locked --test=scenarios --list-type binaries-only --message-format json > "$KEELSON_SCENARIOS"
 }
 
 # in_idle_time COMMAND...: gives a compiler the processor time that the tests leave unused. Test hosts have their own
@@ -50,7 +51,7 @@ in_idle_time() {
 
 # Builds the crates' test programs, which no cluster needs.
 build_tests() {
-    in_idle_time cargo test --workspace --frozen --no-run "${test_programs[@]}" || return
+    in_idle_time cargo test --workspace "${shipped_features[@]}" --frozen --no-run "${test_programs[@]}" || return
     # Unwritten compiler output would delay the stores' own syncs.
     sync
 }
@@ -64,7 +65,7 @@ build_long() {
     [ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || programs+=("${shipped_packages[@]}")
     rm -rf "$optimized" && mkdir "$optimized" || return
     if [ ${#programs[@]} != 0 ]; then
-        cargo build --workspace --locked --profile long "${programs[@]/#/--bin=}" &&
+        cargo build --workspace "${shipped_features[@]}" --locked --profile long "${programs[@]/#/--bin=}" &&
             collect "$target/long" "$optimized" "${programs[@]}" || return
     fi
     if [ -n "${KEELSON_OPTIMIZED_BIN:-}" ]; then

@@ -1,12 +1,12 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 # Runs a suite's command from tests/suites.tsv, and defines the functions and variables that those commands use; sourced, not run.
-# Expects: target, ignored, optimized, previous, older, previous_minor, KEELSON_BIN and table.sh.
+# Expects: target, ignored, optimized, previous, older, previous_minor, KEELSON_BIN, build.sh and table.sh.
 # A command that makes no network namespace of its own runs under `isolated`.
 
 isolated() { tests/harness/isolated.sh "$@"; }
 
 # nextest FILTER: runs tests from the suite's test programs.
-nextest() { isolated cargo nextest run --workspace --frozen "${tests[@]}" --run-ignored "$ignored" -E "$1"; }
+nextest() { isolated cargo nextest run --workspace "${shipped_features[@]}" --frozen "${tests[@]}" --run-ignored "$ignored" -E "$1"; }
 
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
 store_settings_tests='(package(keelson-store-tests) & test(/^(flags|foreign|limits|operators|refusals)::/))'
@@ -30,7 +30,7 @@ seed_lint_directory() {
 # Clippy's own directory keeps it from locking that of the tests.
 lint_rust() {
     seed_lint_directory || return
-    in_idle_time cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+    in_idle_time cargo clippy --workspace "${shipped_features[@]}" --all-targets --locked --target-dir "$target/lint" -- -D warnings
 }
 
 # compare_kubelets PROGRAM SEED: the lives mostly wait, so their two halves and the handovers run side by side.
@@ -54,14 +54,14 @@ simulate_kubeadm() {
 test_wireguard() {
     local program
     command -v wg > /dev/null || { echo "install wireguard-tools" >&2; return 1; }
-    program=$(cargo test --workspace --frozen --no-run --test network --message-format json |
+    program=$(cargo test --workspace "${shipped_features[@]}" --frozen --no-run --test network --message-format json |
         jq -r 'select(.target.name == "network") | .executable')
     tests/system/vm/kernel.sh env KEELSON_BIN="$KEELSON_BIN" "$program" wireguard::
 }
 
 # Encrypted pods must reach 90% of the throughput of pods on a plain WireGuard link.
 measure_wireguard() {
-    cargo build --workspace --frozen --example wireguard-throughput || return
+    cargo build --workspace "${shipped_features[@]}" --frozen --example wireguard-throughput || return
     tests/system/vm/kernel.sh env KEELSON_BIN="$KEELSON_BIN" "$target/debug/examples/wireguard-throughput" |
         awk -F': ' '{ print } /keelson-network, pods/ { ours += $2 } /plain link, pods/ { plain += $2 }
             END { exit !(plain && ours >= 0.9 * plain) }'

@@ -4,7 +4,9 @@
 set -euo pipefail
 library=${1:?usage: unit-test.sh LIBRARY FILTER} filter=${2:?name a test}
 cd "$(dirname "$0")/../.."
-artifact=$(cargo test --workspace --frozen --lib --no-run --message-format json |
+# shellcheck source=deploy/lib/build.sh
+. deploy/lib/build.sh
+artifact=$(cargo test --workspace "${shipped_features[@]}" --frozen --lib --no-run --message-format json |
     jq -c --arg name "$library" 'select(.target.name == $name and .executable != null and .profile.test)')
 program=$(jq -er .executable <<< "$artifact")
 cd "$(dirname "$(jq -r .manifest_path <<< "$artifact")")"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the transcripts in this directory, one at a time, on a throwaway cluster with all add-ons. Needs root.
 #   tests/scenarios/addons/run.sh [NAME...]
-# Build first, with `cargo build --workspace --all-targets`.
+# Build first, as tests/scenarios/README.md shows.
 # The transcript opensearch is slow. It runs only if named, and needs micromamba or a conda environment in OPENSEARCH.
 # The test acme is a script that needs pebble and no cluster. It runs only if it is the one name given.
 set -euo pipefail

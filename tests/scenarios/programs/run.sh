@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs third-party programs that come as packages against a throwaway cluster, one transcript at a time. Needs root.
 #   tests/scenarios/programs/run.sh [NAME...]
-# Build first, with `cargo build --workspace --all-targets`.
+# Build first, as tests/scenarios/README.md shows.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
 PROGRAMS=$(tests/harness/reference/fetch.sh programs)
