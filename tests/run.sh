@@ -141,7 +141,7 @@ fi
 in_turn rustfmt
 [ "$mode" = due ] || stop_on_failure
 # Each of these uses one core, or waits for a download.
-in_turn shellcheck dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies python-lints &
+in_turn shellcheck dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies api-types python-lints &
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 wait
 [ "$mode" = due ] || stop_on_failure
