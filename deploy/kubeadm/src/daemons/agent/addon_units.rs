@@ -26,17 +26,37 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
     .await
 }
 
+/// The add-ons to install, and those to remove.
+fn plan(enabled: &[Optional], is_control_node: bool) -> (Vec<Optional>, Vec<Optional>) {
+    let is_wanted = |addon: &Optional| enabled.contains(addon) && (addon.on_workers || is_control_node);
+    optional::ALL.into_iter().partition(is_wanted)
+}
+
+/// What is observed of a wanted unit.
+struct UnitState {
+    runs: bool,
+    is_held: bool,
+    is_masked: bool,
+    is_current: bool,
+}
+
+impl UnitState {
+    /// Whether to write the unit's file and to start it.
+    fn needs_start(&self) -> bool {
+        (!self.runs && !self.is_held) || (!self.is_current && !self.is_masked)
+    }
+}
+
 /// Installs the enabled add-ons and removes the others. One that fails does not hold the rest back.
 async fn reconcile(run: &Run, enabled: &[Optional]) -> anyhow::Result<()> {
     let (client, settings) = (&run.client, &run.settings);
     if settings.layout.rollback().exists() {
         return Err(anyhow!("an upgrade of this node is in progress").context(ShownElsewhere));
     }
-    let (mut ready, mut unwanted, mut problems) = (Vec::new(), Vec::new(), Problems::new());
-    for addon in optional::ALL {
-        if !enabled.contains(&addon) || !(addon.on_workers || settings.node.control_plane) {
-            unwanted.push(addon);
-        } else if let Err(error) = prepare(client, settings, &addon).await {
+    let (wanted, unwanted) = plan(enabled, settings.node.control_plane);
+    let (mut ready, mut problems) = (Vec::new(), Problems::new());
+    for addon in wanted {
+        if let Err(error) = prepare(client, settings, &addon).await {
             problems.insert(addon.unit.to_owned(), format!("{error:#}"));
         } else {
             ready.push(addon);
@@ -117,10 +137,14 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
         .flat_map(|addon| units::optional::units(settings, addon))
         .collect();
     changed.retain(|unit| {
-        let is_down = !running.contains_key(unit.name) && !unit_holds::is_held(manager, layout, unit.name);
-        let is_outdated =
-            files::read(&services::unit_file(layout, unit.name)).ok() != Some(units::render(unit));
-        is_down || (is_outdated && !unit_holds::is_masked(layout, unit.name))
+        let state = UnitState {
+            runs: running.contains_key(unit.name),
+            is_held: unit_holds::is_held(manager, layout, unit.name),
+            is_masked: unit_holds::is_masked(layout, unit.name),
+            is_current: files::read(&services::unit_file(layout, unit.name)).ok()
+                == Some(units::render(unit)),
+        };
+        state.needs_start()
     });
     services::prepare(manager, &changed)?;
     for unit in &changed {
@@ -157,4 +181,42 @@ fn remove(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
         }
     }
     services::remove(settings.manager, layout, &names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_removes_what_is_disabled_or_not_for_this_node() {
+        let enabled = [optional::METRICS, optional::LOGS];
+        for (is_control_node, expected) in [(true, &enabled[..]), (false, &enabled[1..])] {
+            let (wanted, unwanted) = plan(&enabled, is_control_node);
+            assert_eq!(wanted, expected);
+            assert!(
+                optional::ALL
+                    .iter()
+                    .all(|addon| wanted.contains(addon) != unwanted.contains(addon))
+            );
+        }
+    }
+
+    #[test]
+    fn stopped_or_outdated_unit_starts_unless_the_operator_prevents_it() {
+        for (case, runs, is_held, is_masked, is_current, expected) in [
+            ("running", true, false, false, true, false),
+            ("stopped", false, false, false, true, true),
+            ("held", false, true, false, true, false),
+            ("outdated", true, true, false, false, true),
+            ("masked", false, true, true, false, false),
+        ] {
+            let state = UnitState {
+                runs,
+                is_held,
+                is_masked,
+                is_current,
+            };
+            assert_eq!(state.needs_start(), expected, "{case}");
+        }
+    }
 }

@@ -19,7 +19,6 @@ use crate::io::files;
 use crate::io::progress::Progress;
 use crate::io::text::describe;
 use crate::io::watch::Listing;
-use crate::model::settings::Settings;
 use crate::operations::image_transfer::{self, Offers};
 use crate::render::dns_pods;
 
@@ -29,14 +28,32 @@ const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// An archive that was imported.
-#[derive(Clone, PartialEq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 struct Imported {
     /// Size and time of the last change. Unlike the modification time, no copying program preserves it.
-    stamp: (u64, i64, i64),
+    stamp: Stamp,
     images: Vec<String>,
 }
 
+type Stamp = (u64, i64, i64);
 type Record = BTreeMap<String, Imported>;
+
+/// What an archive needs.
+#[derive(Debug, PartialEq)]
+enum Step<'a> {
+    Keep(&'a Imported),
+    Import,
+    /// An import because one of its images has gone.
+    Restore,
+}
+
+fn plan<'a>(known: Option<&'a Imported>, stamp: Stamp, present: &BTreeSet<String>) -> Step<'a> {
+    match known {
+        Some(known) if !known.images.iter().all(|name| present.contains(name)) => Step::Restore,
+        Some(known) if known.stamp == stamp => Step::Keep(known),
+        _ => Step::Import,
+    }
+}
 
 /// Imports each archive that is new or changed, or one of whose images has gone. Needs no API server.
 pub(super) async fn follow_directory(run: &Run) -> anyhow::Result<()> {
@@ -69,15 +86,8 @@ async fn import_all(run: &Run, archives: &[&PathBuf]) -> anyhow::Result<Vec<(Str
     for path in archives {
         let key = path.display().to_string();
         let known = before.get(&key);
-        let intact = known.filter(|known| known.images.iter().all(|name| present.contains(name)));
-        match import_if_changed(settings, path, intact).await {
-            Ok(imported) => {
-                if known.is_some() && intact.is_none() {
-                    let message = format!("Imported {key} again, because one of its images had gone");
-                    run.record("ImagesRestored", &message).await;
-                }
-                after.insert(key, imported);
-            }
+        match import_if_needed(run, path, known, &present).await {
+            Ok(imported) => _ = after.insert(key, imported),
             Err(error) => {
                 problems.push((
                     files::name(path).to_owned(),
@@ -97,15 +107,18 @@ async fn import_all(run: &Run, archives: &[&PathBuf]) -> anyhow::Result<Vec<(Str
     Ok(problems)
 }
 
-async fn import_if_changed(
-    settings: &Settings,
+async fn import_if_needed(
+    run: &Run,
     path: &Path,
     known: Option<&Imported>,
+    present: &BTreeSet<String>,
 ) -> anyhow::Result<Imported> {
+    let settings = &run.settings;
     let found = path.metadata()?;
     ensure!(found.is_file(), "it is not a regular file");
     let stamp = (found.len(), found.ctime(), found.ctime_nsec());
-    if let Some(known) = known.filter(|known| known.stamp == stamp) {
+    let step = plan(known, stamp, present);
+    if let Step::Keep(known) = step {
         return Ok(known.clone());
     }
     let file = std::fs::File::open(path)?;
@@ -116,6 +129,13 @@ async fn import_if_changed(
     images::add_kept(settings, &names)?;
     images::import(settings, archive, false, &Progress::default()).await?;
     tracing::info!(archive = %path.display(), images = ?names, "imported an archive");
+    if step == Step::Restore {
+        let message = format!(
+            "Imported {} again, because one of its images had gone",
+            path.display()
+        );
+        run.record("ImagesRestored", &message).await;
+    }
     Ok(Imported { stamp, images: names })
 }
 
@@ -145,4 +165,25 @@ async fn accept_offers(run: &Run, found: ConfigMap) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_imports_an_archive_again_only_if_it_has_changed_or_lost_an_image() {
+        let known = Imported {
+            stamp: (1, 1, 1),
+            images: vec!["a".to_owned(), "b".to_owned()],
+        };
+        for (record, stamp, present, expected) in [
+            (None, known.stamp, ["a", "b"], Step::Import),
+            (Some(&known), known.stamp, ["a", "b"], Step::Keep(&known)),
+            (Some(&known), (1, 1, 2), ["a", "b"], Step::Import),
+            (Some(&known), known.stamp, ["a", "c"], Step::Restore),
+        ] {
+            assert_eq!(plan(record, stamp, &present.map(str::to_owned).into()), expected);
+        }
+    }
 }

@@ -100,31 +100,54 @@ async fn switch_cluster(client: &Client, settings: &Settings, uid: &str) -> anyh
     .await
 }
 
+/// The UID of a switch that this node has not recorded.
+fn unrecorded(addons: Option<ConfigMap>, recorded: Option<&str>) -> Option<String> {
+    handled(addons).filter(|uid| Some(uid.as_str()) != recorded)
+}
+
+/// What a node does about such a switch.
+#[derive(Debug, PartialEq)]
+enum Step {
+    Record,
+    Start { requests_certificate: bool },
+}
+
+/// Only a node without the network reads the `stored` settings.
+fn plan(stored: Option<&Cluster>, is_control_node: bool) -> Step {
+    match stored {
+        Some(stored) if !stored.keelson.network.disabled => Step::Start {
+            requests_certificate: !is_control_node,
+        },
+        _ => Step::Record,
+    }
+}
+
 async fn switch_node(
     client: &Client,
     settings: &Arc<Settings>,
     addons: Option<ConfigMap>,
 ) -> anyhow::Result<()> {
-    let Some(uid) = handled(addons) else {
+    let record = settings.layout.kubelet().join("keelson-network-switch");
+    let Some(uid) = unrecorded(addons, files::read(&record).ok().as_deref()) else {
         return Ok(());
     };
-    let record = settings.layout.kubelet().join("keelson-network-switch");
-    if files::read(&record).is_ok_and(|text| text == uid) {
-        return Ok(());
-    }
+    let mut stored = None;
     if settings.cluster.keelson.network.disabled {
-        let stored = Cluster::fetch(client).await?;
-        stored.require_all_documents(true)?;
-        if !stored.keelson.network.disabled {
-            if !settings.node.control_plane {
+        stored
+            .insert(Cluster::fetch(client).await?)
+            .require_all_documents(true)?;
+    }
+    match plan(stored.as_ref(), settings.node.control_plane) {
+        Step::Record => files::write_public(&record, &uid),
+        Step::Start { requests_certificate } => {
+            if requests_certificate {
                 credentials::refresh(client, settings, &[NETWORK]).await?;
             }
             let own = settings.clone();
             // The restarted agent writes the record.
-            return spawn_blocking(move || start(&own)).await?;
+            spawn_blocking(move || start(&own)).await?
         }
     }
-    files::write_public(&record, &uid)
 }
 
 /// The settings are saved after the unit has started, so that an interruption repeats this.
@@ -183,7 +206,29 @@ mod tests {
         let addons: ConfigMap = serde_json::from_value(json!({"data": {HANDLED_KEY: "one"}})).unwrap();
         assert_eq!(is_pending("one", None), Err(MissingAddons));
         assert_eq!(is_pending("one", Some(addons.clone())), Ok(false));
-        assert_eq!(is_pending("two", Some(addons)), Ok(true));
+        assert_eq!(is_pending("two", Some(addons.clone())), Ok(true));
+        for (recorded, expected) in [
+            (None, Some("one")),
+            (Some("old"), Some("one")),
+            (Some("one"), None),
+        ] {
+            assert_eq!(unrecorded(Some(addons.clone()), recorded).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn plan_starts_the_network_only_while_the_cluster_has_it() {
+        let (on, mut off) = (Cluster::default(), Cluster::default());
+        off.keelson.network.disabled = true;
+        let start = |requests_certificate| Step::Start { requests_certificate };
+        for (stored, is_control_node, expected) in [
+            (None, true, Step::Record),
+            (Some(&off), true, Step::Record),
+            (Some(&on), true, start(false)),
+            (Some(&on), false, start(true)),
+        ] {
+            assert_eq!(plan(stored, is_control_node), expected);
+        }
     }
 
     #[test]

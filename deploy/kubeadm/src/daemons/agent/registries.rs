@@ -23,7 +23,13 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
     let refused = run.kept(RefCell::<Option<String>>::default);
     run.follow(watch_object(secrets(client), SECRET), async |secret, cause| {
         let version = secret.as_ref().and_then(ResourceExt::resource_version);
-        if version.is_none() || version != *refused.borrow() {
+        let plan = plan(
+            version.as_deref(),
+            refused.borrow().as_deref(),
+            settings.node.control_plane,
+            cause,
+        );
+        if plan.installs {
             let (outcome, is_final) = match &secret {
                 Some(secret) => install(settings, secret).await,
                 None => (Ok(()), false),
@@ -40,12 +46,25 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
                 outcome.context(ShownElsewhere)?;
             }
         }
-        match secret.filter(|_| settings.node.control_plane && cause == Cause::NewVersion) {
+        match secret.filter(|_| plan.renews_signature) {
             Some(secret) => renew_signature(client, settings, secret).await,
             None => Ok(()),
         }
     })
     .await
+}
+
+/// What a pass does with the Secret. [`Verifier::check`] decides whether its content is accepted.
+struct Plan {
+    installs: bool,
+    renews_signature: bool,
+}
+
+fn plan(version: Option<&str>, refused: Option<&str>, is_control_node: bool, cause: Cause) -> Plan {
+    Plan {
+        installs: version.is_none() || version != refused,
+        renews_signature: is_control_node && cause == Cause::NewVersion,
+    }
 }
 
 /// Also returns whether another attempt would fail in the same way.
@@ -59,4 +78,22 @@ async fn install(settings: &Settings, secret: &Secret) -> (anyhow::Result<()>, b
         .as_ref()
         .is_err_and(|error| error.is::<Undone>() || error.is::<Refusal>());
     (outcome, is_final)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_skips_a_refused_version_and_signs_only_a_new_one() {
+        for (version, refused, is_control_node, cause, expected) in [
+            (None, None, false, Cause::NewVersion, (true, false)),
+            (Some("2"), Some("1"), true, Cause::NewVersion, (true, true)),
+            (Some("2"), None, true, Cause::SlowPass, (true, false)),
+            (Some("2"), Some("2"), true, Cause::SlowPass, (false, false)),
+        ] {
+            let plan = plan(version, refused, is_control_node, cause);
+            assert_eq!((plan.installs, plan.renews_signature), expected);
+        }
+    }
 }

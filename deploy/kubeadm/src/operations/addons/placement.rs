@@ -102,20 +102,42 @@ pub(crate) async fn follow(client: &Client, slow_pass: Duration) -> anyhow::Resu
     }
 }
 
+/// The placement for the matching Nodes, and the change of the ConfigMap's data if it has another list.
+fn plan(recorded: &Placement, matching: BTreeSet<String>) -> (Placement, Option<serde_json::Value>) {
+    let wanted = Placement {
+        selector: recorded.selector.clone(),
+        nodes: recorded.selector.is_some().then_some(matching),
+    };
+    let list = wanted
+        .nodes
+        .as_ref()
+        .map(|nodes| Vec::from_iter(nodes.iter().cloned()).join(","));
+    let change = (wanted != *recorded).then(|| json!({NODES_KEY: list}));
+    (wanted, change)
+}
+
+/// Whether an EndpointSlice is that of a worker that may not run the ingress.
+fn is_surplus(
+    slice: &str,
+    placement: &Placement,
+    control_nodes: &crate::model::cluster::ControlNodes,
+) -> bool {
+    let node = slice.strip_suffix("-ipv4").or(slice.strip_suffix("-ipv6"));
+    node.is_some_and(|node| !control_nodes.contains_key(node) && !placement.admits(INGRESS.unit, node))
+}
+
 /// The list of nodes comes after their rights, so that a worker starts the add-on only once it can work.
 async fn apply(client: &Client) -> anyhow::Result<()> {
     let recorded = fetch(client).await?;
     if recorded == Placement::default() {
         return Ok(());
     }
-    let selector = recorded.selector.clone();
-    let validity = selector.as_deref().map_or(Ok(()), check_selector);
-    let nodes = match &selector {
-        Some(selector) if validity.is_ok() => Some(matching(client, selector).await?),
-        Some(_) => Some(BTreeSet::new()),
-        None => None,
+    let validity = recorded.selector.as_deref().map_or(Ok(()), check_selector);
+    let nodes = match &recorded.selector {
+        Some(selector) if validity.is_ok() => matching(client, selector).await?,
+        _ => BTreeSet::new(),
     };
-    let wanted = Placement { selector, nodes };
+    let (wanted, change) = plan(&recorded, nodes);
     for mut object in keelson_machinery::yaml::documents(INGRESS.manifest.as_bytes())? {
         if wanted.limit(&mut object) {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
@@ -124,16 +146,8 @@ async fn apply(client: &Client) -> anyhow::Result<()> {
                 .with_context(|| format!("update the binding {name}"))?;
         }
     }
-    if wanted != recorded {
-        let list = wanted
-            .nodes
-            .as_ref()
-            .map(|nodes| Vec::from_iter(nodes.iter().cloned()).join(","));
-        api::ensure(
-            client,
-            &objects::config_map(CONFIG_MAP, &json!({NODES_KEY: list})),
-        )
-        .await?;
+    if let Some(data) = change {
+        api::ensure(client, &objects::config_map(CONFIG_MAP, &data)).await?;
     }
     withdraw_others(client, &wanted).await?;
     validity.with_context(|| format!("no worker runs the ingress, because {SELECTOR_KEY} is invalid"))
@@ -160,12 +174,44 @@ async fn withdraw_others(client: &Client, placement: &Placement) -> anyhow::Resu
         .context("list the ingress endpoints")?
     {
         let name = slice.name_any();
-        let node = name.strip_suffix("-ipv4").or(name.strip_suffix("-ipv6"));
-        if node.is_some_and(|node| !control_nodes.contains_key(node) && !placement.admits(INGRESS.unit, node))
-        {
+        if is_surplus(&name, placement, &control_nodes) {
             api::is_found(slices.delete(&name, &DeleteParams::default()).await)
                 .with_context(|| format!("delete EndpointSlice {name}"))?;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn placement(data: &serde_json::Value) -> Placement {
+        Placement::of(&serde_json::from_value(data.clone()).unwrap())
+    }
+
+    #[test]
+    fn plan_writes_the_list_of_nodes_only_if_it_differs() {
+        for (data, expected) in [
+            (json!({SELECTOR_KEY: "x"}), Some(json!({NODES_KEY: "a,b"}))),
+            (
+                json!({SELECTOR_KEY: "x", NODES_KEY: "a"}),
+                Some(json!({NODES_KEY: "a,b"})),
+            ),
+            (json!({SELECTOR_KEY: "x", NODES_KEY: "a,b"}), None),
+            (json!({NODES_KEY: "a,b"}), Some(json!({NODES_KEY: null}))),
+        ] {
+            let matching = ["a", "b"].map(str::to_owned).into();
+            assert_eq!(plan(&placement(&data), matching).1, expected, "{data}");
+        }
+    }
+
+    #[test]
+    fn only_workers_that_are_not_chosen_lose_their_endpoints() {
+        let chosen = placement(&json!({SELECTOR_KEY: "x", NODES_KEY: "a"}));
+        let control_nodes = [("c".to_owned(), "192.0.2.3:6443".parse().unwrap())].into();
+        let mut slices = vec!["a-ipv4", "b-ipv4", "b-ipv6", "c-ipv4", "foreign"];
+        slices.retain(|slice| is_surplus(slice, &chosen, &control_nodes));
+        assert_eq!(slices, ["b-ipv4", "b-ipv6"]);
+    }
 }
