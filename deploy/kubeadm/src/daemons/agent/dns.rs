@@ -78,16 +78,24 @@ async fn provide_image_once(run: &Run) -> anyhow::Result<()> {
         .lasting(await_condition(nodes.clone(), name, is_ready))
         .await?;
     import(settings).await?;
-    let release = dns_pods::release();
-    let is_unlabelled =
-        |node: Option<&Node>| node.and_then(|node| node.labels().get(RELEASE_KEY)) != Some(&release);
-    if is_unlabelled(node.as_ref()) {
-        let label = Patch::Merge(json!({"metadata": {"labels": {RELEASE_KEY: release}}}));
+    if let Some(label) = plan_label(node.as_ref()).map(Patch::Merge) {
         nodes.patch(name, &PatchParams::default(), &label).await?;
     }
+    let is_unlabelled = |node: Option<&Node>| plan_label(node).is_some();
     let unlabelled = tokio::time::timeout(RECHECK_INTERVAL, await_condition(nodes, name, is_unlabelled));
     run.wait_for(unlabelled).await.ok().transpose()?;
     Ok(())
+}
+
+/// The patch for a Node that lacks the label of this release.
+fn plan_label(node: Option<&Node>) -> Option<Value> {
+    let release = dns_pods::release();
+    (node.and_then(|node| node.labels().get(RELEASE_KEY)) != Some(&release))
+        .then(|| json!({"metadata": {"labels": {RELEASE_KEY: release}}}))
+}
+
+fn needs_import(recorded: Option<&str>, stamp: &str, present: &BTreeSet<String>) -> bool {
+    recorded != Some(stamp) || !present.contains(IMAGE)
 }
 
 /// Imports the image unless the runtime has that of the installed program.
@@ -99,8 +107,8 @@ async fn import(settings: &Settings) -> anyhow::Result<()> {
         settings.layout.kubelet().join("keelson-dns-image"),
     );
     cri::wait_for(&settings.node.cri_socket).await?;
-    if files::read(&record).is_ok_and(|text| text == stamp) && images::names(settings).await?.contains(IMAGE)
-    {
+    let present = images::names(settings).await?;
+    if !needs_import(files::read(&record).ok().as_deref(), &stamp, &present) {
         return Ok(());
     }
     let ((layer, _), (mut file, _)) = (images::spool(settings)?, images::spool(settings)?);
@@ -274,6 +282,15 @@ mod tests {
         ] {
             assert_eq!(new_release(&deployment(), &nodes).as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn second_pass_neither_imports_the_image_nor_labels_the_node() {
+        let (absent, present) = (BTreeSet::new(), BTreeSet::from([IMAGE.to_owned()]));
+        assert!(needs_import(Some("old"), "new", &present) && needs_import(Some("new"), "new", &absent));
+        assert!(!needs_import(Some("new"), "new", &present));
+        let labelled = serde_json::from_value(plan_label(Some(&Node::default())).unwrap()).unwrap();
+        assert_eq!(plan_label(Some(&labelled)), None);
     }
 
     #[test]
