@@ -106,6 +106,7 @@ impl ApiServer {
 
 impl State {
     fn answer(&mut self, method: &Method, path: &str, query: &Query, mut body: Value) -> Result<Value, u16> {
+        let path = path.trim_end_matches("/approval").trim_end_matches("/status");
         // A path begins with /api/VERSION or /apis/GROUP/VERSION, and goes on with pairs of a resource and a name.
         let is_collection = path.split('/').count().is_multiple_of(2) == path.starts_with("/api/");
         if is_collection && method == Method::POST {

@@ -1,18 +1,23 @@
 //! A control node in a temporary directory, whose cluster an earlier release has left with work for the duties.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use k8s_openapi::ByteString;
 use keelson_base::version::{FULL, MINOR};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, from_value, json};
 
 use super::Node;
+use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, Policy};
-use crate::host::{certs, services};
-use crate::io::files;
+use crate::host::{access, certs, services};
+use crate::io::{files, process};
 use crate::model::addons::optional::{self, LOCAL_STORAGE};
 use crate::model::addons::placement::{NODES_KEY, SELECTOR_KEY};
+use crate::model::checks::{ENDPOINT, State};
 use crate::model::cluster::CONTROL_NODES;
 use crate::model::firewall::{Permission, peers};
 use crate::model::owned::{CONTROL_PLANE_ROLE, name};
@@ -20,7 +25,8 @@ use crate::model::sealing::Key;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::{addons, encryption::FILE, images};
-use crate::operations::{api, backup, cluster, encryption, identity, legacy, transfer, versions};
+use crate::operations::addons::credentials::SIGNER;
+use crate::operations::{api, backup, cluster, encryption, identity, legacy, registries, transfer, versions};
 use crate::render::dns_pods::{self, RELEASE_KEY};
 use crate::render::{objects, rbac};
 use crate::testing::api_server::ApiServer;
@@ -29,17 +35,38 @@ use crate::testing::api_server::ApiServer;
 const PARAMETERS: &[u8] = b"a curve's name";
 const OLD_POLICY: &str = "keelson-cluster-dns-address";
 const LATER_RELEASE: &str = "9.0.0";
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
+
+/// Gives this thread, and what it starts, a network without a way out and an empty `/run`. The temporary directory is
+/// private too, so that other tests do not change the free space in the node's report.
+fn isolate() {
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("this test needs root");
+    let script = format!(
+        "mount --make-rprivate /; mount -t tmpfs tmpfs /run; mount -t tmpfs tmpfs \"$0\"
+        ip link add eth0 type veth peer name peer; ip address add {ADDRESS}/32 dev eth0
+        for link in lo eth0 peer; do ip link set $link up; done"
+    );
+    process::output(
+        Command::new("sh")
+            .args(["-ec", &script])
+            .arg(std::env::temp_dir()),
+    )
+    .unwrap();
+}
 
 /// The node has no service manager and an external etcd, so its duties have no program to run.
 pub(super) async fn start() -> (Node, ApiServer) {
-    let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .await
-        .unwrap();
+    isolate();
+    let listener = tokio::net::TcpListener::bind((ADDRESS, 0)).await.unwrap();
     let (address, (dir, mut settings)) = (listener.local_addr().unwrap(), crate::testing::control_node());
     (settings.node.address, settings.node.bind_port) = (address.ip(), address.port());
     settings.node.cri_socket = format!("unix://{}", settings.layout.runtime_socket().display());
     settings.bin_dir = settings.layout.releases();
     settings.cluster.keelson.network.disabled = true;
+    settings.cluster.keelson.virtual_ip = Some(VIRTUAL_IP);
+    // On a busy machine the virtual IP can lapse, so no client uses it.
+    settings.cluster.config.control_plane_endpoint = from_value(json!(address)).unwrap();
     settings.cluster.keelson.backup.interval = from_value(json!("1h")).unwrap();
     settings.cluster.config.etcd.external = from_value(json!({"endpoints": [settings.server()]})).unwrap();
     write_files(&settings).unwrap();
@@ -52,6 +79,7 @@ pub(super) async fn start() -> (Node, ApiServer) {
     let client = identity::agent_client(&settings).await.unwrap();
     let all = [config_maps(&settings), other_objects(&settings)].map(Result::unwrap);
     api::ensure_all(&client, &all.concat()).await.unwrap();
+    registries::store(&client, &settings, None).await.unwrap();
     (Node::start(dir.into(), settings.into(), client), server)
 }
 
@@ -63,6 +91,10 @@ fn write_files(settings: &Settings) -> Result<()> {
         }
         pki::ensure_leaf(&layout.pki(), &leaf, Policy::of(&settings.cluster))?;
     }
+    let admin = kubeconfig::identities(settings)
+        .into_iter()
+        .find(|identity| identity.file == "admin");
+    kubeconfig::write(settings, &admin.unwrap())?;
     encryption::ensure_file(settings, true)?;
     let (key, parameters) = (
         layout.pki_file("sa.key"),
@@ -77,6 +109,7 @@ fn write_files(settings: &Settings) -> Result<()> {
         (backup::default_path(settings, "scheduled"), String::new()),
         (backup::default_path(settings, "incomplete"), String::new()),
         (Permission::path(layout), "{}".to_owned()),
+        (Path::new(access::NOTES_DIR).join("unit"), "a note".to_owned()),
     ] {
         files::write_private(&path, &text)?;
     }
@@ -110,12 +143,25 @@ fn other_objects(settings: &Settings) -> Result<Vec<Value>> {
         object["metadata"]["name"] = OLD_POLICY.into();
         object
     }));
+    let (request, _) = pki::signing_request(&addons::NETWORK.leaf("two"), Policy::of(&settings.cluster))?;
+    all.push(json!({
+        "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "two"},
+        "spec": {
+            "request": ByteString(request.into_bytes()), "signerName": SIGNER,
+            "username": "system:node:two", "groups": ["system:nodes"],
+        },
+    }));
+    all.push(json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {"name": "one", "namespace": "kube-node-lease"},
+        "spec": {"leaseDurationSeconds": 3600, "renewTime": format!("{:.6}", jiff::Timestamp::now())},
+    }));
     // The worker is lost. Its address is only recorded.
     for (name, ready, address, labels) in [
         (
             "one",
             "True",
-            "127.0.0.1",
+            "192.0.2.1",
             json!({CONTROL_PLANE_ROLE: "", RELEASE_KEY: LATER_RELEASE}),
         ),
         ("two", "Unknown", "192.0.2.2", json!({})),
@@ -141,7 +187,7 @@ fn other_objects(settings: &Settings) -> Result<Vec<Value>> {
 }
 
 /// `null` if there is no such object.
-fn find(server: &ApiServer, resource: &str, wanted: &str) -> Value {
+pub(super) fn find(server: &ApiServer, resource: &str, wanted: &str) -> Value {
     let mut all = server.objects().into_iter();
     let found = all.find(|((collection, name), _)| collection.ends_with(resource) && name == wanted);
     found.unwrap_or_default().1
@@ -175,5 +221,18 @@ pub(super) async fn require_current(node: &Node, server: &ApiServer) -> Result<(
     ensure!(template["spec"]["containers"][0]["args"] != json!([]));
     ensure!(template["metadata"]["annotations"][RELEASE_KEY] == LATER_RELEASE);
     ensure!(node.published().facts.advisories.unsigned_image_offer);
+    ensure!(node.published().facts.checks[ENDPOINT].state == State::Passed);
+    ensure!(find(server, "certificatesigningrequests", "two")["status"]["certificate"].is_string());
+    ensure!(find(server, "leases", "one")["metadata"]["annotations"].is_object());
+    ensure!(
+        server
+            .objects()
+            .values()
+            .any(|event| event["message"] == "a note")
+    );
+    ensure!(settings.layout.registries_version().exists());
+    // The metrics are served on the node's address, and the virtual IP is local.
+    tokio::net::TcpStream::connect((ADDRESS, 10269)).await?;
+    ensure!(crate::model::settings::is_assigned(VIRTUAL_IP.into()));
     require_migrated(node, server).await
 }

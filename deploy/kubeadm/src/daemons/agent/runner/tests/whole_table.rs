@@ -1,4 +1,4 @@
-//! Every row of the table, with its real work on a temporary directory and an API server in memory.
+//! Every row of the table, with its real work in private namespaces and an API server in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -7,34 +7,50 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use futures::future::join_all;
 
-use super::earlier_cluster::{require_current, require_migrated, start};
+use super::earlier_cluster::{find, require_current, require_migrated, start};
 use super::*;
 use crate::daemons::agent::table::duties;
 use crate::io::watch::files_below;
 use crate::model::owned::name;
-use crate::operations::api;
+use crate::operations::{api, status};
 use crate::render::{objects, rbac};
-use crate::testing::api_server::ApiServer;
+use crate::testing::api_server::{ApiServer, Objects};
 
 /// The rows whose work would reach beyond the test. Their holds and their rows in the status are still tested.
-const LEFT_OUT: [&str; 7] = [
-    // It measures and probes real processes, and renews a heartbeat.
-    "status report",
-    // It sends packets from a network namespace.
-    "status checks",
-    // It listens on a fixed port.
-    "agent metrics",
-    // It takes systemd's notes from a fixed directory.
-    "file access events",
-    // It runs ufw and firewalld. The histories in `sim` run its procedure twice instead.
+const LEFT_OUT: [&str; 2] = [
+    // It runs ufw and firewalld. `World::follow_firewalls` in `sim` asserts that its second pass changes nothing.
     "firewall",
-    // It imports into the container runtime.
+    // It imports into the container runtime. See `second_pass_neither_imports_the_image_nor_labels_the_node`.
     "DNS image",
-    // It changes the addresses of a real interface.
-    "virtual IP",
 ];
+/// The Leases that are renewed for as long as the agent runs: the virtual IP's, and the heartbeat of the report.
+const HEARTBEATS: [&str; 2] = [
+    "/namespaces/kube-system/leases/keelson-virtual-ip",
+    "/namespaces/kube-node-lease/leases/one",
+];
+/// Each round of the status checks tries the cluster's endpoint.
+const ENDPOINT_CHECK: &str = "GET /api/v1/nodes?&limit=1";
 /// The time between slow passes, and between retries.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+fn is_heartbeat(path: &str) -> bool {
+    HEARTBEATS
+        .iter()
+        .any(|lease| path.split('?').next().unwrap().ends_with(lease))
+}
+
+/// The objects without the heartbeats. A new agent first reports its checks as pending, so its Node gets another
+/// version, and the report another time.
+fn lasting_objects(server: &ApiServer) -> Objects {
+    let mut objects = server.objects();
+    objects.retain(|(collection, name), _| !is_heartbeat(&format!("{collection}/{name}")));
+    let own = &mut objects.get_mut(&("/api/v1/nodes".into(), "one".into())).unwrap()["metadata"];
+    own["resourceVersion"].take();
+    let report = &mut own["annotations"]["keelson.io/status"];
+    *report = serde_json::from_str(report.as_str().unwrap()).unwrap();
+    report["validUntil"].take();
+    objects
+}
 
 impl Node {
     /// The inode of each file, and the time of its last change.
@@ -46,8 +62,8 @@ impl Node {
             .collect()
     }
 
-    /// Starts a new agent. Returns once `steps` have ended, every duty has completed a pass, and slow passes make no
-    /// request and write no file.
+    /// Starts a new agent. Returns once `steps` have ended, every duty has completed a pass, slow passes make no
+    /// request and write no file, and the Node has the current report.
     async fn run_agent(&self, server: &ApiServer, steps: impl AsyncFnOnce(&Self)) {
         let node = Self::start(
             self.dir.clone(),
@@ -73,11 +89,19 @@ impl Node {
             for _ in 0..30 {
                 sleep(INTERVAL / 10).await;
             }
-            let later = server.requests().split_off(requests);
+            let mut later = server.requests().split_off(requests);
+            later.retain(|request| !is_heartbeat(request) && request != ENDPOINT_CHECK);
             ensure!(
                 later.is_empty() && node.files() == files,
                 "a duty is still busy: {later:?}"
             );
+            let mut current = status::local::measure(&node.agent.settings).await?;
+            node.agent.findings.add_to(&mut current);
+            let (current, stored) = (
+                current.sanitized(),
+                serde_json::from_value(find(server, "nodes", "one"))?,
+            );
+            ensure!(Published::of(&stored).is_some_and(|report| !current.corrects(report)));
             Ok(())
         };
         let steps = async {
@@ -158,11 +182,13 @@ async fn every_duty_shows_its_failure_obeys_its_hold_and_changes_nothing_in_a_se
     assert!(LEFT_OUT.iter().all(|name| seen.contains(*name)));
     node.expect_no_work_under_holds(&server).await;
 
-    node.run_agent(&server, async |node| node.until(&server, require_current).await)
-        .await;
-    let before = (server.objects(), node.files());
-    node.run_agent(&server, async |_| {}).await;
-    assert_eq!((server.objects(), node.files()), before);
+    let pass = async || {
+        node.run_agent(&server, async |node| node.until(&server, require_current).await)
+            .await;
+        (lasting_objects(&server), node.files())
+    };
+    assert_eq!(pass().await, pass().await);
+    assert!(server.requests().iter().any(|request| request == ENDPOINT_CHECK));
 }
 
 #[tokio::test]
