@@ -329,7 +329,7 @@ fn conditions_keep_the_generation_at_which_they_were_evaluated() {
 fn generations_of_conditions_cause_no_second_write() {
     let sync = |object| {
         let cached: CachedAutoscaler = crate::testing::object(object);
-        let outcome = Outcome::no_scale("gone".to_owned());
+        let outcome = Outcome::no_scale(RequestError::UnknownResource);
         let evaluated = outcome.condition_types(&cached.object);
         cached.write_status(
             status::next(&cached.object, outcome, Timestamp::UNIX_EPOCH),
