@@ -179,7 +179,7 @@ impl Expressions {
         let limit = request.left() / WARNING_WORK_PARTS;
         let own = Work::new(limit);
         let mut judge = Judge {
-            budget: Budget::new(BUDGET_UNITS),
+            budget: own.run(|| Budget::new(BUDGET_UNITS)),
             errors: &mut broken,
             is_for_unchanged: true,
         };
