@@ -18,6 +18,7 @@ pub(crate) mod fitness;
 pub(crate) mod identity;
 pub(crate) mod image_transfer;
 pub mod legacy;
+pub(crate) mod live_cluster;
 pub(crate) mod machine;
 pub(crate) mod manifests;
 pub(crate) mod node_addresses;

@@ -8,6 +8,7 @@ pub(crate) mod paths;
 pub mod preflight;
 pub(crate) mod ranges;
 pub mod runtime;
+pub(crate) mod second_cluster;
 pub mod services;
 pub(crate) mod step;
 pub(crate) mod store_log;

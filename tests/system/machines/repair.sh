@@ -125,6 +125,16 @@ changed_address_of_one_of_three() {
     until_true 120 "the Node has the new address" shows 10.98.7.13 k get node c3 -o wide
 }
 
+cut_off_member_founds_nothing() {
+    machine c2 nft 'add table inet cut; add chain inet cut in { type filter hook input priority -10; };
+        add rule inet cut in iif != lo tcp dport { 2379, 2380 } drop; add rule inet cut in iif != lo tcp sport { 2379, 2380 } drop'
+    status_shows c2 '^c2 +kube-store +Unhealthy .*cut off'
+    fails_with 'second cluster' machine c2 kubeadm repair quorum --dry-run
+    fails_with 'second cluster' machine c2 kubeadm repair quorum --force
+    machine c2 nft delete table inet cut
+    healthy c2
+}
+
 lost_majority() {
     fails_with 'has quorum' machine c2 kubeadm repair quorum
     write c1 newest
@@ -219,5 +229,6 @@ status_after_a_restore() {
 }
 
 run_steps create_cluster emptied_founder second_cluster lost_files_are_named overwritten_log quota_of_three_members \
-    changed_address_of_one_of_three lost_majority former_member_returns truncated_log_of_the_only_member \
+    changed_address_of_one_of_three cut_off_member_founds_nothing \
+    lost_majority former_member_returns truncated_log_of_the_only_member \
     changed_address_of_the_only_node init_resumes_kept_data all_control_nodes_move status_after_a_restore

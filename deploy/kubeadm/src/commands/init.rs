@@ -93,6 +93,9 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     let (checks, steps) = phase::split_preflight(selected);
     phase::existing::refuse_init(run, checks)?;
     crate::render::units::check(&run.settings)?;
+    if steps.iter().any(|phase| phase.name == "etcd/local") {
+        Box::pin(phase::second_cluster::refuse_init(&run.settings, run)).await?;
+    }
     run.execute(checks).await?;
     if !whole {
         try_change(&run.settings, steps)?;

@@ -25,6 +25,8 @@ use crate::model::configuration::flag_value;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{AddressLost, Settings, split_endpoint};
 use crate::model::store;
+use crate::operations::live_cluster::Sign;
+use crate::phase::second_cluster::{self, Founder};
 
 const PHASE: &str = "repair";
 const STORE: &str = "kube-store";
@@ -42,7 +44,7 @@ pub(crate) enum Goal {
         from: Option<IpAddr>,
         force: bool,
     },
-    /// `force` accepts that another survivor has newer data.
+    /// `force` accepts that another survivor has newer data, and signs of a running cluster that are no proof.
     Quorum {
         force: bool,
     },
@@ -62,6 +64,8 @@ pub(crate) struct Facts {
     membership: Option<Membership>,
     /// An environment file that sets `--node-ip`.
     address_override: Option<&'static str>,
+    /// Searched for only if the repair would let this node's member serve alone.
+    signs: Vec<Sign>,
 }
 
 impl<H: RepairHost> Procedure<H> for Repair {
@@ -81,6 +85,47 @@ impl<H: RepairHost> Procedure<H> for Repair {
     }
 
     async fn observe(&mut self, host: &H) -> anyhow::Result<Facts> {
+        let mut facts = self.observe_members(host)?;
+        if self.would_serve_alone(host, &facts) {
+            facts.signs = Sign::of_members(&facts.peers);
+            facts.signs.extend(host.find_live_cluster(&self.settings).await);
+        }
+        Ok(facts)
+    }
+
+    fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
+        second_cluster::refuse(&facts.signs, self.founder(facts))?;
+        let plan = match self.goal {
+            Goal::Member { from, force } => member::plan(&self.settings, facts, from, force),
+            Goal::Quorum { force } => quorum::plan(&self.settings, facts, force),
+            Goal::Address(new) => address::plan(&self.settings, facts, new),
+        }?;
+        ensure!(facts.has_address, AddressLost(self.settings.node.address));
+        Ok(plan)
+    }
+
+    fn present(&self, host: &H, plan: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {
+        plan.print(host, PHASE, dry_run);
+        if dry_run
+            && plan.steps().any(|step| matches!(step, Step::Recover(_)))
+            && let Err(error) = host.recover(&self.settings, &["--dry-run"])
+        {
+            host.warn(format!("cannot preview the recovery: {error:#}"));
+        }
+        ensure!(
+            dry_run || self.settings.manager != ServiceManager::None || !self.settings.node.control_plane,
+            "this node has no service manager, so kubeadm cannot stop and start its components"
+        );
+        Ok(())
+    }
+
+    async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
+        step.apply(host, &mut self.settings).await
+    }
+}
+
+impl Repair {
+    fn observe_members(&self, host: &impl RepairHost) -> anyhow::Result<Facts> {
         let settings = &self.settings;
         let others = match self.goal {
             Goal::Member { from: Some(from), .. } => vec![SocketAddr::new(from, settings.node.bind_port)],
@@ -117,41 +162,37 @@ impl<H: RepairHost> Procedure<H> for Repair {
             others,
             membership: Membership::observe(host, settings, &own),
             own,
-            address_override: None,
+            ..Facts::default()
         })
     }
 
-    fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
-        let plan = match self.goal {
-            Goal::Member { from, force } => member::plan(&self.settings, facts, from, force),
-            Goal::Quorum { force } => quorum::plan(&self.settings, facts, force),
-            Goal::Address(new) => address::plan(&self.settings, facts, new),
-        }?;
-        ensure!(facts.has_address, AddressLost(self.settings.node.address));
-        Ok(plan)
-    }
-
-    fn present(&self, host: &H, plan: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {
-        plan.print(host, PHASE, dry_run);
-        if dry_run
-            && plan.steps().any(|step| matches!(step, Step::Recover(_)))
-            && let Err(error) = host.recover(&self.settings, &["--dry-run"])
-        {
-            host.warn(format!("cannot preview the recovery: {error:#}"));
+    fn would_serve_alone(&self, host: &impl RepairHost, facts: &Facts) -> bool {
+        match self.goal {
+            Goal::Quorum { .. } => facts.membership.is_none_or(|membership| membership.members == 1),
+            Goal::Member { .. } => facts.membership.is_none() && facts.others.is_empty(),
+            Goal::Address(new) => {
+                let mut others = facts.others.clone();
+                others.retain(|other| other.ip() != new);
+                facts.membership.is_none() && second_cluster::starts_alone(host, &self.settings, &others)
+            }
         }
-        ensure!(
-            dry_run || self.settings.manager != ServiceManager::None || !self.settings.node.control_plane,
-            "this node has no service manager, so kubeadm cannot stop and start its components"
-        );
-        Ok(())
     }
 
-    async fn apply(&mut self, host: &H, step: &Step) -> anyhow::Result<()> {
-        step.apply(host, &mut self.settings).await
+    fn founder(&self, facts: &Facts) -> Founder<'static> {
+        let (force, advice) = match self.goal {
+            Goal::Quorum { force } => (
+                // An interrupted run has already made the member serve alone.
+                force || facts.membership.is_some(),
+                "if this node is cut off, open ports 2379 and 2380 between the control nodes; if its member is \
+                 damaged, run 'kubeadm repair member' here instead",
+            ),
+            Goal::Member { force, .. } => (force, "name one of its control nodes with --from"),
+            // This repair has no --force, so only a proof may stop it.
+            Goal::Address(_) => (true, "run 'kubeadm reset' here, and join that cluster"),
+        };
+        Founder::Survivor { force, advice }
     }
-}
 
-impl Repair {
     /// Prints the result of a finished repair.
     pub(crate) fn report(&self, host: &impl RepairHost) {
         let node = &self.settings.node;
@@ -211,6 +252,7 @@ fn forget_endpoint(settings: &mut Settings, gone: &[IpAddr]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operations::machine::Machine;
 
     #[test]
     fn forgets_only_an_endpoint_whose_address_is_gone() {
@@ -225,6 +267,34 @@ mod tests {
             settings.cluster.config.control_plane_endpoint = Some(named.to_owned());
             forget_endpoint(&mut settings, &gone);
             assert_eq!(settings.endpoint(), expected);
+        }
+    }
+
+    #[test]
+    fn no_repair_is_planned_beside_a_ready_api_server() {
+        let settings = crate::testing::sample();
+        let facts = |signs| Facts {
+            has_address: true,
+            signs,
+            ..Facts::default()
+        };
+        for goal in [
+            Goal::Quorum { force: true },
+            Goal::Member {
+                from: None,
+                force: true,
+            },
+            Goal::Address(settings.node.address),
+        ] {
+            let repair = Repair {
+                settings: settings.clone(),
+                goal,
+            };
+            assert!(repair.would_serve_alone(&Machine, &facts(Vec::new())), "{goal:?}");
+            let plan = |signs| Procedure::<Machine>::plan(&repair, &facts(signs)).map(drop);
+            plan(Vec::new()).unwrap();
+            let error = plan(vec![Sign::Ready("192.0.2.8:6443".to_owned())]).unwrap_err();
+            assert!(error.to_string().contains("second cluster"), "{goal:?}: {error}");
         }
     }
 

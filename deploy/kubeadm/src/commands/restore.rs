@@ -3,7 +3,6 @@
 mod contents;
 pub(crate) mod host;
 mod isolation;
-mod live;
 pub(crate) mod plan;
 pub(crate) mod rehearsal;
 

@@ -1,8 +1,7 @@
 //! Checks that run before anything is written. Each failure names its cause and the fix.
 
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
-use std::time::Duration;
 
 use super::{Run, runtime};
 use crate::host::system::Distribution;
@@ -12,6 +11,7 @@ use crate::model::addons::optional::INGRESS;
 use crate::model::configuration::flag_value;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, is_assigned};
+use crate::operations::live_cluster;
 use crate::operations::status::pod_range::PodRange;
 
 /// Runs the checks; those named in `--ignore-preflight-errors` only warn.
@@ -235,11 +235,7 @@ pub(crate) struct AddressTaken(Ipv4Addr);
 
 /// Finds another host that answers at an address that is to become the virtual IP, also with a refusal.
 pub(crate) fn other_holder(ip: Ipv4Addr) -> Option<AddressTaken> {
-    let answer = TcpStream::connect_timeout(&(ip, 6443).into(), Duration::from_secs(1));
-    let answers = answer
-        .err()
-        .is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionRefused);
-    (answers && !is_assigned(ip.into())).then_some(AddressTaken(ip))
+    live_cluster::is_held_elsewhere(ip).then_some(AddressTaken(ip))
 }
 
 fn ports(settings: &Settings) -> Vec<Failure> {

@@ -9,6 +9,7 @@ use super::store::Data;
 use crate::commands::repair::host::RepairHost;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::model::settings::Settings;
+use crate::operations::live_cluster::Sign;
 
 impl SimHost<'_> {
     pub fn write_to_api(&self, change: impl FnOnce(&mut Data)) -> Result<()> {
@@ -33,6 +34,11 @@ impl SimHost<'_> {
 impl RepairHost for SimHost<'_> {
     fn require_store_credentials(&self, _: &Settings) -> Result<()> {
         Ok(())
+    }
+
+    async fn find_live_cluster(&self, _: &Settings) -> Vec<Sign> {
+        // No simulated firewall hides a member, so the members' own answers show every quorum.
+        Vec::new()
     }
 
     fn keep_configuration(&self, _: &Settings, _: &str) {}

@@ -18,7 +18,7 @@ use crate::phase::ranges;
 pub enum RepairCommand {
     /// Continue with this control node's data after a majority of the control nodes is lost for good
     Quorum {
-        /// Continue here although another surviving member may have newer data.
+        /// Continue here although another surviving member may have newer data, or the other control nodes seem to run.
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]

@@ -20,8 +20,10 @@ use crate::model::settings::Settings;
 use crate::model::store;
 use crate::operations::addons::selection;
 use crate::operations::fitness::Baseline;
+use crate::operations::live_cluster::Search;
 use crate::operations::rollout::{Rollout, adoption as orders};
 use crate::operations::{api, compression};
+use crate::phase::second_cluster::{self, Founder};
 use crate::phase::{self, Run};
 use crate::render::units;
 
@@ -130,7 +132,15 @@ fn rehearse(settings: &Settings) -> anyhow::Result<Duration> {
 }
 
 pub(super) async fn convert_or_resume(settings: &Settings) -> anyhow::Result<()> {
-    let converted = save_snapshot(settings).and_then(|()| convert_snapshot(settings));
+    // The members of etcd still have their quorum, so only an API server counts.
+    let founder = Founder::Survivor {
+        force: true,
+        advice: "stop that API server, which still writes to etcd",
+    };
+    let signs = Box::pin(Search::of_node(settings, settings).signs()).await;
+    let converted = second_cluster::refuse(&signs, founder)
+        .and_then(|()| save_snapshot(settings))
+        .and_then(|()| convert_snapshot(settings));
     if converted.is_err() {
         reset::remove_dir(&work_dir(settings)).and(resume_on_etcd(settings).await)?;
     }

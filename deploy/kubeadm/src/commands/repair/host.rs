@@ -16,6 +16,7 @@ use crate::io::output::say;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::model::settings::Settings;
 use crate::model::store;
+use crate::operations::live_cluster::{Search, Sign};
 use crate::operations::machine::Machine;
 use crate::operations::{api, cluster, encryption};
 use crate::render::{objects, units};
@@ -23,6 +24,8 @@ use crate::render::{objects, units};
 pub(crate) trait RepairHost: Host {
     /// Fails if the store's certificates are invalid, because healthy members would then seem to be lost.
     fn require_store_credentials(&self, settings: &Settings) -> Result<()>;
+    /// Searches for signs that the cluster runs on other machines.
+    async fn find_live_cluster(&self, settings: &Settings) -> Vec<Sign>;
     /// Copies the configuration that a repair may replace.
     fn keep_configuration(&self, settings: &Settings, repair: &str);
     /// Fails if one of the units could not use its files, as its user and in its sandbox.
@@ -61,6 +64,10 @@ impl RepairHost for Machine {
             );
         }
         Ok(())
+    }
+
+    async fn find_live_cluster(&self, settings: &Settings) -> Vec<Sign> {
+        Box::pin(Search::of_node(settings, settings).signs()).await
     }
 
     fn keep_configuration(&self, settings: &Settings, repair: &str) {

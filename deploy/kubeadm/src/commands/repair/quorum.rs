@@ -33,14 +33,8 @@ pub(super) fn plan(settings: &Settings, facts: &Facts, force: bool) -> anyhow::R
     Ok(plan)
 }
 
-/// Refuses if the other members that still answer make this repair unnecessary or lossy.
+/// Refuses if the other members that still answer make this repair lossy.
 fn check_survivors(own: &Probe, others: &[Probe], force: bool) -> anyhow::Result<()> {
-    if let Some(other) = others.iter().find(|other| other.has_quorum()) {
-        bail!(
-            "the member at {} has quorum; run 'kubeadm repair member' here instead",
-            other.endpoint
-        );
-    }
     let newest = others.iter().max_by_key(|other| other.raft_index);
     match newest {
         Some(other) if own.raft_index == 0 && other.raft_index > 0 && !force => bail!(
@@ -61,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_when_another_member_has_quorum_or_newer_data() {
+    fn refuses_when_another_member_has_newer_data() {
         let probe = |leader: &str, raft_index| Probe {
             leader: leader.to_owned(),
             raft_index,
@@ -72,7 +66,6 @@ mod tests {
             (probe("0", 5), false, true),
             (probe("0", 6), false, false),
             (probe("0", 6), true, true),
-            (probe("a1", 1), true, false),
         ] {
             let checked = check_survivors(&probe("0", 5), &[Probe::default(), other], force);
             assert_eq!(checked.is_ok(), allowed, "{checked:?}");

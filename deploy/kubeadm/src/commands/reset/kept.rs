@@ -13,7 +13,7 @@ use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::api;
-use crate::phase::{Phase, Run};
+use crate::phase::{Phase, Run, second_cluster};
 
 pub(super) fn path(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-kept.json")
@@ -74,6 +74,8 @@ pub(crate) async fn resume(
     if old != new {
         run.settings.node.address = old;
         address::set_address(&mut run.settings, new);
+        // `init` would take the node's former address for that of another member.
+        Box::pin(second_cluster::refuse_init(kept, run)).await?;
     }
     run.options.resuming = true;
     let mut others = Servers::other_control_nodes(kept);

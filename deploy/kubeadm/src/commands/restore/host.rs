@@ -4,15 +4,16 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::live;
 use crate::engine::Host;
 use crate::model::cluster::ControlNodes;
 use crate::model::settings::Settings;
 use crate::operations::backup::Manifest;
 use crate::operations::backup::node_files::NodeFiles;
+use crate::operations::live_cluster::Search;
 use crate::operations::machine::Machine;
 use crate::operations::shared_keys::{self, SharedKeys};
 use crate::operations::{api, cluster, compression, registries};
+use crate::phase::second_cluster::{self, Founder};
 use crate::phase::{Phase, Run};
 
 pub(crate) trait RestoreHost: Host {
@@ -43,7 +44,9 @@ impl RestoreHost for Machine {
     type Client = kube::Client;
 
     async fn refuse_live_cluster(&self, manifest: &Manifest, run: &Run) -> Result<()> {
-        live::refuse(manifest, &run.settings, &run.options.ignore_preflight_errors).await
+        let signs = Search::of_backup(manifest, &run.settings).signs().await;
+        let advice = "power off or reset its control nodes, or test the backup with --rehearse";
+        second_cluster::refuse(&signs, Founder::Newcomer { run, advice })
     }
 
     async fn run_phases(&self, run: &mut Run, phases: &[&Phase]) -> Result<()> {

@@ -4,6 +4,9 @@ use keelson_base::fatal::Code;
 
 pub(super) use crate::model::store::QUORUM_ADVICE as QUORUM;
 
+/// Replaces [`QUORUM`] while the cluster runs elsewhere.
+pub(super) const CUT_OFF: &str = "it is cut off from a cluster that still runs: check the network and the firewalls \
+    between the control nodes, on ports 2379 and 2380";
 pub(super) const MEMBER: &str = "run 'kubeadm repair member' on that node";
 pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or raise \
     quota-backend-bytes with 'kubeadm upgrade apply --config FILE --force'";

@@ -26,6 +26,7 @@ use crate::model::checks::ENDPOINT;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
+use crate::operations::live_cluster::{Search, Sign};
 use crate::operations::{api, cluster};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -155,7 +156,12 @@ pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observation
     } else if client.is_some() || add_changed_ca(settings, &mut seen).await {
         return Ok(seen);
     }
-    Ok(add_probes(settings, client, &control_nodes, seen).await)
+    let mut seen = add_probes(settings, client, &control_nodes, seen).await;
+    if settings.has_store() && control_nodes.len() > 1 && !seen.has_quorum() {
+        let signs = Box::pin(Search::of_node(settings, settings).signs()).await;
+        seen.runs_elsewhere = signs.iter().any(Sign::shows_quorum);
+    }
+    Ok(seen)
 }
 
 /// Probes the control plane, the kubelets and the cluster's endpoint directly.

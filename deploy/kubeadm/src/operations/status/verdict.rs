@@ -88,6 +88,8 @@ pub(crate) struct Observations {
     pub settings_hash: Option<String>,
     pub pod_range: Option<super::pod_range::PodRange>,
     pub workloads: super::workloads::Workloads,
+    /// Whether the guard against a second cluster has found the cluster running on other machines.
+    pub runs_elsewhere: bool,
 }
 
 impl Observations {
@@ -96,6 +98,17 @@ impl Observations {
             now,
             ..Self::default()
         }
+    }
+
+    /// Whether the cluster has a quorum somewhere, so that a member without one is only cut off.
+    pub(super) fn has_quorum(&self) -> bool {
+        let works = |node: &ControlNode| {
+            let member = node.member.as_ref();
+            node.api_error.is_none() || member.is_some_and(|member| member.has_quorum == Some(true))
+        };
+        self.runs_elsewhere
+            || self.control_nodes.values().any(works)
+            || (self.api_error.is_none() && self.write_error.is_none())
     }
 }
 
@@ -138,6 +151,9 @@ impl Verdict {
         verdict.apply_pod_range(seen);
         verdict.apply_workloads(seen);
         verdict.apply_checks();
+        if seen.has_quorum() {
+            verdict.withdraw_quorum_advice();
+        }
         for (name, node) in &mut verdict.nodes {
             let details = verdict.details.entry(name.clone()).or_default();
             apply_details(node, details, seen);
@@ -157,6 +173,15 @@ impl Verdict {
             .values()
             .flat_map(|details| details.facts.checks.values());
         checks.any(|check| check.state == State::Pending)
+    }
+
+    /// A node that knows only its own member gives that advice too, in its report.
+    fn withdraw_quorum_advice(&mut self) {
+        for node in self.nodes.values_mut() {
+            for problem in node.report.problems.values_mut() {
+                *problem = problem.replace(advice::QUORUM, advice::CUT_OFF);
+            }
+        }
     }
 
     /// Makes a problem of each failed check, unless the row of a silent node explains it.

@@ -119,6 +119,33 @@ fn lost_quorum_shows_without_the_api() {
 }
 
 #[test]
+fn member_that_is_only_cut_off_gets_no_advice_to_repair_the_quorum() {
+    let evidence: [fn(&mut Observations); 3] = [
+        |seen| seen.control_nodes.get_mut("c2").unwrap().api_error = None,
+        |seen| member(seen, "c2").has_quorum = Some(true),
+        |seen| seen.runs_elsewhere = true,
+    ];
+    for add in evidence {
+        let mut seen = Observations {
+            api_error: Some("timeout".into()),
+            ..cluster()
+        };
+        for node in seen.control_nodes.values_mut() {
+            node.api_error = Some("etcd".into());
+            node.member.as_mut().unwrap().has_quorum = Some(false);
+        }
+        let problem = |seen: &Observations| Verdict::of(seen).nodes["c1"].report.problems[STORE].clone();
+        assert!(problem(&seen).contains("repair quorum"));
+        add(&mut seen);
+        let problem = problem(&seen);
+        assert!(
+            problem.contains("cut off") && !problem.contains("repair"),
+            "{problem}"
+        );
+    }
+}
+
+#[test]
 fn member_of_another_cluster_is_unhealthy() {
     let mut seen = cluster();
     member(&mut seen, "c2").cluster_id = Some("bb".into());
